@@ -5,8 +5,9 @@ use std::path::Path;
 
 use engenho_apimachinery::json::{at, items, items_mut, text, texts};
 use engenho_apimachinery::names::dns_subdomain;
+use engenho_host::uninstallers::deleter_of;
 use engenho_import_plan::{Decision, Finding, ORIGINALS, Reason, Report, Severity, rewrite_immutable};
-use engenho_mounts::local_path::{ADOPTED, MOVED_TO, PROVISIONERS};
+use engenho_mounts::local_path::{ADOPTED, DEFAULT_ROOT, MOVED_TO, PROVISIONERS};
 use serde_json::{Value, json};
 
 use crate::flags::is_plain;
@@ -22,6 +23,8 @@ pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const DIRECTORY: &str = "engenho.io/local-path-directory";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONER_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
+/// The folder beside the source's volumes into which they are taken over.
+const BESIDE: &str = "engenho";
 /// A host name that no Node has.
 const NO_NODE: &str = "not_imported";
 
@@ -82,6 +85,13 @@ impl Volumes {
                 let overlaps = self.overlapping.contains(name(volume));
                 if record.method == Method::Adopt && !overlaps && can_source_delete(volume, &path) {
                     (record.method, record.is_moving) = (Method::Copy, true);
+                    // A directory that the source deletes only with its claim stays on the disk that was chosen for it.
+                    if self.facts.flags.volume_root.is_none()
+                        && record.destination.starts_with(DEFAULT_ROOT)
+                        && deleter_of(&path).is_none()
+                    {
+                        record.destination = path.with_file_name(BESIDE).join(name(volume));
+                    }
                 }
                 findings(&record, is_guess, overlaps)
                     .into_iter()
@@ -149,7 +159,7 @@ impl Volumes {
 /// Returns whether the source's uninstaller, or the deletion of its claim there, would erase a volume's directory.
 fn can_source_delete(volume: &Value, path: &Path) -> bool {
     let is_provisioned = volume["metadata"]["annotations"][PROVISIONED_BY].is_string();
-    engenho_host::uninstallers::deleter_of(path).is_some() || (is_provisioned && volume["spec"][POLICY] == "Delete")
+    deleter_of(path).is_some() || (is_provisioned && volume["spec"][POLICY] == "Delete")
 }
 
 /// Reports a volume whose immutable fields now differ from those in the user's file.
@@ -260,7 +270,7 @@ fn findings(record: &Record, is_guess: bool, overlaps: bool) -> Vec<Finding> {
 /// Returns the warning for an adopted directory that the source's removal would delete.
 pub(crate) fn uninstaller_warning(record: &Record) -> Option<Finding> {
     let path = Some(&record.origin.path).filter(|_| record.method == Method::Adopt)?;
-    let program = engenho_host::uninstallers::deleter_of(path)?;
+    let program = deleter_of(path)?;
     Some(Finding::new(
         Severity::Warning,
         "volume-uninstaller",

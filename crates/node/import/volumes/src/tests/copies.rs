@@ -220,7 +220,7 @@ async fn directory_that_fits_two_volumes_must_be_named() {
     let other = other.replace("/volumes/", "/elsewhere/").replace("\"db\"", "\"web\"");
     let other = other.replace("pvc-1", "pvc-2").replace("pvc-2_", "pvc-1_");
     world.target.lock().other_volume = serde_json::from_str(&other).unwrap();
-    sh(world.dir.path(), "cp -a it*/storage mount");
+    sh(world.dir.path(), "cp -a it*/volumes mount");
     let above = format!("--volumes-from {}/mount", world.dir.path().display());
     assert_fails(&world.transfer(Stage::Last, &above).await, "another volume");
     let named = format!("{above} {}/pvc-1_shop_db", above.replace(' ', " shop/db="));

@@ -209,6 +209,10 @@ impl World {
     async fn import(&self, flags: &str) -> Result<Report> {
         let mut flags = Flags::try_parse_from(flags.split_whitespace())?.placement;
         flags.volume_root.get_or_insert(self.root.path().into());
+        self.import_with(flags).await
+    }
+
+    async fn import_with(&self, flags: crate::PlacementFlags) -> Result<Report> {
         let volumes = crate::survey(&self.source, "source.invalid", Some(&self.member), &flags).await?;
         let mut report = Report::default();
         let mut volume = self.source.lock().volume.clone().unwrap();

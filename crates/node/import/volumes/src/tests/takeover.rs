@@ -27,6 +27,21 @@ async fn only_a_directory_that_the_source_could_delete_leaves_its_place() {
 }
 
 #[tokio::test]
+async fn directory_that_no_uninstaller_deletes_stays_on_its_disk() {
+    for (folder, is_beside) in [("volumes", true), ("storage", false)] {
+        let world = World::below("m1", folder);
+        if let Some(volume) = &mut world.source.lock().volume {
+            volume["metadata"]["annotations"][PROVISIONED_BY] = "rancher.io/local-path".into();
+            volume["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into();
+        }
+        for _ in 0..2 {
+            world.import_with(crate::PlacementFlags::default()).await.unwrap();
+            assert_eq!(world.has_path(&world.data.with_file_name("engenho/pvc-1")), is_beside);
+        }
+    }
+}
+
+#[tokio::test]
 async fn data_outlives_the_cleanup_of_the_source() {
     if is_skipped() {
         return;
