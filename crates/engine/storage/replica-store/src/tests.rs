@@ -7,6 +7,7 @@ mod full_disk;
 mod layer_crashes;
 mod layers;
 mod mark_ahead;
+mod reboots;
 mod repairs;
 mod scattered;
 mod snapshots;

@@ -43,6 +43,13 @@ impl Volume {
             self.close_view(&mut views, id)?;
         }
         let mut replica = self.turn(&self.replica)?;
+        if replica.as_ref().is_some_and(|machine| machine.awaits_comparison()) {
+            return Err(Refusal::NotReady.because(format!(
+                "this node has rebooted, and its copy was not yet compared with the others: start their machines, or \
+                 see `engenho volume status {}`",
+                self.name
+            )));
+        }
         let Some(machine) = replica.as_mut().filter(|machine| machine.is_current()) else {
             return Err(Refusal::NotReady.because(format!("this node has no in-sync replica of volume {}", self.name)));
         };

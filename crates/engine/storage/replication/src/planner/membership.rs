@@ -113,15 +113,15 @@ impl Planner<'_> {
             .write_set()
             .filter(|node| fault(node).is_some() && survivor.as_deref() != Some(node))
         {
-            if fault(node) == Some(Fault::Unreachable) && self.may_stay(node) {
-                continue;
-            }
             let is_compared = good(&node) || fault(node) == Some(Fault::RolledBack);
             if self.next.state_of(node) == Some(InSync)
                 && survivor.is_some()
                 && !(is_verified || is_compared || mutated!("trust-rebooted"))
             {
                 awaited.push((node, self.cause_of_loss(node, fault(node))));
+                continue;
+            }
+            if fault(node) == Some(Fault::Unreachable) && self.may_stay(node) {
                 continue;
             }
             self.set_state(node, Away);

@@ -399,6 +399,15 @@ fn rebooted_copy_waits_for_one_that_it_was_not_compared_with() {
 }
 
 #[test]
+fn idle_volume_names_the_wait_of_a_rebooted_copy_at_once() {
+    let mut volume = Volume::active();
+    volume.report_faults(&[("c", Fault::Unreachable)]);
+    let primary = volume.report("a").primary.as_mut().unwrap();
+    primary.rebooted.insert("a".to_owned());
+    assert!(volume.message().contains("engenho volume recover --from a"));
+}
+
+#[test]
 fn next_node_is_attached_once_the_holder_or_a_copy_confirms_the_end_of_the_lease() {
     for (witness, renewal_left_ms, attaches) in [("a", 1, true), ("c", 0, true), ("c", 1, false), ("b", 0, false)] {
         let mut volume = Volume::active();

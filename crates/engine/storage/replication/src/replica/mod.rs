@@ -93,7 +93,14 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Returns true if the image is crash consistent, and in sync according to the node's record.
+    /// Returns true if the image has been in no session since its host booted, and another in-sync copy could show that
+    /// it was rolled back.
+    pub fn awaits_comparison(&self) -> bool {
+        let is_rebooted = |image: &Image| image.metadata.boot_id != self.boot_id;
+        self.record.guarded && self.record.in_sync().count() > 1 && self.own_image().is_some_and(is_rebooted)
+    }
+
+    /// Returns true if the image is crash consistent, in sync according to the node's record, and not in doubt.
     pub fn is_current(&self) -> bool {
         let placement = self
             .record
@@ -101,6 +108,7 @@ impl<D: Disk> Replica<D> {
             .get(&self.node)
             .filter(|placement| placement.state == ReplicaState::InSync);
         self.record.phase == Phase::Active
+            && !self.awaits_comparison()
             && placement.zip(self.own_image()).is_some_and(|(placement, image)| {
                 image.metadata.complete
                     && image.metadata.instance == placement.instance
