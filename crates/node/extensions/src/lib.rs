@@ -2,6 +2,7 @@
 
 mod host_peer;
 mod level;
+mod switches;
 
 use std::sync::Arc;
 
@@ -41,6 +42,7 @@ pub fn all(member: &Member, images: Arc<dyn ImageAccess>, chain: ChainKinds) -> 
             Arc::new(engenho_caixa::Validation),
             Arc::new(engenho_helm::Admission(format_level.clone())),
             Arc::new(engenho_provisioner::Admission(format_level)),
+            Arc::new(switches::CurrentLeaders(member.clone())),
             Arc::new(host_peer::HostPeer),
             // After the others, so that an invalid object changes nothing.
             Arc::new(level::RequiredLevel(member.clone())),

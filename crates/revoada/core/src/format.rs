@@ -27,7 +27,7 @@ pub const STORAGE: u32 = 6;
 /// First level with release keys, which every binary of this level enforces.
 pub const RELEASE_KEYS: u32 = 6;
 
-/// First level with volume operations that the leader owns, repairs of snapshots, and nodes that fence their own pods.
+/// First level at which every leader continues a VolumeSwitch, snapshots are repaired, and nodes fence their own pods.
 pub const CUSTODY: u32 = 7;
 
 /// The level that a command raises a cluster to as a side effect. Only an operator's explicit request goes higher, so

@@ -3,8 +3,10 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use engenho_client::{Api, Client, DeleteOptions, Patch, Preconditions, Selector};
+use engenho_client::{Api, Client, DeleteOptions, Patch, Payload, Preconditions, Selector};
 use engenho_volume_api::{ClaimRef, SavedBinding, SwitchCommit, SwitchPhase, SwitchSpec, VolumeSwitch};
+use http::Method;
+use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -36,6 +38,31 @@ pub async fn list(client: &Client) -> Result<Vec<VolumeSwitch>, VolumeError> {
         }
     })
     .await
+}
+
+/// Asks whether a switch would be admitted, before a command changes anything.
+///
+/// # Errors
+/// A member of an earlier release would refuse or ignore it, or the request failed.
+pub async fn check_admission(client: &Client) -> Result<(), VolumeError> {
+    let version = VolumeSwitch::API_VERSION;
+    let path = format!("/apis/{version}/{}?dryRun=All", VolumeSwitch::URL_PATH_SEGMENT);
+    let probe =
+        json!({"apiVersion": version, "kind": VolumeSwitch::KIND, "metadata": {"generateName": "check-"}, "spec": {}});
+    let created = client.request(Method::POST, &path, Some(Payload::Json(probe.to_string())));
+    require_kind(created).await.map(drop)
+}
+
+/// Awaits the creation of a VolumeSwitch.
+async fn require_kind<T>(create: impl Future<Output = engenho_client::Result<T>>) -> Result<T, VolumeError> {
+    let created = with_timeout(async {
+        match create.await {
+            Err(error) if error.is_not_found() => Ok(None),
+            created => created.map(Some),
+        }
+    });
+    let unknown = || VolumeError::Invalid(format!("the API server does not know VolumeSwitches: {UPGRADE}"));
+    created.await?.ok_or_else(unknown)
 }
 
 /// Has the leader create `new`, in place of `old` if there is one, and waits until it is bound. No data is deleted.
@@ -92,14 +119,7 @@ impl Switch {
         let mut object = Box::<VolumeSwitch>::default();
         object.metadata.name = Some(name.to_owned());
         object.spec = spec;
-        let created = with_timeout(async {
-            match api.create(&object).await {
-                Err(error) if error.is_not_found() => Ok(None),
-                created => created.map(Some),
-            }
-        });
-        let unknown = || VolumeError::Invalid(format!("the API server does not know VolumeSwitches: {UPGRADE}"));
-        let switch = Self::existing(client, created.await?.ok_or_else(unknown)?);
+        let switch = Self::existing(client, require_kind(api.create(&object)).await?);
         let is_answered = |now: &VolumeSwitch| now.status.phase == SwitchPhase::Copying || now.has_ended();
         let answer = switch.renewing(switch.until(is_answered)).await;
         if matches!(&answer, Ok(Some(now)) if !now.has_ended()) {

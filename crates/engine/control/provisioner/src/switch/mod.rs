@@ -18,6 +18,7 @@ use engenho_volumes::storage::{annotate, is_terminating, name, remove_annotation
 use engenho_volumes::users::is_terminated;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use parking_lot::Mutex;
+use revoada_core::format::CUSTODY;
 use tokio::time::Instant;
 
 use self::plan::{Binding, Commit, Disposal, Step, View};
@@ -35,6 +36,8 @@ pub(crate) struct Switches {
     cluster: Arc<Cluster>,
     /// The resourceVersion of each switch, and the time at which this leader first saw it. No wall clock is involved.
     seen: Mutex<BTreeMap<String, (Option<String>, Instant)>>,
+    /// The UID of each switch that this leader has followed from its first phase.
+    followed: Mutex<BTreeMap<String, Option<String>>>,
 }
 
 fn all_keys(cache: &Cache) -> Vec<Key> {
@@ -97,6 +100,7 @@ impl Switches {
         Self {
             cluster,
             seen: Mutex::default(),
+            followed: Mutex::default(),
         }
     }
 
@@ -110,6 +114,16 @@ impl Switches {
                 false
             }
         }
+    }
+
+    /// Below the format level of switches, any earlier leader may have been one that does not know them.
+    fn is_unattended(&self, switch: &VolumeSwitch) -> bool {
+        let uid = &switch.metadata.uid;
+        let mut followed = self.followed.lock();
+        if switch.status.phase == SwitchPhase::Pending {
+            followed.insert(switch.name().to_owned(), uid.clone());
+        }
+        followed.get(switch.name()) != Some(uid) && self.cluster.context.deps.members.format_level() < CUSTODY
     }
 
     /// Reads an object whose absence matters.
@@ -220,6 +234,7 @@ impl Switches {
             has_namespace: namespace.is_some_and(|namespace| !is_terminating(&namespace.metadata)),
             is_expired: self.is_expired(switch),
             is_rewound: !["", incarnation].contains(&switch.status.incarnation.as_str()),
+            is_unattended: self.is_unattended(switch),
             keeps_claims: cluster.keeps_claims(),
         };
         let mut next = switch.clone();
@@ -305,6 +320,7 @@ impl Reconciler for Switches {
         let volume = cluster.cache.get::<PersistentVolume>(key);
         let Some(switch) = cluster.cache.get::<Switch>(key) else {
             self.seen.lock().remove(&*key.name);
+            self.followed.lock().remove(&*key.name);
             return Box::pin(self.remove_stray_hold(volume))
                 .await
                 .map(|()| Requeue::OnChange);

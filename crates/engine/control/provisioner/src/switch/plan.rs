@@ -59,6 +59,8 @@ pub(super) struct View<'a> {
     pub is_expired: bool,
     /// Whether the cluster was restored or recovered since it accepted the switch.
     pub is_rewound: bool,
+    /// Whether a release that ignores switches and holds may have led since the switch was accepted.
+    pub is_unattended: bool,
     /// Whether the cluster has DeletedClaims.
     pub keeps_claims: bool,
 }
@@ -118,6 +120,9 @@ pub(super) fn next(view: &View<'_>) -> Step {
     match (view.switch.status.phase, view.commit) {
         (SwitchPhase::Pending, _) => accept(view),
         (SwitchPhase::Copying, _) => await_commit(view),
+        (SwitchPhase::Switching, Some(commit)) if may_be_overtaken(view, commit) => {
+            Step::Undo(SwitchPhase::RollingBack, UNATTENDED.to_owned())
+        }
         (SwitchPhase::Switching, Some(commit)) => match &commit.new.claim {
             Some(claim) => replace_claim(view, &commit.new.volume, claim),
             None => replace_volume(view, &commit.new.volume),
@@ -127,6 +132,14 @@ pub(super) fn next(view: &View<'_>) -> Step {
         (SwitchPhase::Cancelling, _) => cancel(view),
         _ => Step::Wait("its commit cannot be decoded".to_owned()),
     }
+}
+
+/// Returns whether pods may have written to the old volume since the commit. None starts on a claim that is being
+/// deleted. After a restore of the cluster, it is the new volume that may have later writes.
+fn may_be_overtaken(view: &View<'_>, commit: &Commit) -> bool {
+    let claim = view.old().and_then(|old| view.claim_of(old));
+    let was_usable = claim.is_some_and(|claim| commit.new.claim.is_none() || !is_terminating(&claim.metadata));
+    view.is_unattended && !view.is_rewound && was_usable
 }
 
 /// Returns the step that ends a switch whose next object the API server refuses, once that has lasted.
@@ -150,6 +163,8 @@ fn obstacle(view: &View<'_>) -> Option<&'static str> {
         Some("it was cancelled")
     } else if view.is_rewound {
         Some("the cluster was restored or recovered")
+    } else if view.is_unattended {
+        Some(UNATTENDED)
     } else if (view.named.is_some() && view.old().is_none()) || view.is_reverted {
         Some("another operation has replaced the PersistentVolume")
     } else if view.is_move() && !wanted.is_empty() && !view.claim.is_some_and(is_same) {
@@ -189,6 +204,7 @@ fn accept(view: &View<'_>) -> Step {
     }
 }
 
+const UNATTENDED: &str = "the leader changed before `engenho upgrade finalize`; repeat the command";
 const HOLD_LOST: &str = "the annotation that keeps pods from the old volume was removed";
 
 fn await_commit(view: &View<'_>) -> Step {
@@ -397,6 +413,8 @@ fn roll_back(view: &View<'_>, commit: &Commit) -> Step {
     let former = commit.former.as_ref();
     if commit.new.claim.is_none() {
         return match (view.named, former) {
+            (Some(old), _) if view.old().is_some() && is_terminating(&old.metadata) => remove_volume(old),
+            _ if view.old().is_some() => done(),
             // A creation whose response was lost has taken effect.
             (Some(live), _) if has_same_data(live, &commit.new.volume) => Step::Enter(SwitchPhase::Switching),
             (None, Some(former)) if view.claim_of(&former.volume).is_some() => {
@@ -470,4 +488,75 @@ fn cancel(view: &View<'_>) -> Step {
         Verdict::Keep(_) | Verdict::Refuse => ("its copy is kept: see `engenho volume list`", Disposal::None),
     };
     Step::End(SwitchPhase::Undone, note.to_owned(), disposal)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    /// Returns the next step of a move whose earlier leader may have been followed by one of 0.4.0.
+    fn unattended_step(phase: &str, replaces_claim: bool, is_deleting: bool) -> Step {
+        let deleted = is_deleting.then_some("2026-01-01T00:00:00Z");
+        let volume = |name: &str, path: &str, deleted: Option<&str>| -> PersistentVolume {
+            let metadata = json!({"name": name, "uid": path, "deletionTimestamp": deleted,
+                "finalizers": [VOLUME_PROTECTION], "annotations": {VolumeSwitch::HOLD_ANNOTATION: "true"}});
+            let spec = json!({"local": {"path": path}, "persistentVolumeReclaimPolicy": RETAIN,
+                "claimRef": {"namespace": "shop", "name": "data", "uid": "c"}});
+            from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+        };
+        let old = volume("old", "/old", deleted.filter(|_| !replaces_claim));
+        let metadata = json!({"namespace": "shop", "name": "data", "uid": "c",
+            "deletionTimestamp": deleted.filter(|_| replaces_claim)});
+        let claim: PersistentVolumeClaim =
+            from_value(json!({"metadata": metadata, "spec": {"volumeName": "old"}})).unwrap();
+        let spec = json!({"operation": "Move", "replaces": "/old", "claim": {"namespace": "shop", "name": "data", "uid": "c"}});
+        let switch = json!({"metadata": {"name": "old"}, "spec": spec, "status": {"phase": phase}});
+        let commit = Commit {
+            new: Binding {
+                volume: volume(if replaces_claim { "new" } else { "old" }, "/new", None),
+                claim: replaces_claim.then(|| claim.clone()),
+            },
+            former: None,
+        };
+        next(&View {
+            switch: &from_value(switch).unwrap(),
+            commit: Some(&commit),
+            named: Some(&old),
+            new: None,
+            claim: Some(&claim),
+            pods: Vec::new(),
+            old_volume: None,
+            new_volume: None,
+            new_copies: 1,
+            is_copy_used: false,
+            is_reverted: false,
+            has_namespace: true,
+            is_expired: false,
+            is_rewound: false,
+            is_unattended: true,
+            keeps_claims: true,
+        })
+    }
+
+    #[test]
+    fn unattended_switch_is_undone_while_pods_could_use_the_old_volume() {
+        for replaces_claim in [false, true] {
+            let step = |phase| unattended_step(phase, replaces_claim, false);
+            assert!(matches!(step("Copying"), Step::Undo(SwitchPhase::Cancelling, _)));
+            assert!(matches!(step("Switching"), Step::Undo(SwitchPhase::RollingBack, _)));
+            assert!(matches!(step("RollingBack"), Step::Undo(SwitchPhase::Cancelling, _)));
+        }
+        assert!(matches!(
+            unattended_step("Switching", true, true),
+            Step::CreateVolume(_)
+        ));
+        // A PersistentVolume that is being deleted still mounts. It is created again.
+        assert!(matches!(unattended_step("Switching", false, true), Step::Undo(..)));
+        assert!(matches!(
+            unattended_step("RollingBack", false, true),
+            Step::UpdateVolume(_)
+        ));
+    }
 }

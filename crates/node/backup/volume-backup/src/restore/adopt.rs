@@ -65,6 +65,7 @@ impl LocalNode {
             may_replace,
         };
         let lock = Box::pin(self.lock_imports(Some(name))).await?;
+        engenho_mounts::switch::check_admission(&self.client).await?;
         if let Some(entry) = self.entry(name).await? {
             return Box::pin(self.adopt_image(&lock, &entry, &request)).await;
         }

@@ -53,6 +53,7 @@ impl LocalNode {
         may_replace: bool,
     ) -> Result<(String, Option<String>)> {
         self.check_storage().await?;
+        engenho_mounts::switch::check_admission(&self.client).await?;
         let name = format!("restored-{:032x}", fastrand::u128(..));
         if binding.claim.metadata.uid.is_none() {
             self.reserve(binding, &name).await?;

@@ -40,6 +40,8 @@ impl Server {
             return Err(500);
         }
         let reply = match method {
+            // A dry run.
+            "POST" if body["metadata"]["generateName"].is_string() => return Ok(body),
             "GET"
                 if ["/nodes", "/pods", "volumes", "switches"]
                     .iter()
