@@ -36,7 +36,11 @@ pub fn record_former_claims(old: &PersistentVolume, new: &mut PersistentVolume) 
         .spec
         .as_ref()
         .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
-    let uids = Vec::from_iter(owner.into_iter().chain(former_claims(old)).take(FORMER_CLAIMS_MAX));
+    let mut uids = Vec::from_iter(owner.into_iter().chain(former_claims(old)));
+    // The last is the data's identity.
+    if uids.len() > FORMER_CLAIMS_MAX {
+        uids.drain(FORMER_CLAIMS_MAX - 1..uids.len() - 1);
+    }
     if !uids.is_empty() {
         let annotations = new.metadata.annotations.get_or_insert_default();
         annotations.insert(FORMER_CLAIMS.to_owned(), uids.join(","));

@@ -4,11 +4,13 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use foundation::ordered::Order;
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{FileType, Id};
 
 use crate::error::{Error, Result};
+use crate::lock::Access;
 use crate::repository::{Repository, Snapshot};
 use crate::storage::{file_name, hash, hex};
 use crate::{cipher, parallel};
@@ -37,6 +39,17 @@ impl Repository {
         let id = id.parse::<Id>().map_err(|_| missing())?;
         let content = self.storage.read_verified(&file_name(FileType::Snapshot, &id), &id)?;
         self.storage.write(&label_name(&id), content.ok_or_else(missing)?)
+    }
+
+    /// Writes the file of the snapshot with this full ID again, from its label. Returns false if it has no intact label.
+    pub fn repair_snapshot(&self, id: &str) -> Result<bool> {
+        let id = id.parse::<Id>().map_err(|_| Error::NoSnapshot { id: id.to_owned() })?;
+        let _lock = self.lock(Access::Shared)?;
+        let Some(content) = self.intact_label(id)? else {
+            return Ok(false);
+        };
+        self.storage.write(&file_name(FileType::Snapshot, &id), content)?;
+        Ok(true)
     }
 
     /// Returns the readable snapshots, oldest first, and the others.
@@ -68,9 +81,13 @@ impl Repository {
         Ok(self.storage.list(FOLDER)?.into_iter().map(|(id, _)| id).collect())
     }
 
-    fn read_label(&self, id: Id) -> Result<Option<Snapshot>> {
+    fn intact_label(&self, id: Id) -> Result<Option<Bytes>> {
         let content = self.storage.read_verified(&label_name(&id), &id)?;
-        let intact = content.filter(|content| hash(content) == id);
+        Ok(content.filter(|content| hash(content) == id))
+    }
+
+    fn read_label(&self, id: Id) -> Result<Option<Snapshot>> {
+        let intact = self.intact_label(id)?;
         let file = intact.and_then(|content| cipher::decrypt::<SnapshotFile>(&self.key, &content));
         Ok(file.map(|mut file| {
             file.id = id.into();

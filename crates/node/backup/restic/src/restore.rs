@@ -135,6 +135,14 @@ fn file_name(node: &Node) -> Result<OsString> {
     Ok(name)
 }
 
+/// Adds the file to the error for lost content, which remains [damage](Error::is_damage).
+fn lost_in(file: &Path, error: Error) -> Error {
+    match error {
+        Error::Format(cause) => Error::Format(format!("{cause}, so {file:?} is incomplete")),
+        error => error,
+    }
+}
+
 /// File content that has yet to be written.
 #[derive(Default)]
 struct Batch {
@@ -218,7 +226,7 @@ impl Writer<'_> {
             targets.push((batch.files.len() - 1, offset as usize));
             batch.writes += 1;
             let bytes = self.reader.data_bytes(id);
-            offset += bytes.map_err(|error| Error::file("restore", relative, error))?;
+            offset += bytes.map_err(|error| lost_in(relative, error))?;
         }
         file.set_len(offset)
             .map_err(|error| Error::file("restore", relative, error))
@@ -237,7 +245,7 @@ impl Writer<'_> {
             }
             for (file, offset) in batch.targets.get(&id).into_iter().flatten() {
                 let relative = &batch.files[*file];
-                let lost = || Error::file("restore", relative, self.reader.loss(BlobType::Data, id));
+                let lost = || lost_in(relative, self.reader.loss(BlobType::Data, id));
                 let content = content.ok_or_else(lost)?;
                 self.at(relative, open)
                     .and_then(|file| write_sparse(&file, *offset, content))

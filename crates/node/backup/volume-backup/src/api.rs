@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use engenho_client::{Client, Kind};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -22,7 +22,12 @@ pub(crate) fn call<'a, T: Send + 'a>(
     let timed = tokio::time::timeout(REQUEST_DEADLINE, request);
     Box::pin(timed.map(move |result| {
         let result = result.with_context(|| format!("failed to {action} in time: check `engenho status`"))?;
-        result.with_context(|| format!("failed to {action}"))
+        match result {
+            Err(error) if error.code() == Some(503) => {
+                bail!("failed to {action} ({error}): run `engenho status`, and try again once the cluster has a quorum")
+            }
+            result => result.with_context(|| format!("failed to {action}")),
+        }
     }))
 }
 

@@ -17,6 +17,7 @@ use crate::{ClaimName, now_ms};
 const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 /// Number of backups that an error offers.
 const OFFERED_MAX: usize = 3;
+const REPAIR: &str = "run `engenho volume check --read-data --repair`";
 
 /// The backups of a repository, including those whose snapshot file cannot be read.
 #[derive(Debug, Clone, Default)]
@@ -25,6 +26,12 @@ pub struct Catalog {
     pub backups: Vec<Backup>,
     /// IDs of the damaged snapshots of which nothing is known. Each may be the newest backup of any claim.
     pub unlabelled: Vec<String>,
+}
+
+/// Returns whether a backup is of a claim's present data. `line` is as in [`Catalog::choose`].
+pub(crate) fn continues(line: &[String], backup: &Backup) -> bool {
+    // An older release has recorded only the claim.
+    line.contains(&backup.source.claim_uid) && (backup.version.is_none() || line.last() == Some(&backup.source.line))
 }
 
 impl Catalog {
@@ -50,7 +57,10 @@ impl Catalog {
         }
         // restic and older releases leave the labels of expired backups behind.
         missing.retain(|lost| {
-            let is_later = |other: &Backup| other.source.claim == lost.source.claim && other.rank() > lost.rank();
+            let is_later = |other: &Backup| {
+                (&other.source.cluster, &other.source.claim) == (&lost.source.cluster, &lost.source.claim)
+                    && other.rank() > lost.rank()
+            };
             !backups.iter().any(is_later)
         });
         backups.append(&mut missing);
@@ -101,20 +111,25 @@ impl Catalog {
 
     /// Returns the advice that names a claim's newest backups, except the one with this ID.
     pub fn choices(&self, claim: &ClaimName, except: &str) -> String {
+        self.offers(claim, except)
+            .unwrap_or_else(|| format!("{REPAIR}, or use another repository"))
+    }
+
+    fn offers(&self, claim: &ClaimName, except: &str) -> Option<String> {
         let is_offered = |backup: &&Backup| backup.source.claim == *claim && !backup.is_damaged && backup.id != except;
         let offered = self.backups.iter().rev().filter(is_offered).take(OFFERED_MAX);
         let texts = Vec::from_iter(offered.map(|backup| format!("{:.8} of {}", backup.id, rfc3339(backup.time_ms))));
-        if texts.is_empty() {
-            return "run `engenho volume check --read-data --repair`, or use another repository".to_owned();
-        }
-        format!(
-            "choose a backup with --backup ({}), or run `engenho volume backups {claim}` for all",
-            texts.join(", ")
-        )
+        (!texts.is_empty()).then(|| {
+            format!(
+                "choose a backup with --backup ({}), or run `engenho volume backups {claim}` for all",
+                texts.join(", ")
+            )
+        })
     }
 
     /// Returns the backup of `claim` with this ID, or else its newest. `line` has the UIDs of the present claim and of
-    /// those that had its data. Another cluster's backup is chosen only if there is no doubt.
+    /// those that had its data, and ends with the data's identity. Another cluster's backup is chosen only if there is
+    /// no doubt.
     pub fn choose(&self, cluster: &str, claim: &ClaimName, line: &[String], id: Option<&str>) -> Result<&Backup> {
         let backup = match id {
             Some(id) => self.named(claim, id)?,
@@ -125,7 +140,8 @@ impl Catalog {
             "the snapshot file of backup {:.8} of {claim}, from {}, is damaged or missing: {}",
             backup.id,
             rfc3339(backup.time_ms),
-            self.choices(claim, "")
+            self.offers(claim, "")
+                .map_or_else(|| REPAIR.to_owned(), |offers| format!("{REPAIR}, or {offers}"))
         );
         if let Some(format) = &backup.unknown_format {
             bail!(
@@ -182,6 +198,12 @@ impl Catalog {
                 newest.id
             );
         }
+        // A line that the claim does not know is one that it got after the snapshot from which the cluster was restored.
+        ensure!(
+            !line.contains(&newest.source.line) || line.last() == Some(&newest.source.line) || newest.version.is_none(),
+            "{claim} was restored from other data after its newest backup {:.8}, and has had no backup since: {advice}",
+            newest.id
+        );
         // Without a version, such a backup would pass for the newest until its date.
         let horizon_ms = now_ms() + CLOCK_SKEW_MS_MAX;
         let is_dated = newest.version.is_some() || newest.time_ms <= horizon_ms;
@@ -267,6 +289,36 @@ mod tests {
         let error = newest(&of(&later), &["u"]).unwrap_err().to_string();
         assert!(error.contains("the newer backup 2"), "{error}");
         assert_eq!(newest(&of(&later), &["created-again"]).unwrap(), "2");
+    }
+
+    #[test]
+    fn missing_backup_is_not_hidden_by_a_later_one_of_another_cluster() {
+        let present = [snapshot(1, 1, ""), snapshot(3, 1, "cluster=d")];
+        let all = catalog(&present, vec![Unreadable::Missing(snapshot(2, 1, ""))]);
+        let error = newest(&all, &["u"]).unwrap_err().to_string();
+        assert!(error.contains("missing") && error.contains("--repair"), "{error}");
+    }
+
+    #[test]
+    fn backup_of_replaced_data_is_not_taken_for_the_newest() {
+        let blank = |second, line: &str| {
+            let mut made = snapshot(second, 1, "claim-uid=new");
+            made.tags.insert(0, format!("line={line}"));
+            made.tags.push(format!("version={second}000"));
+            made
+        };
+        let mut all = vec![snapshot(1, 1, ""), blank(2, "new")];
+        let before = catalog(&all, Vec::new());
+        assert_eq!(newest(&before, &["new"]).unwrap(), "2");
+        let restored = ["new".to_owned(), "u".to_owned()];
+        assert!(continues(&restored, &before.backups[0]) && !continues(&restored, &before.backups[1]));
+        let error = newest(&before, &["new", "u"]).unwrap_err().to_string();
+        assert!(error.contains("restored from other data"), "{error}");
+
+        all.push(blank(3, "u"));
+        for line in [&["new", "u"][..], &["new"]] {
+            assert_eq!(newest(&catalog(&all, Vec::new()), line).unwrap(), "3");
+        }
     }
 
     #[test]

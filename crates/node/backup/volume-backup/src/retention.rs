@@ -24,10 +24,16 @@ fn last_good<'a>(repository: &Repository, catalog: &'a Catalog, ids: &[String]) 
     let mut lines = BTreeMap::<_, Vec<&Backup>>::new();
     for backup in doomed {
         let source = &backup.source;
-        let key = (&source.cluster, &source.claim, &source.line, backup.bytes > 0);
+        let key = (
+            &source.cluster,
+            &source.claim,
+            &source.line,
+            backup.bytes > 0,
+            backup.may_be_torn,
+        );
         lines.entry(key).or_default().push(backup);
     }
-    'lines: for ((cluster, claim, line, has_data), doomed) in lines {
+    'lines: for ((cluster, claim, line, has_data, may_be_torn), doomed) in lines {
         let Some(newest) = doomed.last() else { continue };
         let uids = [line.clone(), newest.source.claim_uid.clone()];
         let mut candidates = remaining.clone();
@@ -35,6 +41,7 @@ fn last_good<'a>(repository: &Repository, catalog: &'a Catalog, ids: &[String]) 
             (&other.source.cluster, &other.source.claim) == (cluster, claim)
                 && other.source.is_of(&uids)
                 && (other.bytes > 0 || !has_data)
+                && (!other.may_be_torn || may_be_torn)
         });
         // The closest version shares the most data, which need not be read.
         candidates.order_by_key(|other| other.rank().abs_diff(newest.rank()));
@@ -203,6 +210,25 @@ mod tests {
         assert_eq!(expired(all(), 2, None, &[]), ["1", "0"]);
         assert_eq!(expired(all(), 2, None, &["2"]), ["0"]);
         assert_eq!(expired(all(), 2, None, &["1", "2"]), ["1"]);
+    }
+
+    #[test]
+    fn backup_that_may_be_torn_does_not_replace_one_of_one_moment() {
+        let home = tempfile::tempdir().unwrap();
+        let config = crate::config::tests::config_in(&home, "secret");
+        let repository = config.open_for_backups(&Default::default(), true).unwrap();
+        let [torn, whole] = [crate::catalog::WITH_WRITER, "version=1"].map(|tag| {
+            let request = BackupRequest {
+                path: "/shop/data".into(),
+                tags: [source().tags(false), vec![tag.to_owned()]].concat(),
+                ..BackupRequest::default()
+            };
+            let saved = repository.backup_file(&config.passphrase_file, "file", &request);
+            saved.unwrap().snapshot.id
+        });
+        let catalog = Catalog::read(&repository).unwrap();
+        let may_forget = |id| check_forget(&repository, &catalog, &[id], Consent::Implied, "").is_ok();
+        assert!(may_forget(torn) && !may_forget(whole));
     }
 
     #[test]

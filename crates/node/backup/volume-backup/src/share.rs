@@ -87,7 +87,7 @@ impl Room {
 
 /// Frees the data of refused and forgotten backups. If that fails, a later backup tries again. Blocks.
 pub(crate) fn reclaim(repository: &Repository) {
-    if let Err(error) = repository.prune() {
+    if let Err(error) = crate::transfer::prune(repository) {
         tracing::info!(%error, "failed to free the unused space of a backup repository");
     }
 }

@@ -426,15 +426,20 @@ pub(crate) fn ask<T: DeserializeOwned>(data_dir: &Path, request: &Request) -> Re
 
 /// Frees the space of deleted backups. Returns false if the repository is in use.
 pub fn prune(repository: &Repository) -> Result<bool> {
-    match repository.prune() {
-        Ok(()) => Ok(true),
-        Err(Error::Locked { .. }) => Ok(false),
-        Err(Error::Format(cause) | Error::LostPack { name: cause }) => bail!(
-            "no space is freed while the repository is damaged ({cause}): run \
-             `engenho volume check --read-data --repair`, and `engenho volume forget` for each backup that it names"
-        ),
-        Err(error) => Err(error.into()),
-    }
+    // A prune would delete the data of a missing snapshot, and the label that keeps an older one from passing for it.
+    let cause = match Catalog::read(repository)?.damaged().first() {
+        Some(id) => format!("the snapshot file of backup {id:.8} is damaged or missing"),
+        None => match repository.prune() {
+            Ok(()) => return Ok(true),
+            Err(Error::Locked { .. }) => return Ok(false),
+            Err(Error::Format(cause) | Error::LostPack { name: cause }) => cause,
+            Err(error) => return Err(error.into()),
+        },
+    };
+    bail!(
+        "no space is freed while the repository is damaged ({cause}): run \
+         `engenho volume check --read-data --repair`, and `engenho volume forget` for each backup that it names"
+    )
 }
 
 fn connect(data_dir: &Path) -> Result<BufReader<UnixStream>> {

@@ -64,6 +64,9 @@ pub struct Checked {
     /// The changes of the repair.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repair: Option<RepairReport>,
+    /// IDs of the backups whose snapshot file the repair has written again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub repaired_snapshots: Vec<String>,
     /// True if a running member has recorded the result.
     pub recorded: bool,
 }
@@ -72,7 +75,8 @@ impl Checked {
     /// Returns the result as lines of text.
     pub fn lines(&self) -> Vec<String> {
         let report = &self.report;
-        let mut lines = Vec::new();
+        let repaired = self.repaired_snapshots.iter();
+        let mut lines = Vec::from_iter(repaired.map(|id| format!("repaired the snapshot file of backup {id:.8}")));
         if let Some(repair) = &self.repair {
             lines.push(format!(
                 "repaired the index: added {} packs, dropped {}, salvaged {} blobs and lost {}",
@@ -111,11 +115,18 @@ impl Checked {
     }
 }
 
-/// Checks a repository, and with `may_repair` repairs its index. A member in `data_dir` records the result.
+/// Checks a repository, and with `may_repair` repairs its index and snapshot files. A member in `data_dir` records the
+/// result.
 pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, may_repair: bool) -> Result<Checked> {
     let repository = config.open()?;
+    let mut repaired_snapshots = Vec::new();
     if may_repair {
         transfer::require_holder(data_dir, &repository)?;
+        for id in Catalog::read(&repository)?.damaged() {
+            if repository.repair_snapshot(&id)? {
+                repaired_snapshots.push(id);
+            }
+        }
     }
     let options = CheckOptions::new(read_data);
     // A backup that arrives during the check may not be covered by it.
@@ -160,6 +171,7 @@ pub fn check(data_dir: &Path, config: &RepositoryConfig, read_data: ReadData, ma
         recorded: record(data_dir, findings),
         report,
         repair,
+        repaired_snapshots,
     })
 }
 
@@ -416,6 +428,36 @@ mod tests {
         assert!(error.to_string().contains("could write"), "{error}");
         let found = read_back(&repository, &ReadBack::after(0, 1, vec![(0, saved.snapshot.id)])).unwrap();
         assert!(found.verified.is_empty() && found.damage.is_none());
+    }
+
+    #[test]
+    fn backup_with_a_missing_or_damaged_snapshot_file_outlives_a_prune_and_is_repaired() {
+        let home = tempfile::tempdir().unwrap();
+        let config = crate::config::tests::config_in(&home, "secret");
+        let request = BackupRequest {
+            path: "/shop/data".into(),
+            tags: crate::catalog::tests::source().tags(false),
+            ..BackupRequest::default()
+        };
+        let repository = config.open_for_backups(&Default::default(), true).unwrap();
+        let saved = repository.backup_file(&config.passphrase_file, "file", &request);
+        let id = saved.unwrap().snapshot.id;
+        repository.label(&id).unwrap();
+        let file = Path::new(&config.location).join("snapshots").join(&id);
+        for is_missing in [true, false] {
+            fs::remove_file(&file).unwrap();
+            if !is_missing {
+                fs::write(&file, "damage").unwrap();
+            }
+            let error = transfer::prune(&repository).unwrap_err().to_string();
+            assert!(error.contains(&id[..8]), "{error}");
+            let checked = check(home.path(), &config, ReadData::All, true).unwrap();
+            assert!(
+                checked.intact && checked.repaired_snapshots == [id.as_str()],
+                "{checked:?}"
+            );
+        }
+        assert!(transfer::prune(&repository).unwrap());
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod class;
 mod copies;
 mod deleted;
 mod local_path;
+mod persistent_volume;
 mod snapshot;
 
 use engenho_volume_api::Volume;

@@ -85,8 +85,15 @@ fn flipped_bit_is_found_by_one_part_and_healed_by_a_repair_and_a_backup() {
     let error = fixture.repository.verify(&snapshot.id).unwrap_err().to_string();
     assert!(error.contains(&pack), "{error}");
     fixture.repository.verify(&empty.id).unwrap();
+    let assert_restore_finds_damage = || {
+        let target = TempDir::new().unwrap();
+        let error = fixture.repository.restore(&snapshot.id, target.path()).unwrap_err();
+        assert!(error.is_damage() && error.to_string().contains("file-"), "{error}");
+    };
+    assert_restore_finds_damage();
 
     let repaired = fixture.repository.repair_index().unwrap();
+    assert_restore_finds_damage();
     assert_eq!((repaired.salvaged_blobs, repaired.lost_blobs), (4, 1));
     assert_eq!(fixture.check(ReadData::All).damaged_snapshots, [snapshot.id.as_str()]);
     assert!(fixture.warnings_of_backup(&snapshot).is_empty());

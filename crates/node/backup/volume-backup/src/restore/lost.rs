@@ -60,6 +60,7 @@ impl History {
     /// Returns whether the claim's newest backup may have data.
     fn may_have_data(&self) -> bool {
         match self.catalog.backups.last() {
+            _ if !self.catalog.unlabelled.is_empty() => true,
             Some(newest) => newest.bytes > 0 || !newest.source.is_of(&self.line),
             None => false,
         }
@@ -163,6 +164,19 @@ mod tests {
                 .contains(advice)
         );
         assert!(plan(&all, &["new"], Condition::Empty).skipped[0].1.contains(advice));
+    }
+
+    #[test]
+    fn empty_claim_is_not_skipped_while_an_unreadable_backup_may_be_its_own() {
+        let catalog = Catalog {
+            unlabelled: vec!["unreadable".into()],
+            ..Catalog::default()
+        };
+        let claim = backup().source.claim;
+        let history = History::of(&catalog, "c", &claim, vec!["u".into()]);
+        let mut lost = LostClaims::default();
+        lost.add(claim, Ok(Condition::Empty), &history, "c");
+        assert!(lost.skipped.is_empty() && lost.failed.len() == 1);
     }
 
     #[test]

@@ -145,17 +145,17 @@ impl Binding {
         Ok(())
     }
 
-    /// Returns the UIDs of the claim, and of the claims that had its data before.
+    /// Returns the UIDs of the claim, and of the claims that had its data before. The last is the data's identity.
     fn line(&self) -> Vec<String> {
         let volume = self.volume.as_deref().filter(|_| self.require_own_volume().is_ok());
         let former = volume.into_iter().flat_map(former_claims).map(str::to_owned);
-        former.chain(self.claim.uid()).collect()
+        self.claim.uid().into_iter().chain(former).collect()
     }
 
-    /// Makes the claim's PersistentVolume continue the line of a backup. A copy under another name begins a new one.
+    /// Makes the claim's PersistentVolume continue the line of a backup, in place of that of its former data.
     fn continue_line(&self, volume: &mut PersistentVolume, backup: &Backup) {
         let source = &backup.source;
-        if source.claim == self.name && self.claim.metadata.uid.as_ref() != Some(&source.claim_uid) {
+        if !crate::lineage::continues(&self.line(), backup) {
             record_restored_claims(volume, &[&source.claim_uid, &source.line]);
         }
     }

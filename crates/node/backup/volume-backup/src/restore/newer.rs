@@ -14,6 +14,7 @@ use super::{Binding, LocalNode, blocking, is_retained};
 use crate::catalog::Backup;
 use crate::notice::Notice;
 use crate::orphans::{self, Orphan, UNKNOWN_MS};
+use crate::service::duty::Peer;
 use crate::{api, lifecycle, unix_ms};
 
 /// The objects that decide whether the cluster uses an image or a directory.
@@ -126,6 +127,30 @@ impl Objects {
         found.order_by(|(_, a), (_, b)| b.changed_ms.cmp(&a.changed_ms));
         found
     }
+
+    /// Returns the volume that the backup was made of, if the claim has none and that volume's node cannot report it.
+    /// A claim that is newer than the snapshot of a restored cluster has its data there.
+    fn unreported(&self, own_node: &str, subject: &Subject<'_>) -> Option<Newer> {
+        let Backup { id, source, .. } = subject.backup;
+        let mut volumes = self.persistent_volumes.iter();
+        let is_bound = volumes.any(|it| phase(it) == "Bound" && claim_of(it).as_ref() == Some(&subject.claim));
+        let node = self.nodes.iter().map(Peer::of).find(|peer| peer.name == source.node)?;
+        // The generation of a directory is a number.
+        let name = match source.generation.parse::<u128>() {
+            Ok(_) => &source.volume,
+            Err(_) => &source.generation,
+        };
+        (!is_bound && !node.is_ready && node.name != own_node).then(|| Newer {
+            command: format!(
+                "`engenho volume adopt {name} {}` on node {} once that is ready",
+                subject.claim, node.name
+            ),
+            description: format!(
+                "backup {id:.8} was made on node {}, which may have newer data, and is neither ready nor expelled",
+                node.name
+            ),
+        })
+    }
 }
 
 fn phase(volume: &PersistentVolume) -> &str {
@@ -196,7 +221,8 @@ impl LocalNode {
         let deleted = lifecycle::list(&self.client).await?;
         found.retain(|(_, copy)| deleted.iter().all(|kept| kept.name() != copy.name));
         if found.is_empty() {
-            return Box::pin(self.newer_kept(&objects, &deleted, &subject)).await;
+            let kept = Box::pin(self.newer_kept(&objects, &deleted, &subject)).await?;
+            return Ok(kept.or_else(|| objects.unreported(&self.node, &subject)));
         }
         let describe = |(node, copy): &(String, Orphan)| {
             let kind = if copy.is_image { "image" } else { "directory" };
@@ -353,6 +379,34 @@ mod tests {
                 usize::from(counts),
                 "{volume}"
             );
+        }
+    }
+
+    #[test]
+    fn node_that_made_the_backup_must_be_ready_or_gone_unless_the_claim_has_a_volume() {
+        let backup = crate::catalog::tests::backup();
+        let subject = Subject {
+            claim: "shop/data".into(),
+            handle: None,
+            backup: &backup,
+        };
+        for (node, ready, phase, counts) in [
+            ("n1", "Unknown", "Released", true),
+            ("n1", "Unknown", "Bound", false),
+            ("n1", "True", "Released", false),
+            ("other", "Unknown", "Released", false),
+        ] {
+            let conditions = json!([{"type": "Ready", "status": ready}]);
+            let claim = json!({"namespace": "shop", "name": "data"});
+            let objects = Objects {
+                nodes: from_value(json!([{"metadata": {"name": node}, "status": {"conditions": conditions}}])).unwrap(),
+                persistent_volumes: from_value(json!([{"spec": {"claimRef": claim}, "status": {"phase": phase}}]))
+                    .unwrap(),
+                volumes: Vec::new(),
+            };
+            let found = objects.unreported("here", &subject);
+            let is_named = found.is_some_and(|found| found.command.contains("adopt pvc-u shop/data` on node n1"));
+            assert_eq!(is_named, counts, "{node} {ready} {phase}");
         }
     }
 
