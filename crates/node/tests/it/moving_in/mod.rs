@@ -25,7 +25,9 @@ async fn import(target: &MemberProcess, from: &Path, flags: &str) -> anyhow::Res
 
 /// Runs a pass that must succeed, and returns its report.
 async fn pass(target: &MemberProcess, from: &Path) -> anyhow::Result<Value> {
-    let output = import(target, from, "--yes -o json").await?;
+    // The default root belongs to the host.
+    let flags = format!("--yes -o json --volume-root {}/volumes", target.data_dir().display());
+    let output = import(target, from, &flags).await?;
     anyhow::ensure!(output.code == Some(0), "{}{}", output.stdout, output.stderr);
     Ok(serde_json::from_str(&output.stdout)?)
 }
