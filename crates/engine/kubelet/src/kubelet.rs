@@ -283,6 +283,7 @@ impl Components {
             recorder: self.recorder.clone(),
             metrics: self.metrics.clone(),
             volumes: self.volumes.clone(),
+            volume_store: self.shared_disk.store.clone(),
             devices: self.devices.clone(),
             user_namespaces: user_namespaces.clone(),
             stop: self.stop.clone(),

@@ -14,7 +14,7 @@ use engenho_host::addresses;
 use engenho_replica_store::Store;
 use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, FORMAT_LEVEL, Host, KubeletShare};
 use futures_util::future::BoxFuture;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::{KubeletDeps, RETRY, clients, ranges};
 
@@ -118,6 +118,13 @@ impl VolumeStore for LocalStore {
             tracing::debug!(%error, "failed to reclaim the space of snapshots");
             false
         })
+    }
+
+    async fn driver_to_remount(&self, pod: &Pod) -> Option<String> {
+        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let has_claim = volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
+        let uid = pod.metadata.uid.as_deref().filter(|_| has_claim)?;
+        self.0.has_failed_device(uid).await.then(|| DRIVER.to_owned())
     }
 }
 

@@ -1,10 +1,14 @@
 //! Host directories of a member's volumes.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use engenho_datapath::Client;
+use engenho_datapath::{Client, Users};
 use engenho_host::paths::Paths;
 use engenho_replica_store::Store;
+
+/// The longest time for which a frozen data path delays the start of a container.
+const STATUS_MAX: Duration = Duration::from_secs(2);
 
 /// The directories of a member's data path.
 #[derive(Debug, Clone)]
@@ -42,6 +46,17 @@ impl Directories {
         let store = Store::new(&self.store);
         let measure = move || store.account().map_or(0, |account| account.used_bytes());
         engenho_sync::run_blocking(measure).await.unwrap_or(0)
+    }
+
+    /// Returns whether the data path, if it answers, has a failed device that is published to a pod.
+    pub async fn has_failed_device(&self, pod_uid: &str) -> bool {
+        let client = self.client();
+        let Ok(Ok(status)) = tokio::time::timeout(STATUS_MAX, client.watch(0)).await else {
+            return false;
+        };
+        let devices = status.volumes.values().filter_map(|volume| volume.device.as_ref());
+        let failed = Vec::from_iter(devices.filter(|device| device.failed).map(|device| &*device.path));
+        !failed.is_empty() && Users::of(failed, Path::new("/")).is_ok_and(|users| users.contains(pod_uid))
     }
 
     /// Returns whether the data path has stored the record of a volume.

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Pod;
+
 use super::plan::{Signal, Thresholds};
 use crate::disk_state::{DiskCharges, DiskState};
 use crate::images::gc::ImageGc;
@@ -33,6 +35,10 @@ pub trait VolumeStore: Send + Sync {
     fn images(&self) -> Vec<VolumeImage>;
     /// Frees at least `bytes` by giving up snapshots. Returns false if it cannot.
     async fn reclaim(&self, bytes: u64) -> bool;
+    /// Returns its CSI driver, if the pod has mounted a volume whose device has failed.
+    async fn driver_to_remount(&self, _pod: &Pod) -> Option<String> {
+        None
+    }
 }
 
 /// The kubelet's part of the disk of the [`VolumeStore`]. It is all zero for a disk that the kubelet does not use.

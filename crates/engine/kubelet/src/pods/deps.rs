@@ -14,6 +14,7 @@ use super::start::ContainerStarter;
 use super::state::{CheckpointDeps, ResizeDeps, StatusDeps};
 use crate::devices::DeviceManager;
 use crate::events::Recorder;
+use crate::eviction::shared_disk::VolumeStore;
 use crate::metrics::Metrics;
 use crate::node_state::NodeState;
 use crate::prober;
@@ -26,6 +27,7 @@ pub(crate) struct WorkerDeps {
     pub recorder: Recorder,
     pub metrics: Arc<Metrics>,
     pub volumes: Volumes,
+    pub volume_store: Option<Arc<dyn VolumeStore>>,
     pub devices: Arc<DeviceManager>,
     pub user_namespaces: Arc<UserNamespaces>,
     pub stop: CancellationToken,

@@ -39,6 +39,7 @@ struct Fixture {
     runtime: Arc<FakeRuntime>,
     dir: tempfile::TempDir,
     cgroup: String,
+    volume_store: Option<Arc<dyn engenho_kubelet::VolumeStore>>,
 }
 
 impl Fixture {
@@ -67,6 +68,7 @@ impl Fixture {
             runtime: FakeRuntime::new(),
             dir: tempfile::tempdir().unwrap(),
             cgroup,
+            volume_store: None,
         })
     }
 
@@ -107,6 +109,7 @@ impl Fixture {
         );
         setup.static_pods = Some(self.path("manifests"));
         setup.tuning = tuning;
+        setup.volume_store.clone_from(&self.volume_store);
         // Disable eviction, so that the tests do not depend on the host's disk usage.
         setup.tuning.eviction = Thresholds {
             hard: BTreeMap::new(),

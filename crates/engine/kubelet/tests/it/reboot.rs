@@ -1,5 +1,11 @@
 //! With the default settings, a host shutdown stops pods gracefully, and they run again afterwards.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use engenho_kubelet::{VolumeImage, VolumeStore};
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
 use crate::it::{Fixture, pod, until};
@@ -67,5 +73,63 @@ async fn remount_restarts_pods_and_fails_those_that_cannot_restart() {
     })
     .await;
     until("the other pod has failed", || fixture.phase("once") == "Failed").await;
+    kubelet.stop().await;
+}
+
+/// A store with one volume. It works again once its failure was reported.
+struct FailingStore {
+    directory: PathBuf,
+    has_failed: AtomicBool,
+}
+
+#[async_trait::async_trait]
+impl VolumeStore for FailingStore {
+    fn directory(&self) -> PathBuf {
+        self.directory.clone()
+    }
+
+    async fn used_bytes(&self) -> u64 {
+        0
+    }
+
+    fn images(&self) -> Vec<VolumeImage> {
+        Vec::new()
+    }
+
+    async fn reclaim(&self, _: u64) -> bool {
+        false
+    }
+
+    async fn driver_to_remount(&self, _: &Pod) -> Option<String> {
+        let has_failed = self.has_failed.swap(false, Ordering::SeqCst);
+        has_failed.then(|| "csi.example.com".to_owned())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn container_does_not_restart_on_a_failed_volume() {
+    let Some(mut fixture) = Fixture::new() else { return };
+    let store = Arc::new(FailingStore {
+        directory: fixture.path("volumes"),
+        has_failed: AtomicBool::new(false),
+    });
+    fixture.volume_store = Some(store.clone());
+    let kubelet = fixture.start();
+    let containers = json!([{"name": "a", "image": "a"}, {"name": "b", "image": "a"}]);
+    fixture.api.put(
+        "pods",
+        pod("web", json!({"restartPolicy": "Always", "containers": containers})),
+    );
+    until("the pod is ready", || fixture.is_ready("web")).await;
+    store.has_failed.store(true, Ordering::SeqCst);
+    fixture.runtime.exit(&fixture.runtime.running()["a#0"], 137);
+    until("the container runs again", || {
+        fixture.runtime.running().contains_key("a#1")
+    })
+    .await;
+    assert!(
+        !fixture.runtime.running().contains_key("b#0"),
+        "the pod was not remounted first"
+    );
     kubelet.stop().await;
 }

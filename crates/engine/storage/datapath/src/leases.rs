@@ -49,7 +49,7 @@ pub(crate) fn enforce(host: &Arc<Host>, registry: &Arc<Registry>) {
         );
         if !expired.is_empty() {
             // The signal comes first, so that no pod acts on an I/O error. The failure then ends their stalled I/O,
-            // and makes the kubelet wait for a new device. Whatever it restarts before that ends in the next round.
+            // and makes the kubelet wait for a new device. Whatever it restarts in between ends in the next round.
             let devices = expired.iter().map(|(_, device)| device.as_path());
             if let Ok(users) = Users::of(devices, Path::new("/")) {
                 users.signal(Signal::KILL);

@@ -33,6 +33,11 @@ impl Users {
         Ok(Self(pods))
     }
 
+    /// Returns whether the pod with this UID is one of them.
+    pub fn contains(&self, uid: &str) -> bool {
+        self.0.contains(uid)
+    }
+
     /// Sends a signal to all processes of the pods.
     pub fn signal(&self, signal: Signal) {
         for pid in self.processes() {

@@ -14,6 +14,20 @@ const REASON: &str = "VolumeFailed";
 const REMOUNT: &str = "/remount";
 
 impl PodWorker {
+    /// Requests a remount if a volume has failed, and returns whether it did. No container may start then, because
+    /// another node may run the pod's replacement. The driver's own request can come later than a restart.
+    pub(super) async fn requests_remount(&mut self) -> bool {
+        let store = self.deps.volume_store.clone();
+        let Some(store) = store.filter(|_| !self.termination.is_terminating()) else {
+            return false;
+        };
+        let Some(driver) = store.driver_to_remount(&self.pod).await else {
+            return false;
+        };
+        self.inbox.wakeup().set_remount(Some(&driver));
+        true
+    }
+
     /// Stops the pod and releases its volumes of a CSI driver. It replaces every sync until it has succeeded.
     pub(super) async fn remount(&mut self, driver: &str) -> Next {
         match self.try_remount(driver).await {
