@@ -4,11 +4,16 @@
 //! only the snapshots whose names carry its own name, cluster and epoch.
 
 use std::path::Path;
+use std::time::Duration;
 
+use anyhow::{Result, bail};
 use engenho_host::text::rfc3339;
 use engenho_snapshot::{EXTENSION, SnapshotFile};
 use revoada::MembershipView;
 use revoada_core::{ClusterId, Hash32};
+
+/// Start of the name of a scheduled snapshot.
+pub(super) const AUTOMATIC: &str = "auto.";
 
 /// Start of the name of the snapshot that undoes a Kubernetes upgrade.
 const BEFORE_UPGRADE: &str = "before-upgrade.";
@@ -44,6 +49,24 @@ pub(super) fn expired<T, V: PartialEq>(
     expired.map(|position| &newest_first[position]).collect()
 }
 
+/// Fails if `series` is of a restored cluster, and its original has added to `saved` within `silence`. The original may
+/// then still run, and the restored cluster's older state would pass for its newest snapshot.
+pub(super) fn ensure_abandoned(series: &Series, saved: &[SnapshotFile], silence: Duration, now_ms: u64) -> Result<()> {
+    let silence_ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
+    let recent = saved
+        .iter()
+        .filter(|file| series.is_of_original(file.name()) && now_ms.abs_diff(file.created_ms) < silence_ms);
+    match recent.max_by_key(|file| file.created_ms) {
+        None => Ok(()),
+        Some(file) => bail!(
+            "the original of this restored or recovered cluster has saved {}, and may still run, so no snapshot is added \
+             there before {}: if the original is gone, use `engenho snapshot save` until then, or else choose another folder",
+            file.path.display(),
+            rfc3339(file.created_ms.saturating_add(silence_ms) / 1000 * 1000)
+        ),
+    }
+}
+
 /// Formats a time for a file name.
 pub(super) fn file_time(unix_ms: u64) -> String {
     rfc3339(unix_ms).replace(['-', ':'], "")
@@ -77,7 +100,7 @@ pub(super) struct Series {
 
 impl Series {
     pub fn prefix(&self) -> String {
-        format!("auto.{}.", self.member)
+        format!("{AUTOMATIC}{}.", self.member)
     }
 
     fn suffix(&self) -> String {
@@ -96,6 +119,20 @@ impl Series {
 
     pub fn contains(&self, name: &str) -> bool {
         self.matches(name, &self.suffix())
+    }
+
+    /// Returns whether the epoch began with a restore or a recovery.
+    pub fn is_restored(&self) -> bool {
+        self.epoch.recovery.is_some()
+    }
+
+    /// Returns true if this cluster is restored, and `name` is an automatic snapshot of another of its epochs.
+    fn is_of_original(&self, name: &str) -> bool {
+        let label = name.rsplit('.').nth(1).unwrap_or_default();
+        self.is_restored()
+            && name.starts_with(AUTOMATIC)
+            && label.starts_with(&format!("{}-", self.epoch.cluster.short()))
+            && !name.ends_with(&self.suffix())
     }
 
     /// Returns a name outside every series, so that no release's retention deletes the file. [`expired`] spares only
@@ -167,6 +204,33 @@ mod tests {
         let name = own.name_before_upgrade(1_800_000_000_123);
         assert!(own.is_before_upgrade(&name) && !own.contains(&name) && !own.is_unlabelled(&name));
         assert!(!series("n10", 1, 1).is_before_upgrade(&name) && !own.is_before_upgrade(&own.name(0)));
+    }
+
+    #[test]
+    fn restored_cluster_waits_until_its_original_is_silent() {
+        let (live, drill) = (series("n1", 1, 1), series("n1", 1, 2));
+        let mut second_drill = drill.clone();
+        second_drill.epoch.recovery = Some(Hash32([2; 32]));
+        let may_write = |writer: &Series, earlier: &Series, now_ms| {
+            let saved = SnapshotFile {
+                path: format!("s3://backups/{}", earlier.name(100_123)).into(),
+                created_ms: 100_000,
+                bytes: 1,
+            };
+            ensure_abandoned(writer, &[saved], Duration::from_secs(60), now_ms).is_ok()
+        };
+        for original in [&live, &series("n2", 1, 1), &series("n1", 1, 3), &second_drill] {
+            assert!(!may_write(&drill, original, 159_000), "{original:?}");
+            assert!(may_write(&drill, original, 160_000));
+        }
+        assert!(may_write(&drill, &live, 0), "a wrong clock has dated it");
+        for (writer, earlier) in [
+            (&live, &drill),
+            (&drill, &series("n2", 1, 2)),
+            (&drill, &series("n1", 2, 1)),
+        ] {
+            assert!(may_write(writer, earlier, 100_000), "{writer:?} {earlier:?}");
+        }
     }
 
     #[test]

@@ -222,6 +222,10 @@ impl Snapshots {
         };
         let mut older = s3.list(&prefix).await?;
         if older.extract_if(.., |object| object.name == name).count() == 0 {
+            if series.is_restored() {
+                let all = s3.list(retention::AUTOMATIC).await?;
+                self.ensure_abandoned(Vec::from_iter(all.into_iter().map(|object| object.saved)))?;
+            }
             s3.upload(&name, path).await?;
             tracing::info!(url = s3.url(&name), "uploaded a snapshot");
         }
@@ -235,6 +239,28 @@ impl Snapshots {
             }
         }
         Ok(())
+    }
+
+    /// Fails while the original of a restored cluster may still add to the folder that has `saved`.
+    fn ensure_abandoned(&self, mut saved: Vec<SnapshotFile>) -> Result<()> {
+        // What is in the data directory is from this member, before it came to this epoch.
+        if self.config.dir.starts_with(&self.data_dir) {
+            saved.retain(|file| !self.config.dir.join(file.name()).exists());
+        }
+        // A schedule is late by up to one pause, and by another after a restart. The third is for the upload.
+        let interval = self.config.interval.unwrap_or_default();
+        let silence = interval.saturating_add(3 * PAUSE.min(interval));
+        retention::ensure_abandoned(&self.series(), &saved, silence, self.member.clock().unix_ms())
+    }
+
+    /// Like [`Snapshots::save_automatic`], unless the directory is shared with the original of a restored cluster.
+    async fn save_scheduled(&self) -> Result<()> {
+        let abandoned = self.ensure_abandoned(list(&self.config.dir).unwrap_or_default());
+        if abandoned.is_err() {
+            self.record_result(&abandoned);
+            return abandoned;
+        }
+        self.save_automatic().await
     }
 
     /// Creates the directory, and returns the path of a snapshot that is saved now.
@@ -486,7 +512,7 @@ impl Snapshots {
                 });
                 if is_urgent || (due <= now && self.is_newest_older_than(interval)) {
                     // A failure is logged and becomes an alarm.
-                    match self.save_automatic().await {
+                    match self.save_scheduled().await {
                         Ok(()) => wanted = None,
                         Err(_) => not_before = Instant::now() + pause,
                     }
