@@ -66,7 +66,7 @@ impl Binder {
         let chosen = volume_name(&claim);
         cache.check_readable::<PersistentVolume>(&Key::new("", chosen))?;
         let named = (!chosen.is_empty()).then(|| cache.get::<PersistentVolume>(&Key::new("", chosen)));
-        if matches!(named, Some(None)) && claim_phase(&claim) == "Bound" && self.is_being_reverted(&claim)? {
+        if matches!(named, Some(None)) && claim_phase(&claim) == "Bound" && self.gets_new_volume(&claim)? {
             return Ok(());
         }
         let reserved = if chosen.is_empty() {
@@ -92,8 +92,18 @@ impl Binder {
         step::run(steps, &self.objects, &self.recorder, now).await
     }
 
-    /// Returns whether a revert is replacing the claim's PersistentVolume. The new one triggers the next reconcile.
-    fn is_being_reverted(&self, claim: &PersistentVolumeClaim) -> Result<bool, ControlError> {
+    /// Returns whether a switch or a revert is replacing the claim's PersistentVolume. The new one triggers the next
+    /// reconcile.
+    fn gets_new_volume(&self, claim: &PersistentVolumeClaim) -> Result<bool, ControlError> {
+        let prefix = storage_key::resource(GROUP, "volumeswitches");
+        let switches = self.objects.client().listing(&prefix, |_| true)?;
+        let is_switching = switches.objects.iter().any(|switch| {
+            let phase = switch["status"]["phase"].as_str();
+            switch["metadata"]["name"] == volume_name(claim) && matches!(phase, Some("Switching" | "RollingBack"))
+        });
+        if is_switching {
+            return Ok(true);
+        }
         let prefix = storage_key::resource(GROUP, "volumes");
         let mark = Volume::REPLACED_ANNOTATION;
         let volumes = self.objects.client().listing(&prefix, |_| true)?;
