@@ -140,7 +140,7 @@ pub(super) fn audit<'a>(
         used_bytes: image.used_bytes.min(image.promised_bytes),
         growth_bytes: 0,
     }));
-    accounts.push(books.unmeasured(free_bytes, &accounts));
+    accounts.push(books.unmeasured(free_bytes, &accounts, watch.disk.step_bytes()));
     let division = Division::new(watch.disk, free_bytes, &accounts);
     let has_writers = directories.iter().any(|directory| directory.may_change) && !survey.pods.is_empty();
     watch.set_division(has_writers.then_some(division));
@@ -211,12 +211,12 @@ fn directory_of(claim: &ClaimDirectory, survey: &Survey, ledger: &Ledger) -> Dir
 }
 
 impl Books {
-    /// Returns an account with the space that the running walks have yet to find. Without it, the writer of a large
+    /// Returns an account with the space that the next walks have yet to find. Without it, the writer of a large
     /// directory would make the disk seem smaller than the promises.
-    fn unmeasured(&mut self, free_bytes: u64, accounts: &[Account]) -> Account {
+    fn unmeasured(&mut self, free_bytes: u64, accounts: &[Account], step_bytes: u64) -> Account {
         let used = accounts.iter().map(|account| account.used_bytes);
         let known_bytes = used.fold(free_bytes, u64::saturating_add);
-        if !self.ledger.is_walking() || known_bytes > self.total_bytes {
+        if !self.ledger.is_behind(step_bytes) || known_bytes > self.total_bytes {
             self.total_bytes = known_bytes;
         }
         Account {

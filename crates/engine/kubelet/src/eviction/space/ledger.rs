@@ -75,6 +75,8 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Ledger {
     entries: BTreeMap<PathBuf, Entry>,
+    /// The most by which a large directory may differ from its last walk.
+    doubt_bytes: u64,
 }
 
 pub(super) fn add(one: Usage, other: Usage) -> Usage {
@@ -201,6 +203,11 @@ impl Ledger {
         entries.filter_map(|entry| entry.large.as_ref()?.walk.as_ref())
     }
 
+    /// Returns true if a large directory may differ from its last walk by more than `bytes`.
+    pub fn is_behind(&self, bytes: u64) -> bool {
+        self.is_walking() || self.doubt_bytes > bytes
+    }
+
     pub fn is_walking(&self) -> bool {
         self.walks().next().is_some()
     }
@@ -225,6 +232,10 @@ impl Ledger {
         }
         let small = self.entries.values().filter(|entry| entry.large.is_none());
         let balance = small.map(|entry| entry.usage).fold(reading.free, add);
+        let changing = self.entries.values().filter(|entry| entry.needs_walk());
+        let earlier = changing.filter_map(|entry| entry.large.as_ref()?.balance);
+        let doubts = earlier.map(|earlier| earlier.bytes.abs_diff(balance.bytes));
+        self.doubt_bytes = doubts.max().unwrap_or(0);
         let mut walks = self.walks().count();
         for directory in directories {
             let Some(entry) = self.entries.get_mut(&directory.path) else {
@@ -293,7 +304,7 @@ mod tests {
         assert_eq!(count_at(&mut ledger, &directory, 100), 20);
         fs::remove_file(home.path().join("0")).unwrap();
         measure_at(&mut ledger, &directory, 110);
-        assert!(!ledger.is_walking() && ledger.is_complete());
+        assert!(ledger.is_complete() && ledger.is_behind(9) && !ledger.is_behind(10));
         assert_eq!(count_at(&mut ledger, &directory, 111), 19);
 
         // A small deletion can bring a stopped claim back within its request.
