@@ -82,9 +82,6 @@ pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase)
         confirmed: source.confirmed,
         lost: source.lost,
     };
-    if passphrase.text() == super::passphrase::of_cluster(&source.keys).text() {
-        super::passphrase::mark_used(source.data_dir);
-    }
     let secrets = Secrets {
         member_key: Hash32(*source.key.expose_bytes()),
         cluster_keys: source.keys,

@@ -14,7 +14,7 @@ mod target;
 pub use engenho_snapshot::{LastSnapshot, LostWrites, Manifest, Passphrase, SnapshotFile};
 pub use envelope::work_factor;
 pub use file::{inspect, inspect_plaintext, inspect_with, inspect_with_view};
-pub use passphrase::{PASSPHRASE_USED_FILE, Passphrases};
+pub use passphrase::Passphrases;
 pub use retention::list;
 pub use schedule::{SnapshotConfig, Snapshots};
 pub use target::kept_path;

@@ -15,20 +15,6 @@ const GENERATED_DIGITS: usize = 64;
 /// Maximum size of a list of generated passphrases, in bytes.
 const LIST_BYTES_MAX: u64 = 128 << 10;
 
-/// Empty file in the data directory that exists once a snapshot was encrypted with the generated passphrase.
-pub const PASSPHRASE_USED_FILE: &str = "snapshot.passphrase.used";
-
-/// Records that a snapshot needs the generated passphrase, which a reset must then keep.
-pub(super) fn mark_used(data_dir: &Path) {
-    let path = data_dir.join(PASSPHRASE_USED_FILE);
-    // A snapshot must be possible on a full or read-only disk.
-    if !path.exists()
-        && let Err(error) = foundation::file::replace(&path, b"", foundation::file::PRIVATE)
-    {
-        tracing::warn!(path = %path.display(), %error, "failed to record the use of the snapshot passphrase");
-    }
-}
-
 /// Derives the passphrase of scheduled snapshots from the cluster's keys. It is the same on every replica.
 pub(super) fn of_cluster(keys: &ClusterKeys) -> Passphrase {
     of_key(&keys.newest_encryption_key())

@@ -25,10 +25,10 @@ use revoada_log::OsDisk;
 
 use super::file::{self, DecryptedSnapshot};
 use super::retention::file_time;
-use super::{Manifest, PASSPHRASE_USED_FILE, Passphrase, Passphrases};
+use super::{Manifest, Passphrase, Passphrases};
 
 /// Entries that do not count as a use of the data directory.
-const IGNORED: [&str; 9] = [
+const IGNORED: [&str; 8] = [
     "lock",
     "lost+found",
     "volumes",
@@ -37,7 +37,6 @@ const IGNORED: [&str; 9] = [
     SNAPSHOT_PASSPHRASE_FILE,
     PREVIOUS_PASSPHRASES_FILE,
     WRAPPED_PASSPHRASES_FILE,
-    PASSPHRASE_USED_FILE,
 ];
 
 /// The member's identity, replica and keys, which a restore replaces. `NAME.copy` and `NAME.damaged` belong to `NAME`.

@@ -393,9 +393,6 @@ impl Snapshots {
             }
         }
         let Some(file) = newest else { return Ok(true) };
-        if self.config.passphrase_file.is_none() {
-            super::passphrase::mark_used(&self.data_dir);
-        }
         let passphrase = passphrases.first().clone();
         let is_same = |verdict: &&Verdict| verdict.file == file && verdict.passphrase.text() == passphrase.text();
         let known = self
