@@ -434,3 +434,24 @@ async fn data_that_a_restore_has_replaced_is_protected_for_a_day() {
     assert!(kept.spec.protected && kept.was_replaced() && !kept.is_erasing());
     assert!(!cluster.get(PVS, &name).await.to_string().contains("pvc-former"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn switch_does_not_report_a_lost_claim() {
+    let switches = "/apis/storage.engenho.io/v1alpha1/volumeswitches";
+    let cluster = Cluster::keeping().await;
+    cluster.claim("c", "sized", json!({})).await.unwrap();
+    let claim = cluster.get(CLAIMS, "c").await;
+    let name = claim["spec"]["volumeName"].as_str().unwrap();
+    let old = cluster.get(PVS, name).await;
+    let switch = json!({"apiVersion": "storage.engenho.io/v1alpha1", "kind": "VolumeSwitch",
+        "metadata": {"name": name}, "spec": {"replaces": old["metadata"]["uid"]}});
+    cluster.world.create(switches, switch).await;
+    cluster.pass(2).await;
+    let new = json!({"persistentVolume": {"metadata": {"name": name}, "spec": old["spec"]}});
+    let commit = json!({"spec": {"commit": {"new": new}}});
+    cluster.world.send("PATCH", &format!("{switches}/{name}"), commit).await;
+    cluster.pass(10).await;
+    assert_eq!(cluster.get(switches, name).await["status"]["phase"], "Succeeded");
+    let events = cluster.list("/api/v1/namespaces/default/events").await;
+    assert!(events.iter().all(|event| event["reason"] != "ClaimLost"), "{events:?}");
+}
