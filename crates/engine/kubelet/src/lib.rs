@@ -73,6 +73,7 @@ mod status_manager;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod user_namespaces;
+mod volume_store;
 
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]
@@ -86,7 +87,7 @@ pub use compat::{
 pub use config::{ConfigError, KubeletConfig};
 pub use devices::DeviceCount;
 pub use disk_state::DiskCharges;
-pub use eviction::shared_disk::{DiskShare, VolumeImage, VolumeStore};
+pub use eviction::shared_disk::DiskShare;
 pub use eviction::{Signal, SoftThreshold, ThresholdValue, Thresholds};
 pub use handle::KubeletHandle;
 pub use images::ImageStoreLookup;
@@ -101,3 +102,4 @@ pub use options::{KubeletSetup, Tuning};
 pub use pod_view::{ContainerView, LookupError, PodView};
 pub use server::{Body, Caller, MetricsSource, Server, ServerOptions};
 pub use shutdown::ShutdownGrace;
+pub use volume_store::{VolumeImage, VolumeStore};

@@ -12,13 +12,13 @@ use engenho_podspec::NodeSettings;
 use tokio_util::sync::CancellationToken;
 
 use crate::eviction::Thresholds;
-use crate::eviction::shared_disk::VolumeStore;
 use crate::images::ImageStoreLookup;
 use crate::images::gc_policy::ImageGcPolicy;
 use crate::images::providers::CredentialProvider;
 use crate::images::verification::PullVerification;
 use crate::logs::LogRotation;
 use crate::shutdown::ShutdownGrace;
+use crate::volume_store::VolumeStore;
 
 /// Options for [`Kubelet::start`](crate::Kubelet::start).
 #[non_exhaustive]

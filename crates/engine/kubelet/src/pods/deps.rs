@@ -14,11 +14,11 @@ use super::start::ContainerStarter;
 use super::state::{CheckpointDeps, ResizeDeps, StatusDeps};
 use crate::devices::DeviceManager;
 use crate::events::Recorder;
-use crate::eviction::shared_disk::VolumeStore;
 use crate::metrics::Metrics;
 use crate::node_state::NodeState;
 use crate::prober;
 use crate::user_namespaces::UserNamespaces;
+use crate::volume_store::VolumeStore;
 
 /// The services that pod workers call, and the dependencies of their state types.
 pub(crate) struct WorkerDeps {

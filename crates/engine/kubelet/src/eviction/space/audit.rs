@@ -17,7 +17,7 @@ use super::watch::Watch;
 use crate::disk;
 use crate::disk_state::DiskCharges;
 use crate::eviction::rank;
-use crate::eviction::shared_disk::VolumeImage;
+use crate::volume_store::VolumeImage;
 
 /// Interval of the readings of the free space during a measurement.
 const READING_INTERVAL: Duration = Duration::from_millis(10);

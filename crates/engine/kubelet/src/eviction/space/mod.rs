@@ -29,10 +29,10 @@ use self::guard::GuardHandle;
 use self::processes::Processes;
 use self::survey::{PodWriter, Survey, lasting_directory, writable_claims};
 use super::EvictionManager;
-use super::shared_disk::VolumeImage;
 use crate::cgroups::Cgroups;
 use crate::disk_state::DiskState;
 use crate::pod_view::PodView;
+use crate::volume_store::VolumeImage;
 use crate::{blocking, disk};
 
 /// Interval of the search for changed claims and volumes. A starting container triggers it too.
