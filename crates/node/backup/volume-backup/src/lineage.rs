@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail, ensure};
 use engenho_host::text::rfc3339;
 use engenho_restic::{Repository, Unreadable};
+use engenho_volume_api::former_claims;
 use foundation::ordered::Order;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::catalog::Backup;
 use crate::{ClaimName, now_ms};
@@ -26,6 +28,12 @@ pub struct Catalog {
     pub backups: Vec<Backup>,
     /// IDs of the damaged snapshots of which nothing is known. Each may be the newest backup of any claim.
     pub unlabelled: Vec<String>,
+}
+
+/// Returns the UIDs of a claim, and of the claims that had the data of its `volume` before. The last is the data's identity.
+pub(crate) fn line_of(claim: &PersistentVolumeClaim, volume: Option<&PersistentVolume>) -> Vec<String> {
+    let former = volume.into_iter().flat_map(former_claims).map(str::to_owned);
+    claim.metadata.uid.clone().into_iter().chain(former).collect()
 }
 
 /// Returns whether a backup is of a claim's present data. `line` is as in [`Catalog::choose`].

@@ -64,6 +64,9 @@ pub(crate) enum Work {
 pub(crate) struct Choice {
     /// The claim that it was made of.
     pub source: ClaimName,
+    /// The line of the claim that has that name now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub line: Vec<String>,
     /// The start of its ID; `None` for the newest.
     pub snapshot: Option<String>,
     pub allows_other_clusters: bool,
@@ -392,7 +395,7 @@ fn choose(
             claim.namespace
         );
     }
-    let chosen = catalog.choose(cluster, claim, &[], id);
+    let chosen = catalog.choose(cluster, claim, &choice.line, id);
     let chosen = chosen.map_err(|error| anyhow::Error::msg(error.to_string().replace("--backup", "spec.snapshotId")));
     chosen.cloned()
 }
@@ -436,6 +439,7 @@ mod tests {
                 source: "shop/data".parse().unwrap(),
                 snapshot: snapshot.map(str::to_owned),
                 allows_other_clusters,
+                line: Vec::new(),
                 namespace: None,
             };
             match choose(catalog_of(&all), &BTreeMap::new(), cluster, &choice) {
@@ -443,6 +447,29 @@ mod tests {
                 Err(error) => assert!(expected.is_none() && !error.to_string().contains("bank"), "{error}"),
             }
         }
+    }
+
+    #[test]
+    fn restore_does_not_take_the_backup_of_a_namesake_for_the_newest() {
+        let backup = |id: &str, uid: &str| Backup {
+            id: id.to_owned(),
+            source: catalog::Source {
+                claim_uid: uid.to_owned(),
+                line: uid.to_owned(),
+                ..catalog::tests::source()
+            },
+            ..catalog::tests::backup()
+        };
+        let all = [backup("1", "present"), backup("2", "namesake")];
+        let choice = Choice {
+            source: all[0].source.claim.clone(),
+            line: vec!["present".to_owned()],
+            snapshot: None,
+            allows_other_clusters: true,
+            namespace: None,
+        };
+        let error = choose(catalog_of(&all), &BTreeMap::new(), "c", &choice).unwrap_err();
+        assert!(error.to_string().contains("another claim of that name"), "{error}");
     }
 
     #[test]
@@ -468,6 +495,7 @@ mod tests {
                 source: "shop/data".parse().unwrap(),
                 snapshot: snapshot.map(str::to_owned),
                 allows_other_clusters: true,
+                line: Vec::new(),
                 namespace: namespace.map(|(uid, created_ms)| Incarnation {
                     uid: uid.to_owned(),
                     created_ms,

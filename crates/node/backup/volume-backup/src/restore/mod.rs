@@ -30,7 +30,7 @@ use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, Restorer,
 use engenho_replica_store::Store;
 use engenho_restic::{Repository, SnapshotSize};
 use engenho_volume_agent::Directories;
-use engenho_volume_api::{Volume, former_claims, handle_of, is_ours, record_restored_claims};
+use engenho_volume_api::{Volume, handle_of, is_ours, record_restored_claims};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
@@ -145,11 +145,9 @@ impl Binding {
         Ok(())
     }
 
-    /// Returns the UIDs of the claim, and of the claims that had its data before. The last is the data's identity.
     fn line(&self) -> Vec<String> {
         let volume = self.volume.as_deref().filter(|_| self.require_own_volume().is_ok());
-        let former = volume.into_iter().flat_map(former_claims).map(str::to_owned);
-        self.claim.uid().into_iter().chain(former).collect()
+        crate::lineage::line_of(&self.claim, volume)
     }
 
     /// Makes the claim's PersistentVolume continue the line of a backup, in place of that of its former data.

@@ -15,6 +15,7 @@ use super::super::objects::{Backup, Phase, Repository, Restore, RestoreStatus, t
 use super::{
     Objects, Obstacle, Plan, RETRY_MS, Subject, View, Write, has_passed, may_run, take_ended, usable, without_address,
 };
+use crate::lineage::line_of;
 use crate::restore::populate::{self, Target};
 use crate::task::{Choice, Work};
 
@@ -229,9 +230,12 @@ fn source<'a>(
     let mut allowed = repository.spec.allow_recreated_namespaces.iter();
     let is_heir = allowed.any(|name| name == "*" || name == restore.namespace());
     let tenant = view.namespaces.get(restore.namespace()).filter(|_| !is_heir);
+    let source = restore.claim(claim);
+    let present = view.claims.get(&source);
     let choice = Choice {
+        line: present.map_or_else(Vec::new, |claim| line_of(claim, view.volume_of(claim))),
         namespace: tenant.map(|tenant| tenant.incarnation.clone()),
-        source: restore.claim(claim),
+        source,
         snapshot,
         allows_other_clusters: repository.spec.allow_other_clusters,
     };
