@@ -11,6 +11,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Context, Credentials, Endpoint};
 
+/// Time for which a member whose replica is a closed copy looks for another replica's API server.
+const COPY_WAIT: Duration = Duration::from_secs(3);
+
 /// An endpoint that has become ready and has not been announced yet.
 pub struct Readiness {
     certificates: Arc<Certificates>,
@@ -21,7 +24,7 @@ pub struct Readiness {
 
 impl Readiness {
     /// Writes the administrator's kubeconfig, then waits until a bootstrapped API server is reachable and this member is
-    /// not being refused.
+    /// not being refused. A closed copy does not wait for one, because its start must end before `recover` can be run.
     pub async fn wait(cx: &Context<'_>, credentials: &Credentials, endpoint: &Endpoint) -> Self {
         let (certificates, router) = (Arc::clone(&credentials.certificates), Arc::clone(&endpoint.router));
         let admin_due_ms = loop {
@@ -35,7 +38,11 @@ impl Readiness {
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         };
+        let since = Instant::now();
         while !router.is_open() || router.is_bootstrapping() {
+            if since.elapsed() > COPY_WAIT && !router.is_open() && is_closed_copy(&cx.member) {
+                break;
+            }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         cx.member.wait_for_admission().await;
@@ -49,17 +56,23 @@ impl Readiness {
     /// Announces readiness, and starts certificate renewal and the readiness monitor.
     pub fn start(self, cx: &Context<'_>, started: Instant) {
         let (member, ending) = (&cx.member, &cx.ending);
-        member.set_api_ready(true);
+        let is_open = self.router.is_open();
+        member.set_api_ready(is_open);
         cx.progress.ready(&cx.host.reached_at().1, started.elapsed());
         let renewal = self.certificates.run(member.clone(), self.admin_due_ms, ending.clone());
         member.supervise("certificates", renewal);
         member.supervise(
             "readiness",
-            follow_readiness(member.clone(), self.router, ending.clone()),
+            follow_readiness(member.clone(), self.router, is_open, ending.clone()),
         );
         let moving = move_watches(member.clone(), Arc::clone(&cx.kubelet));
         cx.supervise("watch failover", Box::pin(moving));
     }
+}
+
+fn is_closed_copy(member: &Member) -> bool {
+    let peer_states = member.watch_peer_states().borrow().clone();
+    peer_states.get(&member.id()).is_some_and(|own| own.heartbeat.copied)
 }
 
 fn is_out_of_space(error: &anyhow::Error) -> bool {
@@ -70,8 +83,8 @@ fn is_out_of_space(error: &anyhow::Error) -> bool {
 }
 
 /// Gossips whether this member's endpoint can reach an API server.
-async fn follow_readiness(member: Member, router: Arc<ApiRouter>, stop: CancellationToken) {
-    let (mut ready, mut peer_states, mut phase) = (true, member.watch_peer_states(), member.watch_phase());
+async fn follow_readiness(member: Member, router: Arc<ApiRouter>, mut ready: bool, stop: CancellationToken) {
+    let (mut peer_states, mut phase) = (member.watch_peer_states(), member.watch_phase());
     loop {
         // The local API server opens and closes without a notification, so this also polls.
         let pause = Duration::from_millis(if ready { 1_000 } else { 300 });

@@ -210,7 +210,8 @@ fn copied_voter_waits_for_the_others_or_a_recovery() {
             restore(member)?;
             member.up()?;
         }
-        for member in &cluster.members {
+        for member in &mut cluster.members {
+            member.ready(READY).await?;
             until_copies(member, 3).await?;
         }
         cluster.members[0].cli(&["recover", "--yes"]).await?.refused(4)?;
@@ -218,9 +219,11 @@ fn copied_voter_waits_for_the_others_or_a_recovery() {
             cluster.members[2].cli(&["recover", "--yes"]).await?.ok()?;
         }
         cluster.settled(READY).await?;
-        for member in &mut cluster.members {
-            member.ready(READY).await?;
-            member.api()?.get(&config_maps("last")).await?.want(200)?;
+        for member in &cluster.members {
+            eventually("the last write is served", READY, async || {
+                member.api()?.get(&config_maps("last")).await?.want(200)
+            })
+            .await?;
         }
         cluster.finish().await
     });
