@@ -78,7 +78,7 @@ fn stored_deleted_claim_loses_no_field() {
 }
 
 #[test]
-fn volume_remembers_its_latest_former_claims() {
+fn volume_remembers_its_latest_former_claims_and_the_first() {
     let mut volume = Default::default();
     record_former_claims(&Default::default(), &mut volume);
     assert_eq!(volume.metadata.annotations, None);
@@ -89,6 +89,6 @@ fn volume_remembers_its_latest_former_claims() {
     }
     assert_eq!(
         former_claims(&volume),
-        Vec::from_iter((4..20).rev().map(|uid| uid.to_string()))
+        Vec::from_iter((5..20).rev().chain([0]).map(|uid| uid.to_string()))
     );
 }
