@@ -47,7 +47,17 @@ pub(super) async fn proceed(
             return Ok(Requeue::After(RETRY));
         }
         let wanted = request.map(|request| Key::new(&request.namespace, &request.name));
-        if wanted != claim_ref(reserved).map(referred) || volume_phase(reserved) == "Released" {
+        let key = claim_ref(reserved).map(referred);
+        let is_released = volume_phase(reserved) == "Released";
+        if wanted != key || is_released {
+            // It is too late to withdraw once a claim names the volume, because that claim could never be bound.
+            let claim = key.and_then(|key| cluster.cache.get::<PersistentVolumeClaim>(&key));
+            let is_binding = claim.is_some_and(|claim| {
+                volume_name(&claim) == name(&reserved.metadata) && check_fit(&claim, reserved).is_ok()
+            });
+            if is_binding && !is_released {
+                return Ok(Requeue::After(RETRY));
+            }
             return cluster.delete(reserved).await.map(|()| Requeue::OnChange);
         }
     }

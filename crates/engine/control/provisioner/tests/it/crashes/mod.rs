@@ -103,6 +103,19 @@ async fn switch_of_a_killed_command_is_undone_until_its_commit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn undeletion_that_is_withdrawn_while_its_claim_is_being_bound_leaves_no_pending_claim() {
+    // The binder's writes for the new claim are among these.
+    for write in 9..14 {
+        let schedule = Schedule {
+            fault: Some((Fault::Stale, write)),
+            disturbance: Disturbance::Cancellation,
+            ..undisturbed(Operation::Undelete)
+        };
+        assert_eq!(run(schedule).await.err(), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn planted_bugs_are_caught() {
     for (bug, expected) in [
         (Bug::ForgetsRetain, "the old data is deleted too early"),
