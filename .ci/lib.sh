@@ -144,14 +144,17 @@ deny_warnings() {
 }
 
 # cargo_test ARGUMENT... -- ARGUMENT...: runs tests of that build, and reports their skips.
-cargo_test() { linting_cargo test --workspace "$@" --show-output 2>&1 | report_skips "$skips"; }
+cargo_test() {
+  linting_cargo test --workspace "$@" --show-output 2>&1 | report_skips "$skips" | tee "$(mktemp -p "$scratch" tests.XXXXXX)"
+}
 xtask() { CARGO_MANIFEST_DIR=$PWD/xtask "$built/xtask" "$@"; }
 
-# Prints the skips and the totals, and fails if a stage did.
+# Prints the skips, the failed tests and the totals, and fails if a stage did.
 finish() {
   save_source_times || rm -f "$source_times"
   echo
   sort -u "$skips"
+  find "$scratch" -maxdepth 1 -name 'tests.*' -exec cat {} + | summarize_failures
   grep '^failed ' "$results" || true
   awk '{ count[$1]++ } END { printf "%d passed, %d failed, %d skipped\n", count["passed"], count["failed"], count["skipped"] }' "$results"
   ! grep -q '^failed ' "$results"
