@@ -464,7 +464,9 @@ impl<'a> ImportSource<'a> {
                     let config = self.document(&id, CONFIG_BYTES_MAX)?;
                     let names: Vec<Reference> = name.into_iter().collect();
                     let is_listed = entry.platform().is_some();
-                    let image = self.image(&manifest, digest, &content, &config, &names, is_listed)?;
+                    let mut image = self.image(&manifest, digest, &content, &config, &names, is_listed)?;
+                    image.restricted = carried.is_some();
+                    image.add_namespaces(carried.iter().flat_map(|carried| carried.namespaces.clone()));
                     content.push((id, config));
                     let stage = |layer: &Layer| {
                         let path = format!("blobs/{}/{}", layer.blob.algorithm(), layer.blob.hex());

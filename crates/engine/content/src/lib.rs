@@ -31,12 +31,14 @@
 //! | `window` | limit on the bytes in flight during a layer transfer |
 //! | `unpack` | unpacking of layers into overlayfs lower directories |
 //! | `import`, `export`, `carried` | image archives and OCI layouts |
+//! | `audience`, `private_layers` | access to private images and to their layers |
 //! | `signatures` | cosign signatures, which are stored and shared but not verified |
 //! | `irreplaceable` | images that no registry supplied, and announcements of their removal |
 //! | `gc`, `last_copy` | image garbage collection; protection of images that exist nowhere else |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+mod audience;
 mod blocking;
 mod carried;
 mod compat;

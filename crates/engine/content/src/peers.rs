@@ -16,7 +16,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
 use crate::digest::Digest;
-use crate::images::Images;
+use crate::images::{Images, Inner};
 use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::platform::Platform;
 use crate::reference::{Reference, Version};
@@ -28,18 +28,11 @@ use crate::tags::{SurveyScope, TagSurvey};
 /// tried next.
 #[async_trait]
 pub trait Peers: Send + Sync {
-    /// Resolves a reference to a manifest or index digest among the peers. See [`Images::offer`].
-    async fn resolve(&self, reference: &Reference) -> Option<Digest>;
-
     /// Returns each peer's [answer](Images::answer) to a question about signatures or a tag.
     async fn ask(&self, question: &str) -> Vec<Vec<u8>>;
 
-    /// Returns each peer's [answer](Images::answer) to a question about the latest build of `tag`.
-    async fn survey(&self, tag: &Reference, _question: &str, _scope: SurveyScope) -> TagSurvey {
-        let mut survey = TagSurvey::default();
-        survey.add_older_release(self.resolve(tag).await.map(|manifest| (manifest, 0)), false);
-        survey
-    }
+    /// Returns each peer's [answer](Images::answer) to a question about its image for a tag or repo digest.
+    async fn survey(&self, reference: &Reference, question: &str, scope: SurveyScope) -> TagSurvey;
 
     /// Advertises to peers that this member is downloading a blob, until the returned guard is dropped.
     fn want(&self, digest: &Digest) -> Box<dyn Send + Sync>;
@@ -168,6 +161,23 @@ impl Source for PeerSource {
     }
 }
 
+impl Inner {
+    pub(crate) fn offer(&self, reference: &Reference) -> Option<Arc<Image>> {
+        let records = self.store.records();
+        // An image pulled through an index has only the index's digest among its repo digests.
+        let by_document = || {
+            let Version::Digest(digest) = reference.version() else {
+                return None;
+            };
+            let repository = format!("{}@", reference.name());
+            let found = records.find(&digest.to_string());
+            found.filter(|image| image.digests.iter().any(|name| name.starts_with(&repository)))
+        };
+        let found = records.find(&reference.to_string()).or_else(by_document);
+        found.filter(|image| !image.private).cloned()
+    }
+}
+
 impl Images {
     /// Makes later pulls use `peers` for as long as the weak reference is alive. Only the first call has an effect.
     pub fn share_with(&self, peers: Weak<dyn Peers>) {
@@ -177,18 +187,7 @@ impl Images {
     /// Returns the image for `reference` if it may be shared by name, that is, if it was pulled without pod
     /// credentials.
     pub fn offer(&self, reference: &Reference) -> Option<Arc<Image>> {
-        // An image pulled through an index has only the index's digest among its repo digests.
-        let by_document = || {
-            let Version::Digest(digest) = reference.version() else {
-                return None;
-            };
-            let repository = format!("{}@", reference.name());
-            self.find(&digest.to_string())
-                .filter(|image| image.digests.iter().any(|name| name.starts_with(&repository)))
-        };
-        self.find(&reference.to_string())
-            .or_else(by_document)
-            .filter(|image| !image.private)
+        self.0.offer(reference)
     }
 
     /// Returns true if a blob belongs to an image, stored or being pulled, that needed no pod credentials.

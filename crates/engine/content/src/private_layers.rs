@@ -36,7 +36,8 @@ impl PrivatePulls {
     }
 }
 
-/// Returns the layers of `image` that belong only to private images of other repositories, stored or being pulled.
+/// Returns the layers of `image` that belong only to private or restricted images of other repositories, stored or being
+/// pulled.
 pub(crate) fn foreign(inner: &Inner, image: &Image, reference: &Reference) -> Vec<Layer> {
     let repository = format!("{}@", reference.name());
     let is_own = |other: &Image| other.digests.iter().any(|name| name.starts_with(&repository));
@@ -48,7 +49,7 @@ pub(crate) fn foreign(inner: &Inner, image: &Image, reference: &Reference) -> Ve
         closed.extend(&pulled.layers);
     }
     for stored in records.images.values() {
-        match !stored.private || is_own(stored) {
+        match !(stored.private || stored.restricted) || is_own(stored) {
             true => open.extend(&stored.layers),
             false => closed.extend(&stored.layers),
         }
@@ -62,6 +63,39 @@ pub(crate) fn foreign(inner: &Inner, image: &Image, reference: &Reference) -> Ve
                 .any(|had| had.blob == layer.blob && had.diff_id == layer.diff_id)
     };
     image.layers.iter().filter(is_foreign).cloned().collect()
+}
+
+/// Returns the layers of `image` that no stored image has, and that another member has only for restricted images. That
+/// member sends them to any pull.
+pub(crate) async fn restricted_on_peers(inner: &Inner, image: &Image) -> Vec<Layer> {
+    let mut layers = image.layers.clone();
+    {
+        let records = inner.store.records();
+        let stored = records.needed_blobs();
+        layers.retain(|layer| !stored.contains_key(&layer.blob));
+    }
+    let Some(peers) = inner.peers().filter(|_| !layers.is_empty()) else {
+        return Vec::new();
+    };
+    let digests = Vec::from_iter(layers.iter().map(|layer| layer.blob.to_string()));
+    let answers = peers.ask(&format!("restricted {}", digests.join(" "))).await;
+    let named = String::from_iter(answers.iter().map(|answer| String::from_utf8_lossy(answer)));
+    layers.retain(|layer| named.contains(&layer.blob.to_string()));
+    layers
+}
+
+/// Answers the question of [`restricted_on_peers`].
+pub(crate) fn answer_restricted(inner: &Inner, digests: &str) -> Vec<u8> {
+    let records = inner.store.records();
+    let is_restricted = |text: &&str| {
+        text.parse::<Digest>().is_ok_and(|digest| {
+            let has_it = |image: &&Arc<Image>| !image.private && image.blobs().any(|(blob, _)| *blob == digest);
+            let mut holders = records.images.values().filter(has_it).peekable();
+            holders.peek().is_some() && holders.all(|image| image.restricted)
+        })
+    };
+    let restricted = Vec::from_iter(digests.split(' ').filter(is_restricted));
+    restricted.join(" ").into_bytes()
 }
 
 /// Reads a layer from `source` without storing it, and fails unless it matches its digest.

@@ -210,7 +210,16 @@ impl Pull {
         }
     }
 
-    async fn keep(&self, image: Image, top: &Digest) -> PullResult {
+    async fn keep(&self, mut image: Image, top: &Digest) -> PullResult {
+        let is_tag = matches!(self.reference.version(), Version::Tag(_));
+        match &self.resolution.choice.manifest {
+            Some(manifest) if manifest == top || !is_tag => {
+                image.restricted = self.resolution.audience.is_some();
+                image.add_namespaces(self.resolution.audience.iter().flatten().cloned());
+            }
+            // The registry has served the image, which opens it unless that took a pod's credentials.
+            _ => image.restricted &= self.private,
+        }
         Box::pin(
             self.inner
                 .keep_pulled(image, &self.reference, top, &self.resolution, self.private),
@@ -258,6 +267,11 @@ impl Pull {
         image.private = self.private;
         let foreign = private_layers::foreign(&self.inner, &image, &self.reference);
         let checked = Box::pin(self.check_access(&foreign)).await?;
+        if self.resolution.choice.manifest.is_none() {
+            for layer in Box::pin(private_layers::restricted_on_peers(&self.inner, &image)).await {
+                Box::pin(self.check_layer(&layer)).await?;
+            }
+        }
         let _public = (!self.private).then(|| self.inner.public_pulls.add(&image));
 
         let store = &self.inner.store;
@@ -304,23 +318,25 @@ impl Pull {
     /// Fails unless a source of this pull has each of the layers whose blob is stored. Returns those layers' digests.
     async fn check_access(&self, layers: &[Layer]) -> Result<BTreeSet<Digest>, ContentError> {
         let mut checked = BTreeSet::new();
-        'layers: for layer in layers {
-            if !self.inner.store.blobs.has(&layer.blob) {
-                continue;
+        for layer in layers {
+            if self.inner.store.blobs.has(&layer.blob) {
+                self.check_layer(layer).await?;
+                checked.insert(layer.blob.clone());
             }
-            let mut errors = Vec::new();
-            for source in &self.sources {
-                match private_layers::check_source(&**source, layer).await {
-                    Ok(()) => {
-                        checked.insert(layer.blob.clone());
-                        continue 'layers;
-                    }
-                    Err(error) => errors.push(error),
-                }
-            }
-            return Err(pull_error(&self.reference, errors));
         }
         Ok(checked)
+    }
+
+    /// Fails unless a source of this pull has the layer.
+    async fn check_layer(&self, layer: &Layer) -> Result<(), ContentError> {
+        let mut errors = Vec::new();
+        for source in &self.sources {
+            match private_layers::check_source(&**source, layer).await {
+                Ok(()) => return Ok(()),
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(pull_error(&self.reference, errors))
     }
 
     /// Returns the stored image if the reference resolves to a digest that was pulled from this repository before. The
@@ -670,6 +686,8 @@ impl UnvalidatedImage<'_> {
                 .unwrap_or_default(),
             pinned: false,
             private: false,
+            restricted: false,
+            namespaces: BTreeSet::new(),
             added_secs: now_secs,
             used_secs: now_secs,
             reserved_secs: None,

@@ -64,10 +64,6 @@ impl Peers for Exchange {
         self.survey_tag(tag, question, scope).await
     }
 
-    async fn resolve(&self, reference: &Reference) -> Option<Digest> {
-        Some(self.named(reference).await?.manifest)
-    }
-
     async fn wait_for_slow_peers(&self, since: std::time::Instant) -> bool {
         self.probe_timed_out(Instant::from_std(since)).await
     }

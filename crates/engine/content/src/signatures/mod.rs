@@ -184,6 +184,8 @@ impl Images {
                 serde_json::to_vec(&self.known_tag(&reference.parse().ok()?).await?).ok()
             }
             ("latest", tag) => self.0.answer_survey(tag, is_trusted),
+            ("holds", reference) => self.answer_holds(reference),
+            ("restricted", digests) => Some(crate::private_layers::answer_restricted(&self.0, digests)),
             ("moved", announcement) if is_trusted => self.0.accept_announcement(announcement).await,
             ("keeps", image) => serde_json::to_vec(&self.keeps(image)?).ok(),
             ("irreplaceable", "images") => Some(self.answer_irreplaceable()),

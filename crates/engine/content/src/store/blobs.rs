@@ -125,7 +125,7 @@ impl Blobs {
         let now = SystemTime::now();
         let is_old = |entry: &fs::DirEntry| {
             let written = entry.metadata().and_then(|metadata| metadata.modified());
-            written.is_ok_and(|written| now.duration_since(written).is_ok_and(|since| since >= age))
+            written.is_ok_and(|written| now.duration_since(written).unwrap_or_default() >= age)
         };
         let old = |folder: PathBuf| {
             let entries = fs::read_dir(folder).into_iter().flatten().flatten();

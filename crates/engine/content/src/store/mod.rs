@@ -7,6 +7,7 @@
 //! partial/           incomplete blobs, which a later pull resumes
 //! layers/N/          unpacked layers, each an overlayfs lower directory
 //! holders/ID         the layers that a container uses
+//! marks-private-pulls  present once `work/` has a marker of every unfinished private pull
 //! work/              unpacks, imports and the markers of private pulls in progress; emptied on open
 //! ```
 //!
@@ -184,6 +185,7 @@ impl Store {
         }
         *self.records.write() = Arc::new(records);
         self.remove_private_leftovers(&markers)?;
+        self.remove_unmarked_leftovers();
         self.remove_orphans()
     }
 

@@ -4,6 +4,7 @@
 //! image could name them. A marker is a file in `work/` with one digest on each line.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use foundation::{file, input};
 
@@ -13,6 +14,8 @@ use crate::digest::Digest;
 use crate::error::ContentError;
 
 const PREFIX: &str = "private-";
+/// An empty file, which says that each unfinished private pull in the store has a marker.
+const MARKED: &str = "marks-private-pulls";
 const MARKER_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn is_marker(path: &Path) -> bool {
@@ -32,6 +35,19 @@ impl Store {
         file::replace(&path, lines.as_bytes(), file::PRIVATE)
             .map_err(|error| ContentError::io("failed to write", &path, error))?;
         Ok(path)
+    }
+
+    /// Removes all blobs that no image needs, if a release that writes no markers may have left them.
+    pub(super) fn remove_unmarked_leftovers(&self) {
+        let path = self.dir.join(MARKED);
+        if path.exists() {
+            return;
+        }
+        self.remove_blobs(&self.blobs.older_than(Duration::ZERO));
+        // A member must start on a full disk. The next open then does this again.
+        if let Err(error) = file::replace(&path, b"", file::PRIVATE) {
+            tracing::warn!(path = %path.display(), %error, "failed to record that private pulls are marked");
+        }
     }
 
     /// Removes the marked blobs that no image needs, and then the markers.

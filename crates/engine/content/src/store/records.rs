@@ -18,6 +18,8 @@ const SHORT_ID_DIGITS_MIN: usize = 12;
 const USE_RECORDED_EVERY_SECS: u64 = 600;
 /// Maximum number of records of tags that name no stored image.
 const ABSENT_TAGS_MAX: usize = 1024;
+/// Maximum number of namespaces that are recorded for an image. Further ones ask the registry at each start.
+const NAMESPACES_MAX: usize = 1024;
 
 /// An image in the store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -41,6 +43,13 @@ pub struct Image {
     /// Records that predate this field count as private.
     #[serde(default = "unknown_origin")]
     pub private: bool,
+    /// True if the image came from another cluster's runtime, and nobody has shown that it needs no credentials. Members
+    /// share it, with this mark.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restricted: bool,
+    /// The namespaces whose pods may use the image, unless it [is open](Image::is_open).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub namespaces: BTreeSet<String>,
     /// Unix time in seconds at which the image was added.
     pub added_secs: u64,
     /// Unix time in seconds of the last use, accurate to ten minutes.
@@ -85,6 +94,29 @@ impl Image {
         match self.uid() {
             Some(_) => "",
             None => self.user_part(),
+        }
+    }
+
+    /// Returns true if any pod may use the image. Another member's offer opens it, whatever credentials the pull had.
+    pub fn is_open(&self) -> bool {
+        !self.restricted && (!self.private || self.origins.values().any(|origin| *origin == Origin::Peer))
+    }
+
+    /// Returns true if the pods of a namespace may use the image without asking its registry.
+    pub fn admits(&self, namespace: &str) -> bool {
+        self.is_open() || self.namespaces.contains(namespace)
+    }
+
+    /// Returns the namespaces of a restricted image.
+    pub(crate) fn audience(&self) -> Option<BTreeSet<String>> {
+        self.restricted.then(|| self.namespaces.clone())
+    }
+
+    pub(crate) fn add_namespaces(&mut self, namespaces: impl IntoIterator<Item = String>) {
+        for namespace in namespaces {
+            if self.namespaces.len() < NAMESPACES_MAX {
+                self.namespaces.insert(namespace);
+            }
         }
     }
 
@@ -173,6 +205,8 @@ impl Records {
             .entry(image.id.clone())
             .or_insert_with(|| Arc::new(image.clone()));
         let merged = Arc::make_mut(known);
+        merged.restricted = (merged.restricted || image.restricted) && !merged.is_open() && !image.is_open();
+        merged.add_namespaces(image.namespaces);
         merged.names.extend(image.names);
         merged.digests.extend(image.digests);
         merged.documents.extend(image.documents);
@@ -236,6 +270,13 @@ impl Records {
     pub(crate) fn used(&mut self, id: &Digest, now_secs: u64) {
         if let Some(image) = self.images.get_mut(id) {
             Arc::make_mut(image).used_secs = now_secs;
+        }
+    }
+
+    /// Adds a namespace to those that may use an image.
+    pub(crate) fn admit(&mut self, id: &Digest, namespace: String) {
+        if let Some(image) = self.images.get_mut(id) {
+            Arc::make_mut(image).add_namespaces([namespace]);
         }
     }
 

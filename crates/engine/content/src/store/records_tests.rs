@@ -35,6 +35,8 @@ pub(crate) fn image(layers: &[&str], names: &[&str]) -> Image {
         manifest,
         config_size: 10,
         private: false,
+        restricted: false,
+        namespaces: BTreeSet::new(),
         layers: layers.collect(),
     }
 }

@@ -7,6 +7,7 @@ mod observer;
 mod plan;
 mod registry;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ pub(crate) use self::plan::{Build, TagRecord};
 use self::plan::{Change, Choice, Report};
 pub use self::plan::{SurveyScope, TagSurvey};
 use self::registry::RESOLVE_TIMEOUT;
+pub(crate) use self::registry::resolve as resolve_at_registry;
 use crate::blocking::blocking;
 use crate::digest::Digest;
 use crate::error::ContentError;
@@ -68,6 +70,8 @@ pub struct Refreshed {
 #[derive(Default)]
 pub(crate) struct Resolution {
     pub choice: Choice,
+    /// The namespaces of the chosen manifest, if the members have it as a restricted image.
+    pub audience: Option<BTreeSet<String>>,
     /// The registry's answer, if it was asked.
     pub registry: Option<Digest>,
     latest: Option<TagRecord>,
@@ -81,6 +85,7 @@ pub(crate) struct Resolution {
 impl Resolution {
     fn new(survey: &TagSurvey, manifest: Option<Digest>) -> Self {
         Self {
+            audience: manifest.as_ref().and_then(|manifest| survey.audience(manifest)),
             choice: Choice {
                 manifest,
                 source: TagSource::Registry,
@@ -183,6 +188,7 @@ impl Inner {
             digests: shared.map(|image| image.repository_digests(tag)).unwrap_or_default(),
             private,
             foreign: None,
+            audience: shared.and_then(|image| image.audience()),
         }
     }
 
@@ -229,7 +235,11 @@ impl Inner {
         if let Version::Digest(_) = reference.version() {
             let mut resolution = Resolution::default();
             if let Some(peers) = self.peers() {
-                resolution.choice.manifest = peers.resolve(reference).await;
+                let question = format!("holds {} {reference}", self.options.platform);
+                let mut survey = peers.survey(reference, &question, SurveyScope::All).await;
+                survey.add(Report::of_digest(self.offer(reference).as_deref()), true);
+                resolution.choice.manifest = survey.held_manifest();
+                resolution.audience = survey.held_manifest().and_then(|manifest| survey.audience(&manifest));
             }
             return resolution;
         }
@@ -249,6 +259,8 @@ impl Inner {
                 };
             let answer = registry::resolve(sources, reference.version(), silence_max).await;
             resolution.choice = survey.choose(&answer);
+            let chosen = resolution.choice.manifest.as_ref();
+            resolution.audience = chosen.and_then(|manifest| survey.audience(manifest));
             resolution.registry = answer.ok();
         } else if survey.is_isolated && import.is_some() {
             resolution.choice.source = TagSource::Fallback(plan::IMPORT_REPLACED.to_owned());
@@ -412,6 +424,14 @@ impl Images {
     /// `has_other_members` returns true. Only the first call has an effect.
     pub fn isolate(&self, has_other_members: impl Fn() -> bool + Send + Sync + 'static) {
         let _ = self.0.has_other_members.set(Box::new(has_other_members));
+    }
+
+    /// Answers a peer's question `PLATFORM REFERENCE` about a repo digest.
+    pub(crate) fn answer_holds(&self, question: &str) -> Option<Vec<u8>> {
+        let (platform, reference) = question.split_once(' ')?;
+        let image = self.offer(&reference.parse().ok()?);
+        let image = image.filter(|_| platform == self.0.options.platform.to_string());
+        serde_json::to_vec(&Report::of_digest(image.as_deref())).ok()
     }
 
     /// Checks that the image with the ID `cached` is the latest build of a tag that any member knows of, and fetches

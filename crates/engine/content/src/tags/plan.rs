@@ -1,5 +1,7 @@
 //! The order of a tag's builds, and the choice between the registry and the members. Pure.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::TagSource;
@@ -95,6 +97,19 @@ pub(super) struct Report {
     pub private: Option<(u64, Digest)>,
     /// The tag's import, in the answer to a member of another platform.
     pub foreign: Option<Change>,
+    /// The namespaces that may use the held image, if that is restricted.
+    pub audience: Option<BTreeSet<String>>,
+}
+
+impl Report {
+    /// Returns the report on a repo digest, for the image that this member offers under it.
+    pub fn of_digest(image: Option<&Image>) -> Self {
+        Self {
+            held: image.map(|image| TagRecord::new(Build::of(image), Change::default())),
+            audience: image.and_then(Image::audience),
+            ..Self::default()
+        }
+    }
 }
 
 /// The members that a [survey](crate::Peers::survey) waits for.
@@ -175,6 +190,7 @@ impl TagSurvey {
             report = Report {
                 latest: report.latest,
                 held: report.held,
+                audience: report.audience,
                 ..Report::default()
             };
         }
@@ -225,6 +241,26 @@ impl TagSurvey {
         let latest = self.latest()?;
         let held = self.held().find(|held| held.build.is_same(&latest.build))?;
         Some(held.build.manifest.clone())
+    }
+
+    /// Returns the manifest of any member's image, this member's first.
+    pub(super) fn held_manifest(&self) -> Option<Digest> {
+        self.held().next().map(|held| held.build.manifest.clone())
+    }
+
+    /// Returns the namespaces that may use the members' image, or `None` if one of them has it for everybody.
+    pub(super) fn audience(&self, manifest: &Digest) -> Option<BTreeSet<String>> {
+        let mut namespaces = BTreeSet::new();
+        for report in &self.reports {
+            if report
+                .held
+                .as_ref()
+                .is_some_and(|held| held.build.manifest == *manifest)
+            {
+                namespaces.extend(report.audience.clone()?);
+            }
+        }
+        Some(namespaces)
     }
 
     /// Returns the digests under which trusted members have the latest build.

@@ -15,7 +15,7 @@ pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the answer of the first source that has one, and moves that source to the front. A source that sends
 /// nothing at all gets only `silence_max`.
-pub(super) async fn resolve(
+pub(crate) async fn resolve(
     sources: &mut [Arc<dyn Source>],
     tag: &Version,
     silence_max: Duration,

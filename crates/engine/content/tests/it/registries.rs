@@ -157,6 +157,16 @@ async fn layer_of_an_unfinished_private_pull_is_withheld() {
     let images = Images::open(options(dir.path())).unwrap();
     assert!(images.blob_path(&layer).is_none());
 
+    // A public pull keeps its layer, unless the store is that of a release which does not tell the two apart.
+    images.pull(&name, None, None).await.unwrap_err();
+    drop(images);
+    let images = Images::open(options(dir.path())).unwrap();
+    assert!(images.blob_path(&layer).is_some());
+    drop(images);
+    std::fs::remove_file(dir.path().join("marks-private-pulls")).unwrap();
+    let images = Images::open(options(dir.path())).unwrap();
+    assert!(images.blob_path(&layer).is_none());
+
     images.pull(&name, basic("right"), None).await.unwrap_err();
     assert!(images.blob_path(&layer).is_some());
     assert!(images.is_private(&layer));

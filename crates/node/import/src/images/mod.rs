@@ -134,6 +134,7 @@ impl CarriedImages {
                 member: Client::connect(data_dir).await?,
                 own: Store::of_blobs(Paths::new(data_dir).images.join("blobs")),
                 staging: Staging::lock(data_dir)?,
+                needs: &needs,
                 is_finished: import.phase >= Phase::Finishing,
                 progress,
             };
@@ -212,6 +213,7 @@ struct Carrier<'a> {
     /// The member's blobs.
     own: Store,
     staging: Staging,
+    needs: &'a BTreeMap<String, Need>,
     /// True once pods can have pulled later builds than the source's.
     is_finished: bool,
     progress: Progress<'a>,
@@ -256,6 +258,9 @@ impl Carrier<'_> {
     async fn import(&self, store: &Store, name: Reference, entry: &Entry, blobs: &BTreeSet<Digest>) -> Result<()> {
         let (layout, mut carried) = (self.staging.fresh()?, Carried::new(name));
         carried.pulled_secs = entry.pulled_secs;
+        if let Some(need) = self.needs.get(&carried.name.to_string()) {
+            carried.namespaces.extend(need.namespaces().map(str::to_owned));
+        }
         store.write_layout(&layout, &entry.digest, blobs, &carried)?;
         self.member
             .image_work(&ImageRequest::Import(layout), &mut |_, _| {})

@@ -33,6 +33,12 @@ pub struct Need {
 }
 
 impl Need {
+    /// Returns the namespace of each workload.
+    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
+        let keys = self.workloads.iter().filter_map(|workload| workload.split_once(' '));
+        keys.filter_map(|(_, key)| Some(key.split_once('/')?.0))
+    }
+
     pub fn merge(&mut self, other: &Self) {
         self.workloads.extend(other.workloads.iter().cloned());
         self.is_always_pulled |= other.is_always_pulled;

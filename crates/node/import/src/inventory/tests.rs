@@ -146,6 +146,7 @@ fn readiness_counts_pods_and_images_include_those_of_operators() {
         Vec::from_iter(found.images().into_keys()),
         ["docker.io/library/web:2", "x.test/db:latest"]
     );
+    assert_eq!(Vec::from_iter(found.images()["x.test/db:latest"].namespaces()), ["a"]);
 }
 
 #[test]

@@ -466,8 +466,13 @@ impl engenho_content::Peers for Slow {
         None
     }
 
-    async fn resolve(&self, _: &engenho_content::Reference) -> Option<Digest> {
-        None
+    async fn survey(
+        &self,
+        _: &engenho_content::Reference,
+        _: &str,
+        _: engenho_content::SurveyScope,
+    ) -> engenho_content::TagSurvey {
+        engenho_content::TagSurvey::default()
     }
 
     async fn ask(&self, _: &str) -> Vec<Vec<u8>> {

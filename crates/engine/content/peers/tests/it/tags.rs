@@ -1,6 +1,6 @@
 //! A tag means the build that was last pushed or imported, on every member.
 
-use engenho_content::testing::{Access, Faults, TestImage};
+use engenho_content::testing::{Access, Faults, TestImage, TestRegistry};
 use engenho_content::{
     Carried, Credentials, Images, ImagesOptions, Platform, Reference, Signature, SignatureFormat, TagSource,
 };
@@ -23,6 +23,7 @@ impl Machine {
         TestImage::write_layout(layout.path(), &[(&TestImage::noise(1_000, seed), None)]).unwrap();
         let mut carried = Carried::new(name.parse().unwrap());
         carried.pulled_secs = Some(pulled_secs);
+        carried.namespaces.insert("shop".to_owned());
         let path = layout.path().join("index.json");
         let mut index: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
         index["manifests"][0]["annotations"] = serde_json::json!(carried.annotations());
@@ -321,4 +322,75 @@ async fn carried_build_runs_only_while_the_registry_is_down() {
     assert_eq!(machines[0].pulled(name).await, (0, TagSource::Registry));
     machines[0].carry(name, 3, 400).await;
     assert_eq!(machines[0].cached(name).await, (0, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn carried_image_stays_restricted_on_every_member_until_it_is_imported() {
+    let world = World::new(4, 1_000).await;
+    let (machines, name) = (&world.machines, &world.name);
+    world.nodes.lock().push(machines[1].id);
+    machines[0].carry(name, 0, 100).await;
+    let by_digest = machines[0].images.find(name).unwrap().digests.first().unwrap().clone();
+    world.close_registry();
+    let wrong = Some(Credentials::RegistryToken("wrong".to_owned()));
+    for (machine, name, credentials) in [
+        (0, name, None),
+        (1, name, None),
+        (2, &by_digest, None),
+        (3, name, wrong),
+    ] {
+        let image = machines[machine].images.pull(name, credentials, None).await.unwrap();
+        assert!(image.admits("shop") && !image.admits("other"), "{machine}");
+    }
+
+    let layout = tempfile::tempdir().unwrap();
+    TestImage::write_layout(layout.path(), &[(&world.image, Some(name))]).unwrap();
+    assert!(machines[0].images.import(layout.path()).await.unwrap()[0].is_open());
+    assert!(machines[1].images.pull(name, None, None).await.unwrap().is_open());
+    // Another run of `import images` does not close it again.
+    machines[0].carry(name, 0, 100).await;
+    assert!(machines[0].images.find(name).unwrap().is_open());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn registry_decides_who_else_may_use_a_carried_image() {
+    let world = World::new(1, 1_000).await;
+    let (machine, name) = (&world.machines[0], &world.name);
+    let images = &machine.images;
+    machine.carry(name, 0, 100).await;
+    world.registry.allow(Access::Basic("u".into(), "right".into()));
+    let basic = |password: &str| Credentials::from_auth_config("u", password, "", "", "").unwrap();
+    let image = images.pull(name, basic("right"), None).await.unwrap();
+    assert!(!image.is_open());
+    for (credentials, may_pull) in [(None, false), (basic("wrong"), false), (basic("right"), true)] {
+        let checked = images.check_pull_right(&image, name, credentials).await;
+        assert_eq!(checked.is_ok(), may_pull, "{checked:?}");
+    }
+    let elsewhere = format!("{}/other:1", world.registry.address);
+    let checked = images.check_pull_right(&image, &elsewhere, basic("right")).await;
+    checked.unwrap_err();
+    images.admit(image.id.clone(), "other".to_owned()).await.unwrap();
+    assert!(images.find(name).unwrap().admits("other"));
+
+    world.registry.allow(Access::Free);
+    assert!(images.pull(name, None, None).await.unwrap().is_open());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn layer_of_a_carried_image_is_not_given_to_another_repository() {
+    let world = World::new(2, 1_000).await;
+    world.machines[0].carry(&world.name, 0, 100).await;
+    let mut other = TestImage::noise(1_000, 0);
+    let layer = other.largest().0.clone();
+    other.blobs.remove(&layer);
+    let registry = TestRegistry::start().await.unwrap();
+    let name = registry.push("other:1", &other);
+    for machine in &world.machines {
+        let pulled = machine.images.pull(&name, None, None).await;
+        assert!(
+            matches!(pulled, Err(engenho_content::ContentError::NotFound { .. })),
+            "{pulled:?}"
+        );
+    }
+    assert!(world.machines[1].images.blob_path(&layer).is_none());
 }
