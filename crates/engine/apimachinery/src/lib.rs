@@ -12,6 +12,7 @@ pub mod json;
 pub mod json_cursor;
 pub mod json_selector;
 pub mod names;
+pub mod pod_grants;
 pub mod quantity;
 pub mod quote;
 pub mod secret_references;

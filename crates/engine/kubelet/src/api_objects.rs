@@ -1,5 +1,5 @@
-//! API objects that pods need to start: ConfigMaps, Secrets and RuntimeClasses, and informers for Services and this
-//! Node.
+//! API objects that pods need to start: ConfigMaps, Secrets, RuntimeClasses and Namespaces, and informers for Services
+//! and this Node.
 //!
 //! ConfigMaps and Secrets are fetched when a container starts, so that it gets their latest state. While the API server
 //! is unavailable, the last fetched copy is used, so that containers can still restart. Those copies are kept in memory
@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::pod_grants;
 use engenho_client::{Client, Error, Key, Kind, Selector, Watch, WatchEvent};
 use engenho_mounts::secret_references;
 use engenho_podspec::References;
 use futures_util::future::try_join_all;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret, Service};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -50,6 +51,9 @@ type Services = Option<BTreeMap<Key, Arc<Service>>>;
 /// Fetches objects on demand, and watches the objects that all pods need.
 pub(crate) struct ApiObjects {
     client: Client,
+    /// A client that may read Namespaces.
+    reader: Client,
+    namespaces: FallbackCache<Namespace>,
     config_maps: FallbackCache<ConfigMap>,
     secrets: FallbackCache<Secret>,
     /// Secrets with their references resolved, by pod UID and name.
@@ -63,6 +67,7 @@ impl ApiObjects {
     /// Returns the reader, and the future that runs the Service and Node informers until `stop` is cancelled.
     pub fn new(
         client: Client,
+        reader: Client,
         node_name: String,
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
@@ -70,6 +75,8 @@ impl ApiObjects {
         let (own, node) = watch::channel(None);
         let objects = Self {
             client: client.clone(),
+            reader,
+            namespaces: FallbackCache::new("namespace"),
             config_maps: FallbackCache::new("configmap"),
             secrets: FallbackCache::new("secret"),
             resolved: FallbackCache::new("secret"),
@@ -166,6 +173,21 @@ impl ApiObjects {
     /// Reads a RuntimeClass.
     pub async fn runtime_class(&self, name: &str) -> Result<Option<Arc<RuntimeClass>>, ReadError> {
         self.classes.read(&self.client, "", name).await
+    }
+
+    /// Returns an annotation of a Namespace, or an empty string.
+    pub async fn annotation(&self, namespace: &str, key: &str) -> Result<String, ReadError> {
+        let namespace = self.namespaces.read(&self.reader, "", namespace).await?;
+        let value = namespace.and_then(|namespace| namespace.metadata.annotations.as_ref()?.get(key).cloned());
+        Ok(value.unwrap_or_default())
+    }
+
+    /// Returns whether a namespace has one of the [`pod_grants`], or the leader has yet to write them.
+    pub async fn is_granted(&self, namespace: &str, grant: &str) -> Result<bool, ReadError> {
+        let (key, recorded) = pod_grants::RECORDED;
+        // The order matters: the leader writes this after the grants.
+        let is_pending = self.annotation("kube-system", key).await? != recorded;
+        Ok(is_pending || self.annotation(namespace, grant).await? == "true")
     }
 }
 

@@ -61,6 +61,40 @@ impl Cgroups {
         settings.iter().try_for_each(|setting| self.write(name, setting))
     }
 
+    /// Fails unless an existing cgroup can enforce the limits of these controllers.
+    ///
+    /// # Errors
+    /// A controller is missing. The message has the remedy.
+    pub fn require(&self, name: &str, controllers: &[&str]) -> io::Result<()> {
+        let Some(controller) = controllers.iter().find(|controller| !self.enforces(name, controller)) else {
+            return Ok(());
+        };
+        let remedy = match *controller {
+            "memory" => {
+                "add `cgroup_enable=memory cgroup_memory=1` to the kernel command line and reboot, or remove the limit"
+            }
+            "pids" => "enable or delegate it, or remove podPidsLimit from the kubelet's configuration",
+            _ => "enable or delegate it, or remove the limit",
+        };
+        Err(io::Error::other(format!(
+            "this node cannot enforce the pod's limit without the {controller} cgroup controller: {remedy}"
+        )))
+    }
+
+    fn enforces(&self, name: &str, controller: &str) -> bool {
+        let folder = self.folder(controller, name);
+        match (self.version, controller) {
+            // A kernel without CFS bandwidth control has the controller, but no quota.
+            (CgroupVersion::V1, "cpu") => folder.join("cpu.cfs_quota_us").exists(),
+            (CgroupVersion::V2, "cpu") => folder.join("cpu.max").exists(),
+            (CgroupVersion::V1, _) => self.root.join(controller).join("cgroup.procs").exists(),
+            (CgroupVersion::V2, _) => {
+                let available = std::fs::read_to_string(folder.join("cgroup.controllers")).unwrap_or_default();
+                available.split_whitespace().any(|one| one == controller)
+            }
+        }
+    }
+
     /// Reads the CPU quota and the memory limit of a cgroup. Unlimited is -1; a missing controller leaves `None`.
     ///
     /// # Errors
@@ -152,7 +186,7 @@ impl Cgroups {
     fn write(&self, name: &str, setting: &Setting) -> io::Result<()> {
         let file = self.folder(setting.controller, name).join(&setting.file);
         if !file.exists() {
-            // The kernel has no such controller, or was built without huge pages.
+            // The kernel has no such controller. See `require` for the limits that a pod must have.
             tracing::debug!(file = %file.display(), "cgroup file does not exist; skipping the limit");
             return Ok(());
         }
@@ -337,6 +371,29 @@ mod tests {
         let read = |file: &str| std::fs::read_to_string(dir.path().join(file)).unwrap();
         assert_eq!([read("cgroup.subtree_control"), read("pod/pids.max")], ["+pids", "7"]);
         assert!(!dir.path().join("pod/cpu.weight").exists());
+    }
+
+    #[test]
+    fn limit_without_its_controller_is_refused() {
+        for (version, files) in [
+            (CgroupVersion::V1, ["cpu/pod/cpu.cfs_quota_us", "memory/cgroup.procs"]),
+            (CgroupVersion::V2, ["pod/cpu.max", "pod/cgroup.controllers"]),
+        ] {
+            let (dir, cgroups) = fake(version);
+            cgroups.require("/pod", &[]).unwrap();
+            for (file, controller) in files.into_iter().zip(["cpu", "memory"]) {
+                let error = cgroups.require("/pod", &["cpu", "memory"]).unwrap_err().to_string();
+                assert!(
+                    error.contains(&format!("the {controller} cgroup controller")),
+                    "{error}"
+                );
+                let path = dir.path().join(file);
+                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+                std::fs::write(path, "cpu memory\n").unwrap();
+            }
+            cgroups.require("/pod", &["cpu", "memory"]).unwrap();
+            cgroups.require("/pod", &["pids"]).unwrap_err();
+        }
     }
 
     #[test]

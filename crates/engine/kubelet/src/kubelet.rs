@@ -173,7 +173,7 @@ impl Components {
         let metrics = Arc::new(Metrics::new()?);
         let (recorder, recording) = Recorder::new(client.clone(), settings.name.clone(), stop.clone());
         task::critical("kubelet event recorder", recording).spawn_tracked(&tasks);
-        let (objects, informers) = ApiObjects::new(client.clone(), settings.name.clone(), stop.clone());
+        let (objects, informers) = ApiObjects::new(client.clone(), options.reader, settings.name.clone(), stop.clone());
         task::critical("kubelet Service and Node informers", informers).spawn_tracked(&tasks);
         let devices = DeviceManager::new(dir.join("device-plugins"), stop.clone());
         let volumes = Volumes::new(VolumesSetup::new(
@@ -290,7 +290,6 @@ impl Components {
             restart_delay_max: self.tuning.restart_delay_max,
             sandboxes: SandboxCreator {
                 runtime: self.runtime.clone(),
-                node: self.node.clone(),
                 recorder: self.recorder.clone(),
                 metrics: self.metrics.clone(),
                 objects: self.objects.clone(),
@@ -421,6 +420,7 @@ impl Components {
             let message = "cgroup v1 support is in maintenance mode, please migrate to cgroup v2";
             self.recorder.node(&settings.name, Kind::Warning, "CgroupV1", message);
         }
+        crate::images::access::admit_present_users(&*self.runtime, &self.image_store).await;
         self.qos.update().await;
         workers.restore().await;
         self.start_loops(workers, volume_events);

@@ -25,6 +25,8 @@ use crate::volume_store::VolumeStore;
 pub struct KubeletSetup {
     /// API client, authenticated as `system:node:NAME`.
     pub client: Client,
+    /// API client that may read Namespaces, whose annotations allow pods more on this node.
+    pub reader: Client,
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
     /// Node settings: name, addresses, resources and DNS.
@@ -55,8 +57,10 @@ impl KubeletSetup {
         dir: PathBuf,
         stop: CancellationToken,
     ) -> Self {
+        let client: Client = client.into();
         Self {
-            client: client.into(),
+            reader: client.clone(),
+            client,
             runtime,
             settings,
             dir,

@@ -101,6 +101,7 @@ pub fn settings(deps: &KubeletDeps, cluster: &ClusterSettings, dns_address: IpAd
         cgroup_driver: CgroupDriver::Cgroupfs,
         cgroup_root: deps.paths.cgroup.clone(),
         pod_pids_max: Some(config.pod_pids_max.unwrap_or_else(default_pod_pids_max)),
+        requires_pids_max: config.pod_pids_max.is_some(),
         huge_page_sizes: pages.iter().map(|(size, _)| *size).collect(),
         limits_swap: is_v2 || Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
         cluster_domain: cluster.domain.clone(),

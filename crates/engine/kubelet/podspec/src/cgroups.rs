@@ -205,6 +205,23 @@ pub fn pod_values(pod: &Pod, node: &NodeSettings) -> CgroupValues {
     values
 }
 
+/// Returns the controllers without which a limit of the pod, or of one of its containers, would have no effect.
+pub fn required_controllers(pod: &Pod, node: &NodeSettings) -> Vec<&'static str> {
+    let lists = [limits(pod), of_pod(pod, List::Limits)];
+    let limits_any = |prefix: &str| {
+        let mut all = lists.iter().flatten();
+        all.any(|(name, amount)| name.starts_with(prefix) && !name.contains('/') && *amount != Quantity::ZERO)
+    };
+    let controllers = [
+        ("cpu", limits_any("cpu")),
+        ("memory", limits_any("memory")),
+        ("hugetlb", limits_any("hugepages-")),
+        ("pids", node.requires_pids_max),
+    ];
+    let required = controllers.into_iter().filter(|(_, is_required)| *is_required);
+    required.map(|(name, _)| name).collect()
+}
+
 /// Returns whether the pod, or every one of its containers, limits `resource`. An init container also counts as limited
 /// if an earlier sidecar is.
 pub(crate) fn is_limited(pod: &Pod, resource: &str) -> bool {

@@ -164,3 +164,17 @@ fn cpu_quota_follows_a_custom_period() {
     let own = crate::linux::container_resources(&pod, &pods::spec(&pod).containers[0], &node);
     assert_eq!((own.cpu_quota, own.cpu_period), (5_000, 10_000));
 }
+
+#[test]
+fn limits_of_any_container_require_their_controllers() {
+    let required = |limits: Value, node: &NodeSettings| {
+        let containers = [container(json!({"cpu": "1"}), json!({})), container(json!({}), limits)];
+        required_controllers(&pod(json!({"containers": containers})), node).join(" ")
+    };
+    let mut node = node();
+    assert_eq!(required(json!({"cpu": "0", "cpu.example/x": "1"}), &node), "");
+    assert_eq!(required(json!({"cpu": "1"}), &node), "cpu");
+    node.requires_pids_max = true;
+    let limits = json!({"memory": "1Gi", "hugepages-2Mi": "2Mi"});
+    assert_eq!(required(limits, &node), "memory hugetlb pids");
+}

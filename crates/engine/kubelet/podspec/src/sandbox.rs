@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::pod_grants::is_cdi_annotation;
 use engenho_cri::v1::security_profile::ProfileType;
 use engenho_cri::v1::{
     Int64Value, LinuxPodSandboxConfig, LinuxSandboxSecurityContext, NamespaceMode, PodSandboxConfig,
@@ -39,6 +40,9 @@ pub fn sandbox_config(context: &PodContext<'_>, attempt: u32) -> Result<Sandbox,
         true => String::new(),
         false => PodHostname::new(context)?.for_kernel(spec.set_hostname_as_fqdn)?,
     };
+    let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
+    // A runtime may pass them on to the containers, which would then get devices without an allocation.
+    annotations.retain(|key, _| !is_cdi_annotation(key));
     let config = PodSandboxConfig {
         metadata: Some(PodSandboxMetadata {
             name: pods::name(pod).to_owned(),
@@ -51,7 +55,7 @@ pub fn sandbox_config(context: &PodContext<'_>, attempt: u32) -> Result<Sandbox,
         dns_config: Some(dns_config),
         port_mappings: spec.containers.iter().flat_map(port_mappings).collect(),
         labels: record::sandbox_labels(pod),
-        annotations: pod.metadata.annotations.clone().unwrap_or_default(),
+        annotations,
         linux: Some(linux(context)?),
         windows: None,
     };

@@ -8,7 +8,7 @@ use crate::settings::NodeSettings;
 
 fn pod(spec: Value) -> Pod {
     let metadata = json!({"name": "web-0", "namespace": "ns", "uid": "u-1", "labels": {"app": "web"},
-        "annotations": {"a": "b"}});
+        "annotations": {"a": "b", "cdi.k8s.io/a": "nvidia.com/gpu=all", "nvidia.cdi.k8s.io/a": "nvidia.com/gpu=all"}});
     serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
 }
 

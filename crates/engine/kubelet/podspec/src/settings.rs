@@ -39,6 +39,8 @@ pub struct NodeSettings {
     pub cgroup_root: String,
     /// Maximum number of processes and threads per pod.
     pub pod_pids_max: Option<i64>,
+    /// True if the administrator chose that limit, so that no pod may start without it.
+    pub requires_pids_max: bool,
     /// CFS period of CPU limits in microseconds; `None` for 100 ms.
     pub cpu_period_us: Option<i64>,
     /// True if the kernel supports cgroup swap limits.
@@ -84,6 +86,7 @@ impl Default for NodeSettings {
             cgroup_driver: v1::CgroupDriver::Cgroupfs,
             cgroup_root: String::new(),
             pod_pids_max: None,
+            requires_pids_max: false,
             cpu_period_us: None,
             limits_swap: false,
             huge_page_sizes: Vec::new(),

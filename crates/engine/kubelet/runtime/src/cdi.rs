@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use engenho_apimachinery::pod_grants::is_cdi_annotation;
 use engenho_cri::v1;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -127,6 +128,14 @@ pub(crate) struct Hook {
     env: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     timeout: Option<u32>,
+}
+
+/// Adds the devices that a device plugin names in the container's annotations. A pod's own annotations are not among them.
+pub(crate) fn request_annotated(config: &mut v1::ContainerConfig) {
+    let annotations = config.annotations.iter().filter(|(key, _)| is_cdi_annotation(key));
+    let names = annotations.flat_map(|(_, list)| list.split(',')).map(str::trim);
+    let names = names.filter(|name| !name.is_empty()).map(str::to_owned);
+    config.cdi_devices.extend(names.map(|name| v1::CdiDevice { name }));
 }
 
 /// Applies the edits of a container's CDI devices to its config, and returns the remaining ones.
@@ -269,6 +278,20 @@ devices:
 - {name: late, containerEdits: {hooks: [{hookName: poststop, path: /bin/true}]}}
 - {name: old, containerEdits: {mounts: [{hostPath: /no/such.so, containerPath: /a.so}]}}
 ";
+
+    #[test]
+    fn device_plugin_can_name_devices_in_annotations() {
+        let mut config = v1::ContainerConfig::default();
+        for (key, list) in [
+            ("cdi.k8s.io/plugin_1", "a.io/gpu=0, a.io/gpu=1"),
+            ("other", "a.io/gpu=2"),
+        ] {
+            config.annotations.insert(key.to_owned(), list.to_owned());
+        }
+        request_annotated(&mut config);
+        let names = Vec::from_iter(config.cdi_devices.into_iter().map(|device| device.name));
+        assert_eq!(names, ["a.io/gpu=0", "a.io/gpu=1"]);
+    }
 
     fn given(names: &[&str]) -> Result<(v1::ContainerConfig, OciEdits), String> {
         let dir = tempfile::tempdir().unwrap();

@@ -191,7 +191,7 @@ pub fn missing() -> Vec<MissingPrerequisite> {
         AppArmor::On => {}
     }
     if fs::read_to_string(SELINUX_ENFORCE).is_ok() {
-        let consequence = "containers are not confined by SELinux and seLinuxOptions have no effect: \
+        let consequence = "containers are not confined by SELinux, and those with seLinuxOptions cannot start: \
                            use containerd with `--runtime cri:SOCKET` if you need them";
         lacks(false, "SELinux labelling of containers", consequence);
     }
@@ -257,7 +257,10 @@ fn controllers(cgroups: &Hierarchies, lacks: &mut impl FnMut(bool, &str, &str)) 
         format!("containers with a memory limit cannot start, and memory usage is not measured: {ENABLE_MEMORY}");
     for (name, consequence) in [
         ("memory", memory.as_str()),
-        ("cpu", "CPU requests and limits are not enforced"),
+        (
+            "cpu",
+            "pods with a CPU limit cannot start, and CPU requests are not enforced",
+        ),
         ("pids", "the number of processes in a container cannot be limited"),
     ] {
         if !available.split_whitespace().any(|known| known == name) {

@@ -1,12 +1,15 @@
-//! The runtime handler `nvidia`: the default handler, plus the CDI devices that `NVIDIA_VISIBLE_DEVICES` names.
+//! The runtime handler `nvidia`: the default handler, plus the CDI devices that `NVIDIA_VISIBLE_DEVICES` names. The
+//! kubelet limits that variable to the container's allocation.
 
 use std::path::PathBuf;
 
+use engenho_apimachinery::pod_grants::VISIBLE_DEVICES as VARIABLE;
 use engenho_cri::v1;
 
 /// The name of the handler and of its RuntimeClass.
 pub const HANDLER: &str = "nvidia";
-const VARIABLE: &str = "NVIDIA_VISIBLE_DEVICES";
+/// The value of [`VARIABLE`] with the device plugin's strategy `volume-mounts`: a directory with a mount for each GPU.
+const MOUNTS: &str = "/var/run/nvidia-container-devices";
 const CDI_PREFIX: &str = "nvidia.com/gpu=";
 
 /// Returns whether the NVIDIA Container Toolkit is on the `PATH`, or where its packages or the GPU Operator put it.
@@ -35,6 +38,10 @@ pub(crate) fn request_devices(config: &mut v1::ContainerConfig, image_env: &[Str
         Some(pair) => String::from_utf8_lossy(&pair.value),
         None => of_image.next_back().unwrap_or_default().into(),
     };
+    let list = match list == MOUNTS {
+        true => mounted_names(&config.mounts).into(),
+        false => list,
+    };
     let names = list
         .split(',')
         .map(str::trim)
@@ -42,6 +49,12 @@ pub(crate) fn request_devices(config: &mut v1::ContainerConfig, image_env: &[Str
     config.cdi_devices.extend(names.map(|name| v1::CdiDevice {
         name: format!("{CDI_PREFIX}{}", name.strip_prefix(CDI_PREFIX).unwrap_or(name)),
     }));
+}
+
+fn mounted_names(mounts: &[v1::Mount]) -> String {
+    let markers = mounts.iter().filter(|mount| mount.host_path == "/dev/null");
+    let names = markers.filter_map(|mount| mount.container_path.strip_prefix(MOUNTS)?.strip_prefix('/'));
+    Vec::from_iter(names.filter(|name| !name.contains('/'))).join(",")
 }
 
 #[cfg(test)]
@@ -58,11 +71,19 @@ mod tests {
                 "nvidia.com/gpu=GPU-a nvidia.com/gpu=1",
             ),
             (Some("void"), None, ""),
+            (Some(MOUNTS), None, "nvidia.com/gpu=GPU-m"),
             (Some(""), None, ""),
             (Some("example.com/disk=a"), None, "nvidia.com/gpu=example.com/disk=a"),
             (None, Some("k8s.gpu.nvidia.com/claim=a"), "k8s.gpu.nvidia.com/claim=a"),
         ] {
             let mut config = v1::ContainerConfig::default();
+            for (host_path, name) in [("/dev/null", "GPU-m"), ("/volume", "all"), ("/dev/null", "imex/0")] {
+                config.mounts.push(v1::Mount {
+                    host_path: host_path.to_owned(),
+                    container_path: format!("{MOUNTS}/{name}"),
+                    ..v1::Mount::default()
+                });
+            }
             config.envs.extend(own.map(|value| v1::KeyValue {
                 key: VARIABLE.into(),
                 value: value.to_owned().into(),

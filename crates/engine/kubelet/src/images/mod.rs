@@ -1,5 +1,6 @@
 //! Image manager: applies the image pull policy, pulls images with back-off, and records the pull Events.
 
+pub(crate) mod access;
 mod credentials;
 pub(crate) mod gc;
 pub(crate) mod gc_policy;

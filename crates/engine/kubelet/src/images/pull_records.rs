@@ -154,6 +154,11 @@ impl PullRecords {
         }
     }
 
+    /// Returns true if the kubelet has recorded a pull of the image.
+    pub fn knows(&self, id: &str) -> bool {
+        self.images.contains_key(id)
+    }
+
     /// Returns true if an image may have needed a pod's credentials.
     pub fn is_restricted(&self, image: &Image) -> bool {
         let record = self.images.get(&image.id);

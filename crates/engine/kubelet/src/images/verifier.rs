@@ -56,6 +56,11 @@ impl Verifier {
         self.policy.exempts(&named.image, is_preloaded) || records.admit(&image.id, &named.qualified(), &[])
     }
 
+    /// Returns true if the policy or a pull record says who may use an image.
+    pub(super) fn decides(&self, named: &ImageName, id: &str) -> bool {
+        self.policy.exempts(&named.image, false) || self.records.lock().knows(id)
+    }
+
     /// Returns true if the image was pulled with one of a pod's Secrets.
     pub(super) async fn admits(self: &Arc<Self>, named: &ImageName, id: &str, secrets: &[PullSecret]) -> bool {
         let is_admitted = self.records.lock().admit(id, &named.qualified(), secrets);

@@ -1,66 +1,85 @@
-//! The warning about containers that get NVIDIA GPUs without an allocation.
+//! Limits a container to the NVIDIA GPUs that are allocated to it.
 //!
-//! The runtime handler `nvidia` obeys `NVIDIA_VISIBLE_DEVICES`, which the device plugin and exporters rely on. The
-//! scheduler and quotas do not see such use.
+//! NVIDIA's runtime and the embedded handler `nvidia` give a container the GPUs that its environment, its image's
+//! environment or its mounts name. The scheduler and quotas would not see such use.
 
+use engenho_apimachinery::pod_grants::{VISIBLE_DEVICES, names_gpus};
 use engenho_cri::v1;
 
-/// The runtime handler that obeys [`VARIABLE`].
+/// The embedded runtime's handler that gives GPUs.
 pub(super) const HANDLER: &str = "nvidia";
-const VARIABLE: &str = "NVIDIA_VISIBLE_DEVICES";
+/// The name of the directory in which a mount requests a GPU.
+const MOUNTS: &str = "nvidia-container-devices";
 
-/// Returns a warning if a container of [`HANDLER`] can use GPUs that were not allocated to it. `granted` has the
-/// variables from device plugins.
-pub(super) fn unallocated(config: &v1::ContainerConfig, granted: &[(String, String)]) -> Option<String> {
-    let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
-    let has_cdi_gpu = config.cdi_devices.iter().any(|it| it.name.contains("nvidia.com/"));
-    // A privileged container has all devices anyway, and a CDI allocation overrides the variable.
-    if security.is_some_and(|security| security.privileged) || has_cdi_gpu {
-        return None;
-    }
-    let Some(own) = config.envs.iter().rfind(|pair| pair.key == VARIABLE) else {
-        // The CRI does not show an image's environment.
-        return Some(format!(
-            "No GPU is allocated to the container, but it gets those that its image names in {VARIABLE}, which is all \
-             of them for CUDA images. Request nvidia.com/gpu, or set {VARIABLE}=void"
-        ));
+/// Returns whether the container's environment names GPUs.
+pub(super) fn are_named(config: &v1::ContainerConfig) -> bool {
+    let mut own = config.envs.iter().filter(|pair| pair.key == VISIBLE_DEVICES);
+    own.any(|pair| names_gpus(&String::from_utf8_lossy(&pair.value)))
+}
+
+/// Replaces a container's requests for GPUs with those of its device plugins, which are `variables` and `mounts`. CDI
+/// devices come only from device plugins and DRA drivers, and stay.
+pub(super) fn confine(config: &mut v1::ContainerConfig, variables: &[(String, String)], mounts: &[v1::Mount]) {
+    let allocated = variables.iter().filter(|(name, _)| name == VISIBLE_DEVICES);
+    let allocated = Vec::from_iter(allocated.map(|(_, list)| list.as_str()).filter(|list| names_gpus(list)));
+    // This value asks for the driver without a GPU.
+    let is_none = |pair: &v1::KeyValue| pair.key == VISIBLE_DEVICES && pair.value[..] == *b"none";
+    let list = match allocated.last().copied() {
+        Some(list) => list,
+        None if config.envs.iter().any(is_none) => "none",
+        // Without the variable, the image's would count.
+        None => "void",
     };
-    let granted = granted.iter().filter(|(name, _)| name == VARIABLE);
-    let allowed = granted.flat_map(|(_, list)| list.split(',')).map(str::trim);
-    let allowed = Vec::from_iter(allowed.chain(["", "void", "none"]));
-    let list = String::from_utf8_lossy(&own.value);
-    // The value is not quoted, because it can come from a Secret.
-    list.split(',').any(|name| !allowed.contains(&name.trim())).then(|| {
-        format!(
-            "{VARIABLE} gives the container GPUs that are not allocated to it and that other pods may be using. \
-             Request nvidia.com/gpu, and remove the variable"
-        )
-    })
+    config.envs.retain(|pair| pair.key != VISIBLE_DEVICES);
+    config.envs.push(v1::KeyValue {
+        key: VISIBLE_DEVICES.to_owned(),
+        value: list.to_owned().into(),
+    });
+    config.mounts.retain(|mount| {
+        let is_same =
+            |other: &v1::Mount| other.host_path == mount.host_path && other.container_path == mount.container_path;
+        !mount.container_path.contains(MOUNTS) || mounts.iter().any(is_same)
+    });
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const DIRECTORY: &str = "/var/run/nvidia-container-devices";
+
     #[test]
-    fn only_gpus_beyond_the_allocation_are_reported() {
-        for (own, granted, cdi, is_reported) in [
-            (None, None, None, true),
-            (Some("all"), None, None, true),
-            (Some("GPU-a,GPU-b"), Some("GPU-a"), None, true),
-            (Some("GPU-b"), Some("GPU-a,GPU-b"), None, false),
-            (Some("void"), None, None, false),
-            (Some("all"), None, Some("k8s.gpu.nvidia.com/claim=a"), false),
+    fn container_names_only_its_allocation() {
+        let mount = |path: &str| v1::Mount {
+            host_path: "/dev/null".to_owned(),
+            container_path: path.to_owned(),
+            ..v1::Mount::default()
+        };
+        let allocated_mounts = [mount(&format!("{DIRECTORY}/GPU-a"))];
+        for (own, allocated, expected) in [
+            (None, None, "void"),
+            (Some("all"), None, "void"),
+            (Some(""), None, "void"),
+            (Some("none"), None, "none"),
+            (Some("GPU-a,GPU-b"), Some("GPU-a"), "GPU-a"),
+            (Some("all"), Some("void"), "void"),
+            (Some("all"), Some(DIRECTORY), DIRECTORY),
+            (Some(DIRECTORY), None, "void"),
         ] {
-            let mut config = v1::ContainerConfig::default();
-            config.envs.extend(own.map(|value| v1::KeyValue {
-                key: VARIABLE.into(),
+            let pair = |value: &str| v1::KeyValue {
+                key: VISIBLE_DEVICES.to_owned(),
                 value: value.to_owned().into(),
-            }));
-            let cdi = cdi.map(|name| v1::CdiDevice { name: name.into() });
-            config.cdi_devices.extend(cdi);
-            let granted = Vec::from_iter(granted.map(|list| (VARIABLE.to_owned(), list.to_owned())));
-            assert_eq!(unallocated(&config, &granted).is_some(), is_reported, "{own:?}");
+            };
+            let kept = [mount("/data"), allocated_mounts[0].clone()];
+            let mut config = v1::ContainerConfig {
+                envs: Vec::from_iter(own.map(pair)),
+                mounts: [&kept[..], &[mount("/var/run//nvidia-container-devices/all")]].concat(),
+                ..v1::ContainerConfig::default()
+            };
+            let variables = Vec::from_iter(allocated.map(|list| (VISIBLE_DEVICES.to_owned(), list.to_owned())));
+            confine(&mut config, &variables, &allocated_mounts);
+            assert_eq!(config.envs, [pair(expected)], "{own:?}");
+            assert_eq!(config.mounts, kept);
         }
     }
 }

@@ -11,7 +11,6 @@ use crate::cgroups::Cgroups;
 use crate::dra::Dra;
 use crate::events::Recorder;
 use crate::metrics::Metrics;
-use crate::node_state::NodeState;
 use crate::qos::QosCgroups;
 
 /// A failure to create a sandbox, as the reason and message of a Warning Event.
@@ -32,7 +31,6 @@ impl SandboxError {
 /// The steps of creating a pod sandbox, in the order in which the pod worker calls them.
 pub(crate) struct SandboxCreator {
     pub runtime: Arc<dyn Runtime>,
-    pub node: Arc<NodeState>,
     pub recorder: Recorder,
     pub metrics: Arc<Metrics>,
     pub objects: Arc<ApiObjects>,
@@ -77,18 +75,16 @@ impl SandboxCreator {
         for notice in sandbox.notices {
             self.recorder.warning(pod, notice.reason, notice.message);
         }
-        if settings.selinux && self.node.is_embedded_runtime() && has_selinux_options(pod) {
-            let message = "seLinuxOptions have no effect: the embedded runtime does not label containers";
-            self.recorder.warning(pod, "SELinuxOptionsIgnored", message);
-        }
         self.metrics.started_pods.inc();
         let (name, values) = (cgroups::pod_cgroup(pod, settings), cgroups::pod_values(pod, settings));
+        let required = cgroups::required_controllers(pod, settings);
         let groups = self.cgroups.clone();
         let seconds = self.metrics.cgroup_seconds.with_label_values(&["create"]);
         let created = tokio::task::spawn_blocking(move || {
             std::fs::create_dir_all(logs)?;
             let _timer = seconds.start_timer();
-            groups.make(&name, &values)
+            groups.make(&name, &values)?;
+            groups.require(&name, &required)
         });
         if let Ok(Err(error)) = created.await {
             return Err(SandboxError {
@@ -111,13 +107,4 @@ impl SandboxCreator {
         }
         Ok(())
     }
-}
-
-fn has_selinux_options(pod: &Pod) -> bool {
-    let Some(spec) = &pod.spec else { return false };
-    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    let mut own = containers.filter_map(|container| container.security_context.as_ref());
-    let shared = spec.security_context.as_ref();
-    shared.is_some_and(|context| context.se_linux_options.is_some())
-        || own.any(|context| context.se_linux_options.is_some())
 }

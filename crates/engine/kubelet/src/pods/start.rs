@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use engenho_apimachinery::pod_grants::{self, GPU_SHARING, NO_SELINUX_LABELS, VISIBLE_DEVICES};
 use engenho_cri::v1::ContainerState;
 use engenho_cri::{Runtime, v1};
 use engenho_features::{Feature, KubernetesVersion};
@@ -17,6 +18,7 @@ use engenho_podspec::{
 };
 use foundation::input;
 use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, LifecycleHandler, Pod, Secret};
+use serde_json::{Value, json};
 
 use super::containers::PodContainer;
 use super::runtime_status::RuntimeStatus;
@@ -36,6 +38,8 @@ use crate::{devices, hooks, logs};
 const NO_FILE_WRITES: &str = "engenho.io/no-file-writes";
 /// The node's hosts file.
 const HOSTS: &str = "/etc/hosts";
+/// Paths that exist on a host with NVIDIA's driver: on Linux, on WSL and on a Jetson.
+const NVIDIA_DRIVERS: [&str; 3] = ["/proc/driver/nvidia", "/dev/dxg", "/dev/nvmap"];
 
 /// A failure to start a container, as its waiting reason and message.
 pub(super) struct StartError {
@@ -96,7 +100,16 @@ pub(crate) struct ContainerStarter {
 impl ContainerStarter {
     /// Ensures that an image is present, pulling it with the pod's image pull secrets if needed. Cancel-safe.
     pub(super) async fn ensure_image(&self, request: &ImageRequest<'_>) -> Result<LocalImage, StartError> {
-        let ensured = self.images.ensure(request, self.pull_secrets(request.pod)).await;
+        let mut ensured = self.images.ensure(request, self.pull_secrets(request.pod)).await;
+        if let Ok(local) = &ensured {
+            let secrets = self.pull_secrets(request.pod);
+            let checked = Box::pin(
+                self.images
+                    .check_access(request, &local.image.id, &self.objects, secrets),
+            )
+            .await;
+            ensured = checked.and(ensured);
+        }
         ensured.map_err(|error| {
             // Only the reason, because the image manager has already recorded an Event with the details.
             let message = format!("Error: {}", error.reason);
@@ -153,6 +166,9 @@ impl ContainerStarter {
         }
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        if input.context.node.selinux && self.node.is_embedded_runtime() {
+            self.check_selinux(pod, container).await?;
+        }
         let objects = self.objects.env_sources(namespace, uid, &referenced(container)).await;
         let objects = objects.map_err(StartError::config)?;
         let services = self.objects.services().await;
@@ -231,13 +247,57 @@ impl ContainerStarter {
             self.recorder
                 .container(pod, &input.spec.path, Kind::Warning, disk_state::REASON, message);
         }
-        if self.has_gpu_handler(pod).await
-            && let Some(message) = gpus::unallocated(&config, &sources.granted)
-        {
-            self.recorder
-                .container(pod, &input.spec.path, Kind::Warning, "UnallocatedGPUs", message);
+        if self.must_confine_gpus(pod, container, &config).await? {
+            if gpus::are_named(&config) && allocations.is_empty() && config.cdi_devices.is_empty() {
+                let message = format!(
+                    "The container gets no GPU, although it sets {VISIBLE_DEVICES}: request nvidia.com/gpu, or have an \
+                     administrator annotate the namespace with {GPU_SHARING}=true"
+                );
+                self.recorder
+                    .container(pod, &input.spec.path, Kind::Warning, "GPUsWithheld", message);
+            }
+            gpus::confine(&mut config, &sources.granted, &context.devices.mounts);
         }
         Ok(config)
+    }
+
+    /// Fails if the container needs an SELinux label, which the embedded runtime cannot apply.
+    async fn check_selinux(&self, pod: &Pod, container: &Container) -> Result<(), StartError> {
+        if !holds(pod_grants::needs_selinux_label, pod, container) {
+            return Ok(());
+        }
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        match self.objects.is_granted(namespace, NO_SELINUX_LABELS).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(StartError::config(format!(
+                "the embedded runtime cannot apply seLinuxOptions on this SELinux host: remove them, use containerd on \
+                 this node, or have an administrator annotate the namespace with {NO_SELINUX_LABELS}=true"
+            ))),
+            Err(error) => Err(StartError::config(error)),
+        }
+    }
+
+    /// Returns whether the runtime could give the container GPUs that it must not have.
+    async fn must_confine_gpus(
+        &self,
+        pod: &Pod,
+        container: &Container,
+        config: &v1::ContainerConfig,
+    ) -> Result<bool, StartError> {
+        if !self.may_have_gpu_handler(pod).await || holds(pod_grants::manages_devices, pod, container) {
+            return Ok(false);
+        }
+        let has_class = pod.spec.as_ref().is_some_and(|spec| spec.runtime_class_name.is_some());
+        let expects_gpus = has_class || gpus::are_named(config);
+        // Pods on other hosts need no API to start.
+        if !expects_gpus && !NVIDIA_DRIVERS.iter().any(|path| Path::new(path).exists()) {
+            return Ok(true);
+        }
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        match self.objects.is_granted(namespace, GPU_SHARING).await {
+            Err(error) if expects_gpus => Err(StartError::config(error)),
+            granted => Ok(!granted.unwrap_or(false)),
+        }
     }
 
     /// Describes a claim that the container mounts for writing, and whose writers the space guard has stopped.
@@ -264,12 +324,19 @@ impl ContainerStarter {
         Some(disk_state::full_claim_message(&claim, &volume))
     }
 
-    async fn has_gpu_handler(&self, pod: &Pod) -> bool {
+    /// Returns false if the pod's runtime handler cannot be NVIDIA's. Any handler of an external runtime can, also the
+    /// default one.
+    async fn may_have_gpu_handler(&self, pod: &Pod) -> bool {
         let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref());
-        let Some(name) = class.filter(|name| !name.is_empty()) else {
-            return false;
-        };
-        matches!(self.objects.runtime_class(name).await, Ok(Some(class)) if class.handler == gpus::HANDLER)
+        match class.filter(|name| !name.is_empty()) {
+            _ if !self.node.is_embedded_runtime() => true,
+            None => false,
+            // A running sandbox keeps its handler when the class is deleted.
+            Some(name) => {
+                let class = self.objects.runtime_class(name).await;
+                !matches!(class, Ok(Some(class)) if class.handler != gpus::HANDLER)
+            }
+        }
     }
 
     /// Creates and starts a container, and links its log for collectors. Returns the container ID.
@@ -365,6 +432,14 @@ impl ContainerStarter {
             .container(pod, &spec.path, Kind::Warning, "Failed", message);
         error
     }
+}
+
+/// Applies a rule of [`pod_grants`] to a container, with the parts of the pod spec that those read.
+fn holds(rule: fn(&Value, &Value) -> bool, pod: &Pod, container: &Container) -> bool {
+    let spec = pod.spec.as_ref();
+    let spec = spec.map(|spec| json!({"volumes": spec.volumes, "securityContext": spec.security_context}));
+    let container = json!({"volumeMounts": container.volume_mounts, "securityContext": container.security_context});
+    rule(&spec.unwrap_or_default(), &container)
 }
 
 /// Returns the container's image volumes that the runtime mounts itself, with their names. They have no host path.

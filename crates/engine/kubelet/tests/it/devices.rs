@@ -50,21 +50,3 @@ async fn device_is_allocated_to_one_pod_at_a_time() {
     until("a third pod gets the device", || fixture.is_ready("third")).await;
     kubelet.stop().await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pod_that_takes_unallocated_gpus_gets_a_warning_event() {
-    let Some(fixture) = Fixture::new() else { return };
-    let class = json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "gpu"},
-        "handler": "nvidia"});
-    fixture.api.put("runtimeclasses", class);
-    let kubelet = fixture.start();
-    let env = json!([{"name": "NVIDIA_VISIBLE_DEVICES", "value": "all"}]);
-    let spec = json!({"runtimeClassName": "gpu", "containers": [{"name": "web", "image": "a", "env": env}]});
-    fixture.api.put("pods", pod("web", spec));
-    until("the pod runs, with a warning", || {
-        let events = fixture.api.all("events");
-        fixture.is_ready("web") && events.iter().any(|event| event["reason"] == "UnallocatedGPUs")
-    })
-    .await;
-    kubelet.stop().await;
-}

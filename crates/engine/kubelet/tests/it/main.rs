@@ -7,6 +7,7 @@ mod api;
 mod deletion;
 mod devices;
 mod dra;
+mod grants;
 mod images;
 mod measure;
 mod reboot;
@@ -40,6 +41,8 @@ struct Fixture {
     dir: tempfile::TempDir,
     cgroup: String,
     volume_store: Option<Arc<dyn engenho_kubelet::VolumeStore>>,
+    image_store: Option<engenho_content::Images>,
+    selinux: bool,
 }
 
 impl Fixture {
@@ -69,6 +72,8 @@ impl Fixture {
             dir: tempfile::tempdir().unwrap(),
             cgroup,
             volume_store: None,
+            image_store: None,
+            selinux: false,
         })
     }
 
@@ -97,6 +102,7 @@ impl Fixture {
             cgroup_root: self.cgroup.clone(),
             log_root: self.path("logs"),
             features,
+            selinux: self.selinux,
             ..NodeSettings::default()
         };
         let stop = CancellationToken::new();
@@ -109,6 +115,8 @@ impl Fixture {
         );
         setup.static_pods = Some(self.path("manifests"));
         setup.tuning = tuning;
+        let images = self.image_store.clone();
+        setup.image_store = Arc::new(move || images.clone());
         setup.volume_store.clone_from(&self.volume_store);
         // Disable eviction, so that the tests do not depend on the host's disk usage.
         setup.tuning.eviction = Thresholds {

@@ -23,6 +23,10 @@ struct State {
     codes: BTreeMap<String, i32>,
     /// The recorded calls that change state.
     calls: Vec<String>,
+    /// The value of `NVIDIA_VISIBLE_DEVICES`, by container name.
+    gpus: BTreeMap<String, String>,
+    /// The runtime's name, if it is not `memory`.
+    name: Option<&'static str>,
     number: u64,
     /// True if containers ignore the stop signal.
     ignores_signal: bool,
@@ -58,6 +62,25 @@ impl FakeRuntime {
     /// Returns the calls so far, such as `start web#0`.
     pub fn calls(&self) -> Vec<String> {
         self.state.lock().calls.clone()
+    }
+
+    /// Returns a container's value of `NVIDIA_VISIBLE_DEVICES`.
+    pub fn gpus(&self, container: &str) -> Option<String> {
+        self.state.lock().gpus.get(container).cloned()
+    }
+
+    /// Makes the kubelet take this for the embedded runtime.
+    pub fn pass_for_embedded(&self) {
+        self.state.lock().name = Some("engenho");
+    }
+
+    /// Adds an image under a name.
+    pub fn add_image(&self, name: &str, id: String) {
+        let image = v1::Image {
+            id,
+            ..v1::Image::default()
+        };
+        self.state.lock().images.insert(name.to_owned(), image);
     }
 
     /// Makes all containers run until their grace period is over.
@@ -124,7 +147,7 @@ fn title(status: &v1::ContainerStatus) -> String {
 impl Runtime for FakeRuntime {
     async fn version(&self) -> Result<v1::VersionResponse, RuntimeError> {
         Ok(v1::VersionResponse {
-            runtime_name: "memory".to_owned(),
+            runtime_name: self.state.lock().name.unwrap_or("memory").to_owned(),
             runtime_version: "1".to_owned(),
             ..v1::VersionResponse::default()
         })
@@ -239,6 +262,11 @@ impl Runtime for FakeRuntime {
             let container = config.metadata.as_ref().map_or("", |metadata| &metadata.name);
             state.calls.push(format!("cdi {container} {}", device.name));
         }
+        for pair in config.envs.iter().filter(|pair| pair.key == "NVIDIA_VISIBLE_DEVICES") {
+            let container = config.metadata.as_ref().map_or("", |metadata| &metadata.name);
+            let list = String::from_utf8_lossy(&pair.value).into_owned();
+            state.gpus.insert(container.to_owned(), list);
+        }
         let id = format!("container{}", state.number);
         let status = v1::ContainerStatus {
             id: id.clone(),
@@ -307,6 +335,7 @@ impl Runtime for FakeRuntime {
             state: status.state,
             created_at: status.created_at,
             labels: status.labels.clone(),
+            image_ref: status.image_ref.clone(),
             ..v1::Container::default()
         });
         Ok(listed.collect())

@@ -197,6 +197,7 @@ impl Embedded {
         mut parts: ContainerInputs,
         mut status: v1::ContainerStatus,
     ) -> Result<ContainerRecord, RuntimeError> {
+        cdi::request_annotated(&mut parts.config);
         if sandbox.record.lock().handler == nvidia::HANDLER {
             nvidia::request_devices(&mut parts.config, &parts.image.env);
         }

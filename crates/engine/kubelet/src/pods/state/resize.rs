@@ -266,9 +266,11 @@ impl ResizeState {
         let name = cgroups::pod_cgroup(pod, &settings);
         let desired = cgroups::pod_values(pod, &settings);
         let (cgroup, values) = (name.clone(), desired.clone());
+        let required = cgroups::required_controllers(pod, &settings);
         let raise = move |groups: &Cgroups| {
             let current = groups.limits(&cgroup)?;
             groups.make(&cgroup, &values.raised_over(&current))?;
+            groups.require(&cgroup, &required)?;
             Ok((current, groups.memory_usage(&cgroup)?))
         };
         let (current, usage) = self.with_cgroups(raise).await?;

@@ -1,0 +1,57 @@
+//! The Namespace annotations that allow pods more on their node, and the pods that need them. The kubelet enforces them,
+//! and the leader writes them for an upgraded or imported cluster.
+
+use serde_json::Value;
+
+use crate::json::{items, text};
+
+/// The annotation of kube-system, and its value once the leader has written the grants.
+pub const RECORDED: (&str, &str) = ("engenho.io/grants", "recorded");
+
+/// With the value `true`, containers get the GPUs that [`VISIBLE_DEVICES`] names, without an allocation.
+pub const GPU_SHARING: &str = "engenho.io/allow-gpu-sharing";
+/// With the value `true`, containers start although their `seLinuxOptions` cannot be applied.
+pub const NO_SELINUX_LABELS: &str = "engenho.io/allow-no-selinux-labels";
+/// Repositories, separated by commas, whose private images pods may use without credentials. `*` is all of them.
+pub const IMAGES: &str = "engenho.io/allow-images";
+
+/// The variable with which NVIDIA's runtime selects a container's GPUs.
+pub const VISIBLE_DEVICES: &str = "NVIDIA_VISIBLE_DEVICES";
+
+/// The host directories of device plugins, of the pod resources API and of Node Feature Discovery.
+const MANAGEMENT_DIRECTORIES: [&str; 3] = ["device-plugins", "pod-resources", "features.d"];
+/// The SELinux types that confine nothing.
+const UNCONFINED_TYPES: [&str; 2] = ["spc_t", "unconfined_t"];
+
+/// Returns whether a value of [`VISIBLE_DEVICES`] names any GPU.
+pub fn names_gpus(list: &str) -> bool {
+    list.split(',').any(|name| !matches!(name.trim(), "" | "void" | "none"))
+}
+
+/// Returns whether runtimes take an annotation for a request of CDI devices.
+pub fn is_cdi_annotation(key: &str) -> bool {
+    key.starts_with("cdi.k8s.io/") || key.contains(".cdi.k8s.io/")
+}
+
+/// Returns whether a container of a pod spec may see all GPUs without a grant: a privileged one, a device plugin, an
+/// exporter or a labeller. Pod Security `baseline` admits none of them.
+pub fn manages_devices(spec: &Value, container: &Value) -> bool {
+    let is_mounted = |volume: &&Value| {
+        let mut mounts = items(&container["volumeMounts"]).iter();
+        mounts.any(|mount| mount["name"] == volume["name"])
+    };
+    let mounted = items(&spec["volumes"]).iter().filter(is_mounted);
+    let mut directories = mounted.flat_map(|volume| text(&volume["hostPath"]["path"]).split('/'));
+    container["securityContext"]["privileged"] == true || directories.any(|name| MANAGEMENT_DIRECTORIES.contains(&name))
+}
+
+/// Returns whether a container of a pod spec asks for an SELinux label that would confine it.
+pub fn needs_selinux_label(spec: &Value, container: &Value) -> bool {
+    let own = &container["securityContext"];
+    let options = match &own["seLinuxOptions"] {
+        Value::Null => &spec["securityContext"]["seLinuxOptions"],
+        options => options,
+    };
+    let is_set = ["user", "role", "type", "level"].map(|field| !text(&options[field]).is_empty());
+    is_set.contains(&true) && own["privileged"] != true && !UNCONFINED_TYPES.contains(&text(&options["type"]))
+}

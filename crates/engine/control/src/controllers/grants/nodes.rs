@@ -1,0 +1,151 @@
+//! Grants for what kubelets refuse: GPUs without an allocation, and SELinux labels that a node cannot apply.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use engenho_apimachinery::json::{at, fields, items, text};
+use engenho_apimachinery::pod_grants::{
+    GPU_SHARING, NO_SELINUX_LABELS, VISIBLE_DEVICES, manages_devices, names_gpus, needs_selinux_label,
+};
+use engenho_apimachinery::storage_key;
+use engenho_apiserver::Status;
+use engenho_apiserver::extension::Loopback;
+use engenho_apiserver::grants::{self, Grant};
+use serde_json::Value;
+
+/// The group, resource and kind of everything that runs pods, with the path of its pod spec.
+const WORKLOADS: [(&str, &str, &str, &str); 8] = [
+    ("apps", "deployments", "Deployment", "spec.template.spec"),
+    ("apps", "statefulsets", "StatefulSet", "spec.template.spec"),
+    ("apps", "daemonsets", "DaemonSet", "spec.template.spec"),
+    ("batch", "cronjobs", "CronJob", "spec.jobTemplate.spec.template.spec"),
+    ("apps", "replicasets", "ReplicaSet", "spec.template.spec"),
+    (
+        "",
+        "replicationcontrollers",
+        "ReplicationController",
+        "spec.template.spec",
+    ),
+    ("batch", "jobs", "Job", "spec.template.spec"),
+    ("", "pods", "Pod", "spec"),
+];
+
+/// Returns the grants that workloads need and their namespaces lack.
+pub(super) fn missing(server: &Loopback) -> Result<Vec<Grant>, Status> {
+    // After an import, this class may not exist yet.
+    let mut gpu_classes = BTreeSet::from(["nvidia".to_owned()]);
+    for class in grants::objects(server, "node.k8s.io", "runtimeclasses")? {
+        if text(&class["handler"]).contains("nvidia") {
+            gpu_classes.insert(text(&class["metadata"]["name"]).to_owned());
+        }
+    }
+    let mut users = BTreeMap::new();
+    for (group, plural, kind, path) in WORKLOADS {
+        for object in grants::objects(server, group, plural)?.filter(|object| !is_over(kind, object)) {
+            let metadata = &object["metadata"];
+            for grant in needed(at(&object, path), &gpu_classes) {
+                let user = users.entry((text(&metadata["namespace"]).to_owned(), grant));
+                user.or_insert_with(|| format!("the {kind} {}", text(&metadata["name"])));
+            }
+        }
+    }
+    let mut missing = Vec::new();
+    for ((namespace, grant), user) in users {
+        let stored = server.get(&storage_key::cluster_scoped(storage_key::NAMESPACES, &namespace))?;
+        // Any value is the administrator's decision.
+        if stored.is_some_and(|stored| stored["metadata"]["annotations"][grant].is_null()) {
+            missing.push(Grant::on_namespace(&namespace, "annotations", grant, "true", &user));
+        }
+    }
+    Ok(missing)
+}
+
+/// Returns whether an object starts no more containers.
+fn is_over(kind: &str, object: &Value) -> bool {
+    let status = &object["status"];
+    let has_ended = |one: &Value| matches!(text(&one["type"]), "Complete" | "Failed") && one["status"] == "True";
+    match kind {
+        "Pod" => matches!(text(&status["phase"]), "Succeeded" | "Failed"),
+        "Job" => items(&status["conditions"]).iter().any(has_ended),
+        "ReplicaSet" => object["spec"]["replicas"] == 0 && object["metadata"]["ownerReferences"].is_array(),
+        _ => false,
+    }
+}
+
+/// Returns the grants that a pod spec needs.
+fn needed(spec: &Value, gpu_classes: &BTreeSet<String>) -> Vec<&'static str> {
+    let containers = Vec::from_iter(items(&spec["initContainers"]).iter().chain(items(&spec["containers"])));
+    let has_gpus = |container: &Value| requests_gpus(container) || manages_devices(spec, container);
+    // The images' variables are unknown. In a pod that gets GPUs in another way, the other containers are helpers.
+    let relies_on_images =
+        gpu_classes.contains(text(&spec["runtimeClassName"])) && !containers.iter().any(|one| has_gpus(one));
+    let shares = |container: &Value| {
+        let own = items(&container["env"])
+            .iter()
+            .rfind(|one| one["name"] == VISIBLE_DEVICES);
+        let names_any = own.map(|own| own["valueFrom"].is_object() || names_gpus(text(&own["value"])));
+        !has_gpus(container) && names_any.unwrap_or(relies_on_images)
+    };
+    let mut needed = Vec::new();
+    if containers.iter().any(|one| shares(one)) {
+        needed.push(GPU_SHARING);
+    }
+    if containers.iter().any(|one| needs_selinux_label(spec, one)) {
+        needed.push(NO_SELINUX_LABELS);
+    }
+    needed
+}
+
+fn requests_gpus(container: &Value) -> bool {
+    let resources = &container["resources"];
+    let mut limits = fields(&resources["limits"]);
+    limits.any(|(name, amount)| name.starts_with("nvidia.com/") && amount != "0")
+        || !items(&resources["claims"]).is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn kubelets_wait_for_the_state_that_the_leader_writes() {
+        let expected = (grants::STATE, grants::RECORDED);
+        assert_eq!(engenho_apimachinery::pod_grants::RECORDED, expected);
+    }
+
+    #[test]
+    fn only_pods_that_a_kubelet_would_limit_need_a_grant() {
+        let env = |value: &str| json!([{"name": VISIBLE_DEVICES, "value": value}]);
+        let limit = |count: &str| json!({"limits": {"nvidia.com/gpu": count}});
+        let label = |options: Value| json!([{"securityContext": {"seLinuxOptions": options}}]);
+        let mount = |name: &str| json!([{"volumeMounts": [{"name": name}]}]);
+        for (class, containers, expected) in [
+            ("nvidia", json!([{}]), Some(GPU_SHARING)),
+            ("nvidia", json!([{"resources": limit("0")}]), Some(GPU_SHARING)),
+            ("nvidia", mount("media"), Some(GPU_SHARING)),
+            ("", json!([{"env": env("all")}]), Some(GPU_SHARING)),
+            ("", json!([{}]), None),
+            ("nvidia", json!([{"env": env("void")}]), None),
+            (
+                "nvidia",
+                json!([{"env": env("all"), "resources": limit("1")}, {}]),
+                None,
+            ),
+            ("nvidia", json!([{"resources": {"claims": [{"name": "gpu"}]}}]), None),
+            ("nvidia", json!([{"securityContext": {"privileged": true}}]), None),
+            ("nvidia", mount("plugins"), None),
+            ("", label(json!({"level": "s0:c1"})), Some(NO_SELINUX_LABELS)),
+            ("", label(json!({"level": "s0", "type": "spc_t"})), None),
+            ("", label(json!({})), None),
+        ] {
+            let volumes = json!([
+                {"name": "media", "hostPath": {"path": "/media"}},
+                {"name": "plugins", "hostPath": {"path": "/var/lib/kubelet/device-plugins"}},
+            ]);
+            let spec = json!({"runtimeClassName": class, "containers": containers, "volumes": volumes});
+            let classes = BTreeSet::from(["nvidia".to_owned()]);
+            assert_eq!(needed(&spec, &classes), Vec::from_iter(expected), "{spec}");
+        }
+    }
+}
