@@ -104,11 +104,13 @@ impl World {
             flags.extend(level.map(|level| format!("--format-level={level}")));
             flags.extend(layout.has_pool.then(|| format!("--lb-pool={POOL}")));
             flags.extend((index == layout.provider_at).then(|| format!("--key-provider=file:{}", key.display())));
-            // Without a flag, the others would inherit the first member's interval.
-            flags.push(format!(
-                "--snapshot-interval={}",
-                if index == 0 { "30s" } else { "12h" }
-            ));
+            // Frequent snapshots meet more faults. Rare ones show whether a rotation gets one of its own.
+            let interval = if layout.provider_at.is_multiple_of(2) {
+                "30s"
+            } else {
+                "12h"
+            };
+            flags.push(format!("--snapshot-interval={interval}"));
             machines.push(machine);
         }
         Ok(Self {

@@ -88,8 +88,8 @@ impl Cluster {
                     .flags
                     .push(format!("--kubernetes-version={}", plan.args.kubernetes_version));
             }
-            if plan.args.pod_encryption {
-                member.flags.extend(["--pod-encryption", "on"].map(str::to_owned));
+            if let Some(value) = &plan.args.pod_encryption {
+                member.flags.push(format!("--pod-encryption={value}"));
             }
             // Tests of traffic distribution skip themselves without three zones.
             if plan.args.suite == Suite::Other {
@@ -115,6 +115,10 @@ impl Cluster {
             };
             let formation = ["formation", "set", "--voters", "1", "--standbys", standbys];
             first.cli(&formation).await?.ok()?;
+        }
+        if plan.args.through == EntryPoint::Node && plan.previous.is_none() {
+            // A node gets a secret setting only after a command.
+            first.cli(&["config", "adopt", "registries"]).await?.ok()?;
         }
         match plan.args.through {
             EntryPoint::Node => ground.join_with(first, others, &["--node"]).await?,

@@ -82,27 +82,27 @@
 - controls: {1.2.1: Anonymous requests reach only the health checks}
   nist: [ac-14, ia-2]
   check: Anonymous
-  remedy: Set --profile hardened, or restrict `anonymous` in --authentication-config.
+  remedy: Run `engenho config set profile hardened`, or restrict `anonymous` in the cluster setting authentication-config.
 - controls: {1.2.2: Static bearer tokens are not in use}
   nist: [ia-5]
   check: NoStaticTokens
-  remedy: Remove --token-auth-file.
+  remedy: Run `engenho config unset token-auth-file`.
 - controls: {1.2.6: No authorizer allows everything}
   nist: [ac-3]
   check: {LacksAuthorizer: AlwaysAllow}
-  remedy: Remove AlwaysAllow from --authorization-config.
+  remedy: Remove AlwaysAllow from the cluster setting authorization-config.
 - controls: {1.2.7: The Node authorizer limits kubelets}
   nist: [ac-3, ac-6]
   check: {HasAuthorizer: Node}
-  remedy: Add Node to --authorization-config.
+  remedy: Add Node to the cluster setting authorization-config.
 - controls: {1.2.8: RBAC is in use}
   nist: [ac-3]
   check: {HasAuthorizer: RBAC}
-  remedy: Add RBAC to --authorization-config.
+  remedy: Add RBAC to the cluster setting authorization-config.
 - controls: {1.2.30: Projected tokens expire when requested}
   nist: [ia-5]
   check: TokenLifetime
-  remedy: &hardened Set --profile hardened.
+  remedy: &hardened Run `engenho config set profile hardened`.
 - controls:
     1.2.21: Tokens end with their ServiceAccount
     1.2.22: A dedicated key verifies tokens
@@ -117,11 +117,11 @@
 - controls: {3.1.1: People do not log in with client certificates, 5.1.7: "People are not in the group system:masters"}
   nist: [ia-2, ac-6]
   manual: "`engenho kubeconfig list` shows the recorded certificates and their groups."
-  remedy: Connect an OIDC provider with --authentication-config, and revoke the certificates.
+  remedy: Connect an OIDC provider with the cluster setting authentication-config, and revoke the certificates.
 - controls: {3.1.2: People do not log in with ServiceAccount tokens, 3.1.3: People do not log in with bootstrap tokens}
   nist: [ia-2]
   manual: The audit log shows the user and source address of requests.
-  remedy: Connect an OIDC provider with --authentication-config.
+  remedy: Connect an OIDC provider with the cluster setting authentication-config.
 
 # Admission
 - controls: {1.2.3: Services cannot claim external IPs}
@@ -156,7 +156,7 @@
 - controls: {1.2.16: An audit log is written}
   nist: [au-12]
   check: AuditLog
-  remedy: &audit Set --profile hardened, or pass --audit-policy with a rule at level Metadata.
+  remedy: &audit Run `engenho config set profile hardened`, or set audit-policy to a file with a rule at level Metadata.
 - controls: {1.2.17: Audit logs are kept for 30 days}
   nist: [au-11]
   manual: Files are deleted by count, not by age, so the time covered depends on the load.
@@ -244,11 +244,11 @@
 - controls: {4.2.13: Pods have a limit on processes}
   nist: [sc-6]
   check: PidLimit
-  remedy: Set --profile hardened, or podPidsLimit in --kubelet-config.
+  remedy: Run `engenho config set profile hardened`, or set podPidsLimit in --kubelet-config.
 - controls: {4.2.14: Containers get a seccomp profile by default}
   nist: [sc-39]
   check: SeccompDefault
-  remedy: Set --profile hardened, or seccompDefault in --kubelet-config.
+  remedy: Run `engenho config set profile hardened`, or set seccompDefault in --kubelet-config.
 
 # RBAC
 - controls: {5.1.1: Few subjects are cluster-admin}
@@ -311,7 +311,7 @@
     5.2.12: Pods cannot take host ports
   nist: &pods [ac-6, cm-7, sc-39]
   check: EnforcesBaseline
-  remedy: Set --profile hardened, or label each namespace pod-security.kubernetes.io/enforce=baseline.
+  remedy: Run `engenho config set profile hardened`, or label each namespace pod-security.kubernetes.io/enforce=baseline.
 - controls:
     5.2.6: Containers cannot gain privileges
     5.2.7: Containers cannot run as root
@@ -321,14 +321,14 @@
     5.6.3: Pods must have a security context
   nist: *pods
   check: EnforcesRestricted
-  remedy: Set --profile hardened, or label each namespace pod-security.kubernetes.io/enforce=restricted.
+  remedy: Run `engenho config set profile hardened`, or label each namespace pod-security.kubernetes.io/enforce=restricted.
 - controls: {5.2.10: Windows host processes are refused}
   nist: *pods
   notApplicable: All members run Linux.
 - controls: {5.3.1: NetworkPolicies are enforced}
   nist: [sc-7]
   check: NetworkPolicies
-  remedy: Remove --disable network-policy, unless an add-on enforces them. The scan cannot see that.
+  remedy: Remove network-policy from the cluster setting disable, unless an add-on enforces them. The scan cannot see that.
 - controls: {5.3.2: Every namespace has a NetworkPolicy}
   nist: [sc-7, ac-4]
   review: WithoutNetworkPolicy

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_announce::NodeAnnouncement;
 use parking_lot::Mutex;
-use revoada::Member;
+use revoada::{Alarm, Member};
 
 /// Current warnings, keyed by the task that reports them.
 #[derive(Default)]
 pub struct Warnings {
     by_source: Mutex<BTreeMap<&'static str, Vec<String>>>,
+    alarms: Mutex<BTreeMap<&'static str, Vec<Alarm>>>,
     control_keys: BTreeSet<String>,
 }
 
@@ -32,6 +33,19 @@ impl Warnings {
         for warning in warnings.iter().filter(|warning| !before.contains(warning)) {
             tracing::warn!(source, "{}", crate::escape::clean(warning));
         }
+    }
+
+    /// Replaces the alarms of one source, and logs the new ones.
+    pub fn set_alarms(&self, source: &'static str, alarms: Vec<Alarm>) {
+        let before = self.alarms.lock().insert(source, alarms.clone()).unwrap_or_default();
+        for alarm in alarms.iter().filter(|alarm| !before.contains(alarm)) {
+            tracing::warn!(source, alarm = alarm.kind, "{}", crate::escape::clean(&alarm.message));
+        }
+    }
+
+    /// Returns the alarms of all sources.
+    pub fn alarms(&self) -> Vec<Alarm> {
+        self.alarms.lock().values().flatten().cloned().collect()
     }
 
     /// Returns this member's warnings, and one for each setting that differs between live members.
@@ -69,7 +83,8 @@ fn differences(
         }
         let groups: Vec<String> = groups.values().map(|names| names.join(", ")).collect();
         let listed = groups.join(" versus ");
-        (groups.len() > 1).then(|| format!("--{key} differs between members ({listed}): give all members the same"))
+        (groups.len() > 1)
+            .then(|| format!("--{key} differs between members ({listed}): choose one value with `engenho config set`"))
     };
     keys.into_iter().filter_map(describe).collect()
 }

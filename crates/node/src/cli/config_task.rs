@@ -34,7 +34,7 @@ pub(crate) enum ConfigTask {
         engenho config set authentication-config ./oidc.yaml\n  \
         engenho config set disable gateway,helm\n  \
         engenho config set snapshot-s3=s3://backups/cluster s3-credentials-file=./s3.env\n\n\
-        A file is read here and stored with the files that it names. A stored setting overrides the members' own.\n\
+        A file is read here and stored with the files that it names. Flags only seed the settings of a new cluster.\n\
         Where a setting needs it, the members restart one at a time. Pods keep running.")]
     Set {
         /// KEY VALUE, or any number of KEY=VALUE
@@ -43,7 +43,7 @@ pub(crate) enum ConfigTask {
         #[command(flatten)]
         change: ChangeFlags,
     },
-    /// Remove settings from the cluster, so that each member uses its own value or the default
+    /// Remove settings from the cluster, so that the members use the defaults
     #[command(after_help = "Examples:\n  engenho config unset authorization-config")]
     Unset {
         /// Settings to remove
@@ -52,7 +52,7 @@ pub(crate) enum ConfigTask {
         #[command(flatten)]
         change: ChangeFlags,
     },
-    /// Store this member's own values of the cluster's settings in the cluster
+    /// Set the cluster's settings to the values of this member's flags, variables and configuration file
     #[command(after_help = "Examples:\n  engenho config adopt --dry-run\n  engenho config adopt audit-policy")]
     Adopt {
         /// Settings to store [default: all that this member sets]

@@ -12,7 +12,7 @@ use super::dev_task::DevTask;
 use super::volume_task::VolumeTask;
 
 /// Keys that take effect without a restart. `crate::run::reload` applies them.
-const LIVE: [&str; 10] = [
+const LIVE: [&str; 11] = [
     "admission-control-config-file",
     "audit-policy",
     "authentication-config",
@@ -20,6 +20,7 @@ const LIVE: [&str; 10] = [
     "authentication-token-webhook-version",
     "authorization-config",
     "log-level",
+    "pod-encryption",
     "registries",
     "tls-san",
     "token-auth-file",
@@ -198,6 +199,12 @@ impl EffectiveConfig {
     /// Replaces the values of a flag, as if the command line had them.
     pub(crate) fn replace(&mut self, key: &str, values: Vec<String>) {
         self.values.insert(key.to_owned(), (values, Origin::Flag));
+    }
+
+    /// Gives a key its default, as if nothing set it.
+    pub(crate) fn reset(&mut self, key: &ConfigKey) {
+        self.values
+            .insert(key.name.clone(), (key.default.clone(), Origin::Default));
     }
 
     /// Returns the command's name with aliases resolved, such as `image list`.

@@ -49,14 +49,14 @@ impl Scope {
             | ("volume", "list" | "delete" | "backup" | "check" | "rehearse" | "usage") => Self::Member,
             ("import", "" | "volumes" | "images" | "finish" | "verify" | "gateway" | "uninstall-source")
             | ("volume", "restore" | "adopt" | "move") => Self::MemberAndCluster,
-            ("dev", _) | ("doctor", "") | ("config", "show") => Self::Host,
+            ("dev", _) | ("doctor", "") | ("config", "show" | "check") => Self::Host,
             ("forward", "") => Self::Kubeconfig,
             ("volume", "backups" | "forget") => Self::Repository,
             ("completion" | "envtest" | "man" | "version", "")
             | ("audit", "verify")
             | ("caixa", "convert")
             | ("join-secret", "generate")
-            | ("config", "check" | "schema") => Self::Offline,
+            | ("config", "schema") => Self::Offline,
             _ => return None,
         })
     }

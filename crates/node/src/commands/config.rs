@@ -6,8 +6,11 @@ use std::path::{Path, PathBuf};
 use engenho_host::failure::FailureKind;
 use serde_json::{Map, Value, json};
 
-use super::print_json;
-use crate::cli::{self, CONFIG_FILE, Cli, Command, ConfigCommand, ConfigKey, EffectiveConfig, Output, ParseError};
+use super::snapshot::note;
+use super::{block_on, print_json};
+use crate::cli::{
+    self, CONFIG_FILE, Cli, Command, ConfigCommand, ConfigKey, EffectiveConfig, Origin, Output, ParseError,
+};
 use crate::output::{CommandError, clean, print, table};
 use crate::run::config::Mode;
 use crate::run::reload;
@@ -18,7 +21,19 @@ pub fn config(command: ConfigCommand, effective: &EffectiveConfig) -> Result<(),
         ConfigCommand::Show { output, .. } => show(effective, output.output),
         ConfigCommand::Check { file } => {
             let file = file.or(effective.file.clone()).unwrap_or(PathBuf::from(CONFIG_FILE));
-            check(parse(&file)?)?;
+            let cli = parse(&file)?;
+            let flags = cli.effective.clone();
+            let data_dir = match (effective.origin("data-dir"), effective.values("data-dir")) {
+                (Origin::Flag, [given]) => PathBuf::from(given),
+                _ => cli.common.data_dir.clone(),
+            };
+            check(cli)?;
+            block_on(async {
+                if let Some(warning) = crate::settings::check_flags(&data_dir, &flags).await? {
+                    note(&clean(&format!("warning: {warning}")));
+                }
+                Ok(())
+            })?;
             print(&format!("{} is valid", file.display()))
         }
         ConfigCommand::Schema => print_json(&schema()),
@@ -67,7 +82,7 @@ fn show(effective: &EffectiveConfig, output: Output) -> Result<(), CommandError>
         };
         return print_json(&json!({"file": effective.file, "settings": keys.iter().map(entry).collect::<Map<_, _>>()}));
     }
-    super::snapshot::note("note: the cluster can override the keys of the class cluster; see `engenho config get`");
+    note("note: keys of the class cluster only seed a new cluster; see `engenho config get` for the values in use");
     let row = |key: &ConfigKey| {
         let cells = [
             &key.name,

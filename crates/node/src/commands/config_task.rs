@@ -19,6 +19,8 @@ use crate::settings::wire::{Effective, Request, State, View, Written};
 const POLL: Duration = Duration::from_millis(250);
 /// Time without any member's progress after which the wait ends.
 const STALL: Duration = Duration::from_secs(60);
+/// Time that `upgrade finalize` waits for the members' values to be stored.
+const UPGRADE_WAIT: Duration = Duration::from_secs(10);
 
 const HARDENED_WARNING: &str = "warning: pods that violate the Pod Security level restricted keep running, but the \
     hardened profile refuses their replacements; see the control pss.restricted in `engenho compliance scan`";
@@ -62,6 +64,34 @@ pub(super) async fn run(task: &ConfigTask, target: &Target) -> Result<(), Comman
         note(HARDENED_WARNING);
     }
     report(&client, &written, flags, matches!(task, ConfigTask::Unset { .. })).await
+}
+
+/// Lists the settings that the cluster stores once its format level has risen. The leader does that in the background.
+pub(super) async fn report_upgrade(client: &Client) {
+    let started = Instant::now();
+    while let Ok(view) = client.settings::<View>().await {
+        if view.complete {
+            let stored = Vec::from_iter(view.settings.into_keys()).join(", ");
+            if !stored.is_empty() {
+                note(&clean(&format!(
+                    "the cluster stores {stored}; only `engenho config set` changes its settings now"
+                )));
+            }
+            if !view.exceptions.is_empty() {
+                note(&clean(&format!(
+                    "warning: the members keep their different values of {}: see `engenho config get`",
+                    view.exceptions.join(", ")
+                )));
+            }
+            return;
+        }
+        if started.elapsed() > UPGRADE_WAIT || view.members.iter().any(|member| member.down) {
+            return note(
+                "warning: the members' flags apply until all have reported them: see the leader's `engenho status`",
+            );
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 /// Parses `KEY VALUE` or `KEY=VALUE...`, and reads the files.
@@ -184,6 +214,12 @@ fn get(mut view: View, key: Option<&str>, history: bool, output: Output) -> Resu
             shown.insert(name.clone());
         }
     }
+    shown.extend(
+        view.exceptions
+            .iter()
+            .filter(|name| key.is_none_or(|key| key == *name))
+            .cloned(),
+    );
     let last_removed = view.history.last().filter(|change| change.value.is_none());
     shown.extend(last_removed.map(|change| change.key.clone()));
     if !shown.is_empty() {
@@ -324,7 +360,7 @@ fn require_access_confirmed(view: &View, written: &Written) -> Result<(), Comman
     }
     Err(CommandError::failed(
         format!("the change is stored, but not confirmed by {down}, which may still serve the API with the old {keys}"),
-        "wait until `engenho config get` shows it applied there, or power the machine off and run `engenho expel NAME`",
+        "wait until `engenho config get` shows it applied there, or power the machine off and run `engenho expel NAME --disk-is-safe`",
     ))
 }
 

@@ -17,10 +17,11 @@ use crate::cli::{EffectiveConfig, JoinArgs, LogFormat, NodeFlags, UpArgs, hostna
 use crate::logging;
 use crate::output::progress::{JsonProgress, Progress, TextProgress};
 use crate::output::{CommandError, print};
-use crate::run::config::Mode;
+use crate::run::config::{Mode, RunConfig};
 use crate::run::reload::ConfigSource;
 use crate::run::{ExitReason, Removed, run};
 use crate::settings::restart::{self, Restart};
+use crate::settings::{has_copy, machine_config};
 
 /// Maximum number of Tokio worker threads. More would only add work stealing.
 const WORKERS_MAX: usize = 16;
@@ -145,7 +146,13 @@ fn serve(
     logging::start(&node.log, exporter.as_ref())?;
     let format = node.log.log;
     let stop_with_stdin = node.stop_with_stdin;
-    let config = node.into_config(mode, data_dir)?;
+    let mut invalid_flags = None;
+    let config = node.into_config(mode.clone(), data_dir).or_else(|error| {
+        // A file that has seeded the cluster's settings may be gone, which must not prevent a restart.
+        let config = has_copy(data_dir).then(|| machine_config(&effective, data_dir));
+        invalid_flags = Some(error.clone());
+        config.flatten().map(|config| RunConfig { mode, ..config }).ok_or(error)
+    })?;
     let progress: Arc<dyn Progress> = match format {
         LogFormat::Json => Arc::new(JsonProgress),
         LogFormat::Text => Arc::new(TextProgress::default()),
@@ -175,6 +182,7 @@ fn serve(
         let source = ConfigSource {
             arguments: std::env::args_os().collect(),
             effective,
+            invalid_flags,
             hangups: listen(SignalKind::hangup())?,
         };
         // Boxed: the future of a whole member is large.

@@ -52,6 +52,7 @@ pub async fn upgrade(args: UpgradeArgs, flags: &EffectiveConfig, target: &Target
                 false => UpgradeRequest::Finalize,
             };
             client.upgrade(&request).await?;
+            super::config_task::report_upgrade(&client).await;
             output
         }
     };

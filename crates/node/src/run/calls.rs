@@ -73,7 +73,11 @@ impl CallHandler for MeshCallHandler {
                     .map_err(|error| format!("{error:#}"))?
             }
             revoada::member::METHOD_SUPERSEDED => member.accept_superseded(&payload).map(|()| Vec::new())?,
-            settings::METHOD_FOLLOW | settings::METHOD_ADMIN | settings::METHOD_CHECK | settings::METHOD_REPORT => {
+            settings::METHOD_FOLLOW
+            | settings::METHOD_ADMIN
+            | settings::METHOD_CHECK
+            | settings::METHOD_REPORT
+            | settings::METHOD_IN_USE => {
                 let settings = self.settings.get().ok_or("this member is still starting")?;
                 settings.answer(peer, method, &payload).await?
             }

@@ -51,6 +51,7 @@ pub struct Metrics {
     snapshots: Arc<engenho_backup::Snapshots>,
     volume_backups: Arc<engenho_volume_backup::VolumeBackups>,
     attestation: Arc<Attestation>,
+    warnings: Arc<engenho_host::warnings::Warnings>,
     data_dir: std::path::PathBuf,
     /// The components that are not disabled.
     components: Vec<Component>,
@@ -74,6 +75,7 @@ impl Metrics {
             snapshots: Arc::clone(&maintenance.snapshots),
             volume_backups: Arc::clone(&pods.volume_backups),
             attestation: Arc::clone(&control_plane.attestation),
+            warnings: Arc::clone(&cx.warnings),
             data_dir: cx.data_dir.path().to_owned(),
             components: components::enabled(cx.config),
         })
@@ -122,6 +124,7 @@ impl Metrics {
         let server = server.filter(|server| may_have_backups || Report::is_in_use(server));
         let backups = server.map(|server| Report::read(&server)).unwrap_or_default();
         let mut alarms = self.attestation.alarms();
+        alarms.extend(self.warnings.alarms());
         alarms.extend(
             backups
                 .alarms()

@@ -23,9 +23,10 @@ use super::host::HostMonitor;
 use crate::cli::{self, Command, ConfigKey, EffectiveConfig, ParseError};
 #[allow(deprecated)]
 pub use crate::compat::Source;
-use crate::settings::Settings;
+use crate::output::CommandError;
 use crate::settings::document::without_memory_paths;
 use crate::settings::overlay::{Loaded, Overlay};
+use crate::settings::{Settings, machine_config};
 
 /// Polling interval. A file is loaded only after two polls agree, so that a half-written file is skipped.
 const INTERVAL: Duration = Duration::from_millis(300);
@@ -44,6 +45,8 @@ pub struct ConfigSource {
     pub arguments: Vec<OsString>,
     /// The settings that the member started with.
     pub effective: EffectiveConfig,
+    /// The error of the flags for the cluster's settings, which counts only if the member has to use them.
+    pub invalid_flags: Option<CommandError>,
     /// SIGHUP.
     pub hangups: Signal,
 }
@@ -305,7 +308,12 @@ impl Reloader {
             Command::Join(args) => args.node,
             _ => bail!("failed to reload the configuration: the command is neither `up` nor `join`"),
         };
-        let live = flags.into_config(Mode::Up, &cli.common.data_dir)?.live;
+        let live = flags.live();
+        if let Err(error) = flags.into_config(Mode::Up, &cli.common.data_dir)
+            && !(self.overlay.is_complete && machine_config(&cli.effective, &cli.common.data_dir).is_some())
+        {
+            return Err(error.into());
+        }
         crate::logging::set_level(&live.log_level)?;
         self.host.set_tls_san(&live.tls_san);
         self.live = self.overlay.apply(live.clone(), &cli.effective);
@@ -322,6 +330,7 @@ impl Reloader {
     fn empty_files(&self) -> Vec<String> {
         let admission = match &self.live.admission {
             Some(path) => Some(self.api.admission_included.as_ref().unwrap_or(path)),
+            None if self.overlay.is_complete => None,
             None if self.started_with(WatchedFile::Admission.key()) => self.source.effective.file.as_ref(),
             None => None,
         };
@@ -333,13 +342,9 @@ impl Reloader {
         };
         let admission = warning(
             admission,
-            "your Pod Security defaults are not enforced: restore the file, or restart without \
-             --admission-control-config-file",
+            "your Pod Security defaults are not enforced: correct or remove admission-control-config-file",
         );
-        let audit = warning(
-            audit,
-            "no request is audited: restore the file, or restart without --audit-policy",
-        );
+        let audit = warning(audit, "no request is audited: correct or remove audit-policy");
         admission.into_iter().chain(audit).collect()
     }
 
@@ -367,6 +372,7 @@ impl Reloader {
         for key in keys.iter().filter(|key| key.is_shared() && wanted(key)) {
             let digest = match self.overlay.get(&key.name, settings) {
                 Some(value) => value.digest.clone(),
+                None if self.overlay.is_complete => None,
                 None => digest(key, settings.values(&key.name)),
             };
             match digest {

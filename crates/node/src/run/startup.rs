@@ -111,7 +111,8 @@ pub async fn run(
     .await?;
 
     let founding = initial.founding_settings(&config, &requested)?;
-    let loading = Started::load(&mut config, &source, &key, &initial.known, &key_store);
+    let founding_level = founding.is_some().then_some(config.format_level);
+    let loading = Started::load(&mut config, &source, &key, &initial.known, &key_store, founding_level);
     let at_start = Box::pin(loading).await?;
     let minor = founding
         .as_ref()
@@ -188,7 +189,7 @@ pub async fn run(
         stores,
         kubelet: Arc::default(),
         warnings,
-        settings,
+        settings: Arc::clone(&settings),
         progress,
         ending: member.stop_token().child_token(),
     };
@@ -200,6 +201,10 @@ pub async fn run(
         image_threads: image_threads.handle.clone(),
     };
     let result = serve(context, sockets, &calls, source, stop, started).await;
+    let result = settings
+        .refusal
+        .get()
+        .map_or(result, |refusal| Err(refusal.clone().into()));
     let ends_container = container::is_main_process() && matches!(result, Ok(ExitReason::Stopped));
     startup.shut_down(&member, &mesh, ends_container).await;
     result
@@ -392,7 +397,9 @@ impl Startup<'_> {
         let mut extra = announce::find(config);
         // A witness never starts a kubelet, whatever `--runtime` is.
         extra.agent = extra.agent.filter(|_| !self.is_witness);
-        extra.pod_key = config.network.is_encrypted.then(|| engenho_pods::pod_key(&self.key));
+        if !config.network.is_external() {
+            config.network.encryption.announce(&self.key, &mut extra);
+        }
         extra.kubernetes = Some(kubernetes::report(kubernetes_minor));
         listeners.announce(config, found, &mut announcement, &mut extra);
         announcement.extra = serde_json::to_string(&extra)?;
@@ -464,8 +471,8 @@ impl Startup<'_> {
             }
         }
         if self.data_dir.join(bootstrap::FOUNDING_FILE).exists() && member.membership_view().members().len() == 1 {
-            let shared = stored.share_as_founder().await;
-            shared.context("failed to store the settings of the new cluster")?;
+            let seeded = stored.seed().await;
+            seeded.context("failed to store the settings of the new cluster")?;
         }
         match std::fs::remove_file(self.data_dir.join(bootstrap::FOUNDING_FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -17,6 +17,11 @@ use super::record::Record;
 
 const FILE: &str = "cluster-settings.bin";
 
+/// Returns whether a member has received the cluster's settings.
+pub fn has_copy(data_dir: &Path) -> bool {
+    data_dir.join(FILE).exists()
+}
+
 /// Deletes the copy of a member that is no longer in its cluster.
 pub fn delete_copy(data_dir: &Path) {
     let path = data_dir.join(FILE);

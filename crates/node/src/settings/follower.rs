@@ -8,7 +8,7 @@ use engenho_host::failure::Failure;
 use engenho_host::warnings::Warnings;
 use engenho_member::api::{ApiRouter, Stores};
 use engenho_member::keys::KeyStore;
-use futures_util::future::{BoxFuture, join3};
+use futures_util::future::{BoxFuture, join4};
 use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::{Class, MemberId, format};
@@ -17,13 +17,14 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::overlay::{Loaded, Overlay, Override};
-use super::plan::{self, Values};
+use super::plan::{self, InUse};
 use super::record::{Record, Value};
 use super::replica::Replicas;
 use super::start::Started;
 use super::wire::{Effective, Report, State};
-use super::{failed, keys, local, merge, start};
+use super::{check, failed, keys, local, merge, start};
 use crate::cli::{ConfigKey, Origin};
+use crate::output::CommandError;
 
 /// Time that a start waits for the current settings, before it trusts its cache.
 const FRESH_WAIT: Duration = Duration::from_secs(2);
@@ -64,8 +65,12 @@ pub struct Settings {
     pub is_ready: CancellationToken,
     /// The router of the member's API requests, once it has one.
     pub router: OnceLock<Weak<ApiRouter>>,
-    /// Cancelled when the member must restart.
+    /// Cancelled when the member must restart, or must end with `refusal`.
     pub must_restart: CancellationToken,
+    /// The error of an `engenho join` whose flags differ from the cluster's settings.
+    pub refusal: OnceLock<CommandError>,
+    /// The own values in use whose files have changed since the start.
+    pub(super) edited: watch::Sender<BTreeSet<String>>,
     pub(super) member: Member,
     pub(super) replicas: Replicas,
     pub(super) warnings: Arc<Warnings>,
@@ -83,14 +88,19 @@ impl Settings {
         key_store: &Arc<KeyStore>,
         warnings: &Arc<Warnings>,
     ) -> Arc<Self> {
-        let mut overlay = Overlay::default();
-        for (key, value) in started
-            .supplied
-            .iter()
-            .filter(|(key, _)| !started.failed.contains_key(*key))
-        {
-            let values = started.effective.values(key).to_vec();
-            overlay.0.insert(key.clone(), forced(values, value));
+        let cached = started.cached.as_ref().map(|(record, _)| record);
+        let mut overlay = Overlay {
+            is_complete: started.in_use.is_complete,
+            ..Overlay::default()
+        };
+        for (key, value) in &started.in_use.stored {
+            if !started.failed.contains_key(key) {
+                let is_forced = overlay.is_complete || cached.is_some_and(|record| record.decides(key));
+                let values = started.effective.values(key).to_vec();
+                overlay
+                    .values
+                    .insert(key.clone(), as_override(values, value, is_forced));
+            }
         }
         let loaded = Loaded {
             overlay: overlay.clone(),
@@ -98,7 +108,7 @@ impl Settings {
             errors: BTreeMap::new(),
         };
         let received = Received {
-            record: started.cached.as_ref().map(|(record, _)| Arc::new(record.clone())),
+            record: cached.cloned().map(Arc::new),
             ..Received::default()
         };
         Arc::new(Self {
@@ -115,6 +125,8 @@ impl Settings {
             is_ready: CancellationToken::new(),
             router: OnceLock::new(),
             must_restart: CancellationToken::new(),
+            refusal: OnceLock::new(),
+            edited: watch::Sender::default(),
             member: member.clone(),
             warnings: Arc::clone(warnings),
             received: watch::Sender::new(received),
@@ -123,11 +135,11 @@ impl Settings {
         })
     }
 
-    /// Returns whether the cluster has a value that wins over any of the member's own.
+    /// Returns whether the member's flag for this key has no effect.
     pub fn is_overridden(&self, key: &str) -> bool {
         let received = self.received.borrow();
-        let entry = received.record.as_ref().and_then(|record| record.entries.get(key));
-        entry.is_some_and(|entry| entry.follows.is_none())
+        let is_decided = received.record.as_ref().map(|record| record.decides(key));
+        keys::find(key).is_some() && is_decided.unwrap_or(self.started.in_use.is_complete)
     }
 
     /// Follows the cluster's settings. Never returns.
@@ -140,7 +152,13 @@ impl Settings {
                 may_have_turn: true,
                 class: None,
             };
-            join3(self.receive(), applier.run(), Arc::clone(&self).compare_own()).await;
+            join4(
+                self.receive(),
+                applier.run(),
+                self.compare_flags(),
+                self.complete_record(),
+            )
+            .await;
         })
     }
 
@@ -157,6 +175,7 @@ impl Settings {
         }
         let mut saved = self.started.cached.clone().filter(|(_, is_protected)| *is_protected);
         let mut current: Option<Record> = None;
+        let mut is_joining = self.started.is_joining && !self.received.borrow().is_fresh;
         loop {
             let fetched = tokio::select! {
                 fetched = self.replicas.fetch(current.as_ref()) => fetched,
@@ -172,6 +191,13 @@ impl Settings {
                 }
             }
             let Some(record) = &current else { continue };
+            // Without a copy, the same command is refused again.
+            if std::mem::take(&mut is_joining)
+                && let Err(refusal) = check::refuse_conflicts(record, &self.started.own)
+            {
+                let _ = self.refusal.set(refusal);
+                return self.must_restart.cancel();
+            }
             let mut cache_error = None;
             if saved.as_ref().is_none_or(|(saved, _)| saved != record) {
                 let result = self.started.cache.save(record).await;
@@ -192,34 +218,24 @@ impl Settings {
     /// Returns the values for the reload. The keys in `kept` stay as they are until a restart.
     fn overlay_of(&self, record: &Record, kept: &BTreeSet<String>, problems: &mut Problems) -> Overlay {
         let mut overlay = self.overlay.borrow().clone();
-        let mut before = std::mem::take(&mut overlay.0);
-        for key in keys::storable() {
-            let name = &key.name;
-            let entry = record
-                .entries
-                .get(name)
-                .filter(|_| key.is_live() && !kept.contains(name));
-            let entry = entry.filter(|entry| plan::wins(entry, self.member.id(), false));
-            let mut next = before
-                .remove(name)
-                .filter(|_| !key.is_live() || kept.contains(name) || entry.is_some());
-            if let Some((entry, value)) = entry.and_then(|entry| Some((entry, entry.value.as_ref()?))) {
-                match merge::texts(value, &self.started.files) {
+        overlay.is_complete = record.complete;
+        for name in keys::storable().filter(|key| key.is_live()).map(|key| &key.name) {
+            match record.value(name) {
+                _ if kept.contains(name) => {}
+                None => drop(overlay.values.remove(name)),
+                Some(value) => match merge::texts(value, &self.started.files) {
                     Ok(values) => {
-                        next = Some(Override {
-                            is_forced: entry.follows.is_none(),
-                            ..forced(values, value)
-                        });
+                        let next = as_override(values, value, record.decides(name));
+                        overlay.values.insert(name.clone(), next);
                     }
                     Err(error) => drop(problems.insert(name.clone(), (State::Failed, format!("{error:#}")))),
-                }
+                },
             }
-            overlay.0.extend(next.map(|next| (name.clone(), next)));
         }
         overlay
     }
 
-    /// Returns the value of a key that wins on this member, and its state.
+    /// Returns this member's value of a key, and its state.
     fn effective(&self, key: &ConfigKey, record: &Record, loaded: &Loaded, problems: &Problems) -> Effective {
         let name = key.name.as_str();
         let own = self.own_config(key, &loaded.own);
@@ -227,9 +243,9 @@ impl Settings {
             true => own.origin(name) != Origin::Default,
             false => self.started.own_values.contains_key(name),
         };
-        let entry = record.entries.get(name);
-        let entry = entry.filter(|entry| plan::wins(entry, self.member.id(), has_own));
-        let (value, source) = match entry.and_then(|entry| entry.value.as_ref()) {
+        let has_own = has_own && !record.decides(name);
+        let stored = record.value(name).filter(|_| !has_own);
+        let (value, source) = match stored {
             Some(value) => (value.describe(name), "cluster".to_owned()),
             None if has_own => (
                 keys::without_userinfo(name, own.values(name)).join(","),
@@ -243,11 +259,13 @@ impl Settings {
             _ => name,
         };
         let is_switched = matches!(name, "audit-policy" | "authorization-config")
-            && (entry.is_some() || has_own) == self.started.effective.values(name).is_empty();
+            && (stored.is_some() || has_own) == self.started.effective.values(name).is_empty();
         let pending = |reason: &str| (State::Pending, Some(reason.to_owned()));
         let (state, reason) = match (problems.get(name), loaded.errors.get(file)) {
             (Some((state, reason)), _) => (*state, Some(reason.clone())),
-            _ if loaded.overlay.0.get(name) != self.overlay.borrow().0.get(name) => pending("it is being loaded"),
+            _ if loaded.overlay.values.get(name) != self.overlay.borrow().values.get(name) => {
+                pending("it is being loaded")
+            }
             (_, Some(error)) => (State::Failed, Some(error.clone())),
             _ if is_switched => pending("restart the member to apply its own change"),
             _ if !self.is_ready.is_cancelled() => pending("the member is starting"),
@@ -299,8 +317,7 @@ impl Settings {
         let base = self.started.base.clone();
         let arguments = self.started.arguments.clone();
         let record = Arc::clone(record);
-        let me = self.member.id();
-        let checking = tokio::task::spawn_blocking(move || start::rehearse(&base, &arguments, &record, me));
+        let checking = tokio::task::spawn_blocking(move || start::rehearse(&base, &arguments, &record));
         let checked = checking.await.unwrap_or_else(|error| Err(error.into()));
         checked.map_err(|error| failed(format!("the member would not start again: {error:#}")))
     }
@@ -325,7 +342,7 @@ impl Settings {
         let loaded = self.loaded.borrow();
         if loaded.errors.is_empty() && loaded.overlay == *self.overlay.borrow() {
             let current = record.entries.values().filter_map(|entry| entry.value.as_ref());
-            let values = current.chain(self.started.supplied.values());
+            let values = current.chain(self.started.in_use.stored.values());
             self.started
                 .files
                 .retain(values.filter_map(|value| value.file.as_ref()));
@@ -333,11 +350,11 @@ impl Settings {
     }
 }
 
-fn forced(values: Vec<String>, value: &Value) -> Override {
+fn as_override(values: Vec<String>, value: &Value, is_forced: bool) -> Override {
     Override {
         values,
         digest: value.digest.clone(),
-        is_forced: true,
+        is_forced,
     }
 }
 
@@ -357,6 +374,7 @@ impl Applier {
         let settings = Arc::clone(&self.settings);
         let mut received = settings.received.subscribe();
         let mut loaded = settings.loaded.subscribe();
+        let mut edited = settings.edited.subscribe();
         let mut views = settings.member.watch_membership_view();
         while !settings.must_restart.is_cancelled() {
             let now = received.borrow_and_update().clone();
@@ -366,6 +384,7 @@ impl Applier {
             tokio::select! {
                 _ = received.changed() => {}
                 _ = loaded.changed() => {}
+                _ = edited.changed() => {}
                 Ok(()) = views.changed() => {}
                 () = settings.is_ready.cancelled(), if !was_ready => {}
                 () = tokio::time::sleep(PAUSE), if !is_settled => {}
@@ -393,8 +412,9 @@ impl Applier {
             }
             return false;
         };
-        let wanted: Values = plan::supplied(record, settings.member.id(), &started.own_values);
-        let differing = plan::differing(&started.own_values, &started.supplied, &wanted);
+        let wanted = InUse::of(record, &started.own_values);
+        let edited = settings.edited.borrow().clone();
+        let differing = plan::differing(&started.in_use, &wanted, |key| !is_serving || edited.contains(key));
         // A node that became a control member already authenticates requests itself, without the settings for that.
         let is_promoted = self.class.is_some_and(|before| before != Class::Control)
             && record.class == Some(Class::Control)
@@ -403,7 +423,7 @@ impl Applier {
         let is_urgent = !is_serving || is_promoted;
         // Before the member serves, a restart is the one way that applies every value without a gap.
         let mut kept = differing.clone();
-        kept.retain(|key| is_urgent || plan::needs_restart(key, &started.own_values, &started.supplied, &wanted));
+        kept.retain(|key| is_urgent || plan::needs_restart(key, &started.in_use, &wanted));
 
         let mut problems = Problems::new();
         for (key, error) in started.failed.iter().filter(|(key, _)| !differing.contains(*key)) {

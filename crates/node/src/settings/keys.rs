@@ -11,6 +11,7 @@ use crate::cli::{ConfigKey, SettingClass, member_keys};
 
 pub const S3_CREDENTIALS: &str = "s3-credentials-file";
 pub const S3_ENDPOINT: &str = "s3-endpoint";
+pub const POD_ENCRYPTION: &str = "pod-encryption";
 pub const PROXY_CA: &str = "requestheader-client-ca-file";
 pub const PROXY_NAMES: &str = "requestheader-allowed-names";
 pub const REPOSITORY: &str = "volume-backup-repository";
@@ -41,19 +42,13 @@ const ACCESS: [&str; 11] = [
     "token-auth-file",
 ];
 
-/// Settings that only add protection, unlike sources of credentials such as a token file.
-const PROTECTIVE: [&str; 7] = [
-    "admission-control-config-file",
-    "audit-policy",
-    "authorization-config",
-    "encrypt-resources",
-    "pod-encryption",
-    "profile",
-    PROXY_NAMES,
+/// Those of [`ACCESS`] that are sources of credentials.
+const CREDENTIALS: [&str; 4] = [
+    "authentication-config",
+    "authentication-token-webhook-config-file",
+    PROXY_CA,
+    "token-auth-file",
 ];
-
-/// Prefixes of the settings of cluster snapshots and volume backups.
-const BACKUP_PREFIXES: [&str; 3] = ["s3-", "snapshot-", "volume-backup-"];
 
 /// Settings that a member of the class node uses, besides those of volume backups.
 const OF_NODES: [&str; 7] = [
@@ -133,9 +128,14 @@ pub fn guards_access(name: &str) -> bool {
     ACCESS.contains(&name)
 }
 
-/// Returns whether a setting protects the cluster or its data. All settings of backups do, because they depend on each other.
-pub fn is_protective(name: &str) -> bool {
-    PROTECTIVE.contains(&name) || BACKUP_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+/// Returns whether a setting lets users in.
+pub fn grants_access(name: &str) -> bool {
+    CREDENTIALS.contains(&name)
+}
+
+/// Returns whether a member reads the setting's file whenever it needs it, as it does with passphrases.
+pub fn is_read_at_each_use(name: &str) -> bool {
+    is_secret(name) && find(name).is_some_and(|key| !key.is_live())
 }
 
 /// Returns whether a member of `class` needs a setting. `repository` is the cluster's for volume backups.
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn listed_keys_are_storable() {
-        for name in SECRET.iter().chain(&ACCESS).chain(&PROTECTIVE).chain(&OF_NODES) {
+        for name in SECRET.iter().chain(&ACCESS).chain(&CREDENTIALS).chain(&OF_NODES) {
             assert!(find(name).is_some(), "{name}");
         }
     }

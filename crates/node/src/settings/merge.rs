@@ -1,7 +1,7 @@
 //! A member's configuration with the cluster's values, validated by the readers of a start.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow, bail};
 use clap::Parser;
@@ -9,7 +9,7 @@ use rustix::fs::{Access, access};
 
 use super::document::{MemoryFiles, without_memory_paths};
 use super::keys;
-use super::plan::Values;
+use super::plan::{InUse, Values};
 use super::record::Value;
 use crate::cli::{Cli, Command, EffectiveConfig, Origin};
 use crate::output::CommandError;
@@ -43,6 +43,23 @@ pub fn texts(value: &Value, files: &MemoryFiles) -> Result<Vec<String>> {
 fn describe(error: &CommandError) -> anyhow::Error {
     let text = format!("{}; {}", error.message, error.hint);
     anyhow!(without_memory_paths(text.trim_end_matches("; ")))
+}
+
+/// Returns a member's flags without those for the cluster's settings.
+fn machine_flags(own: &EffectiveConfig) -> EffectiveConfig {
+    let mut flags = own.clone();
+    keys::storable().for_each(|key| flags.reset(key));
+    flags
+}
+
+/// Returns the configuration of a member's flags without those for the cluster's settings, if that is valid.
+pub fn machine_config(own: &EffectiveConfig, data_dir: &Path) -> Option<RunConfig> {
+    let base = Base {
+        data_dir: data_dir.to_owned(),
+        issuer: engenho_member::keys::ISSUER.to_owned(),
+    };
+    let built = base.build(&machine_flags(own), &Values::new(), &MemoryFiles::default());
+    built.ok().map(|merged| merged.config)
 }
 
 impl Base {
@@ -92,7 +109,13 @@ impl Base {
     }
 
     /// Like [`Self::build`], but leaves out the values that do not work on this member, so that it can start.
-    pub fn merge(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged> {
+    pub fn merge(&self, own: &EffectiveConfig, in_use: &InUse, files: &MemoryFiles) -> Result<Merged> {
+        let own = &if in_use.is_complete {
+            machine_flags(own)
+        } else {
+            own.clone()
+        };
+        let supplied = &in_use.stored;
         let error = match self.build(own, supplied, files) {
             Ok(merged) => return Ok(merged),
             Err(error) => error,
@@ -174,9 +197,26 @@ mod tests {
             ("store-quota", text("2Gi")),
         ]);
         let files = MemoryFiles::default();
-        let Merged { config, failed, .. } = base().merge(&own, &supplied, &files).unwrap();
+        let in_use = InUse {
+            stored: supplied,
+            ..InUse::default()
+        };
+        let Merged { config, failed, .. } = base().merge(&own, &in_use, &files).unwrap();
         assert!(failed.keys().eq(["pod-encryption", "requestheader-allowed-names"]));
         assert_eq!(config.store_quota, Some(2 << 30));
         assert!(config.snapshots.s3.is_some() && config.network.cni.is_some());
+    }
+
+    #[test]
+    fn complete_record_replaces_even_flags_that_are_invalid() {
+        let line = "engenho up --data-dir=/d --zone=a --profile=hardened --registries=/nonexistent";
+        let own = crate::cli::parse(&Vec::from_iter(line.split(' ').map(Into::into)));
+        let own = own.unwrap().effective;
+        let mut in_use = InUse::default();
+        assert!(base().merge(&own, &in_use, &MemoryFiles::default()).is_err());
+        in_use.is_complete = true;
+        let config = base().merge(&own, &in_use, &MemoryFiles::default()).unwrap().config;
+        assert!(!config.is_hardened && config.live.registries.is_none());
+        assert_eq!(config.zone, machine_config(&own, Path::new("/d")).unwrap().zone);
     }
 }

@@ -3,33 +3,47 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use super::keys;
 use crate::cli::{EffectiveConfig, Origin};
 use crate::run::config::LiveConfig;
+
+const WEBHOOK_VERSION: &str = "authentication-token-webhook-version";
 
 /// A value of the cluster, as a flag would have it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Override {
     pub values: Vec<String>,
     pub digest: Option<String>,
-    /// False if a value of the member's own wins.
+    /// See [`Record::decides`](super::record::Record::decides).
     pub is_forced: bool,
 }
 
-/// The cluster's values by key.
+/// The cluster's values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Overlay(pub BTreeMap<String, Override>);
+pub struct Overlay {
+    pub values: BTreeMap<String, Override>,
+    /// A key without a value has its default, whatever the member's flag says.
+    pub is_complete: bool,
+}
 
 impl Overlay {
-    /// Returns the cluster's value of a key, if it wins over `own`.
+    /// Returns the cluster's value of a key, unless the member uses its own.
     pub fn get(&self, key: &str, own: &EffectiveConfig) -> Option<&Override> {
-        let value = self.0.get(key)?;
+        let value = self.values.get(key)?;
         (value.is_forced || own.origin(key) == Origin::Default).then_some(value)
     }
 
     /// Returns `live`, which comes from `own`, with the cluster's values.
     pub fn apply(&self, mut live: LiveConfig, own: &EffectiveConfig) -> LiveConfig {
         let text = |key: &str| self.get(key, own)?.values.first().cloned();
-        if let Some(version) = text("authentication-token-webhook-version") {
+        let default = || {
+            keys::find(WEBHOOK_VERSION)
+                .filter(|_| self.is_complete)?
+                .default
+                .first()
+                .cloned()
+        };
+        if let Some(version) = text(WEBHOOK_VERSION).or_else(default) {
             live.authentication.webhook_version = version;
         }
         for (key, path) in [
@@ -44,7 +58,9 @@ impl Overlay {
             ("registries", &mut live.registries),
             ("token-auth-file", &mut live.authentication.tokens),
         ] {
-            *path = text(key).map(PathBuf::from).or(path.take());
+            *path = text(key)
+                .map(PathBuf::from)
+                .or(path.take().filter(|_| !self.is_complete));
         }
         live
     }

@@ -4,17 +4,20 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use revoada_core::{Class, MemberId};
+use revoada_core::{Class, MemberId, format};
 use serde::{Deserialize, Serialize};
 
 use super::document::Document;
 use super::keys;
+use super::plan::Values;
 use crate::cli::ConfigKey;
 
+/// First format level at which a record is [complete](Record::complete).
+pub const COMPLETE_LEVEL: u32 = format::CUSTODY;
 /// Number of changes that the history keeps.
 const HISTORY_MAX: usize = 200;
 const VALUES_BYTES_MAX: usize = 2048;
-/// Stands for the first member in an entry that stays a default, but no longer follows it.
+/// Stands for the member that seeded an entry in an earlier epoch.
 const NOBODY: MemberId = MemberId([0; 32]);
 
 /// The value of a setting.
@@ -96,13 +99,11 @@ pub struct Stamp {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Entry {
-    /// `None` while the member in `follows` does not set the key.
+    /// Only engenho 0.4.0 stores `None`.
     pub value: Option<Value>,
-    /// The first member, if it created the cluster with this key and the entry still follows its configuration.
-    pub follows: Option<MemberId>,
-    /// That member has removed a value that others used, and no administrator has confirmed the removal.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub withdrawn: bool,
+    /// The member whose flag the value came from, until a command sets it.
+    #[serde(rename = "follows")]
+    pub seeded_by: Option<MemberId>,
     pub changed: Stamp,
 }
 
@@ -121,16 +122,18 @@ pub struct Change {
 pub enum Author {
     /// An administrator's command.
     Command,
-    /// The first member, while it creates the cluster.
+    /// A member's flags, at the cluster's creation or its upgrade. It also stands for the other authors of engenho 0.4.0.
+    #[serde(other)]
     Founder,
-    /// The first member, after its configuration has changed.
-    Follower,
-    /// Like `Follower`, with the removal of values that other members use.
-    Withdrawal,
 }
 
 /// New values by key. `None` removes the value.
 pub type Edits = BTreeMap<String, Option<Value>>;
+
+/// Returns the edits that store `values`.
+pub fn as_edits(values: &Values) -> Edits {
+    Edits::from_iter(values.iter().map(|(key, value)| (key.clone(), Some(value.clone()))))
+}
 
 /// All settings of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +149,15 @@ pub struct Record {
     /// Set in the part for a member of this class.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub class: Option<Class>,
+    /// The record has all settings, so the members' flags have no effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub complete: bool,
+    /// The values that single members had before the upgrade, by key. They last until a command changes the key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub exceptions: BTreeMap<String, BTreeMap<MemberId, Option<Value>>>,
+    /// In a control member's part, the security settings that have exceptions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disputed: Vec<String>,
 }
 
 impl Record {
@@ -153,13 +165,43 @@ impl Record {
         self.entries.get(key)?.value.as_ref()
     }
 
-    /// Stops following the first member after a restore or a recovery. It may be a new machine without the old
-    /// configuration, and must not remove its rules and backup schedules from the cluster.
+    /// Returns the complete record with these values of the flags of `member`.
+    pub fn seed(values: &Values, member: MemberId) -> Self {
+        let mut record = Self {
+            complete: true,
+            ..Self::default()
+        };
+        record.edit(&as_edits(values), Author::Founder, member, Stamp::default());
+        record
+    }
+
+    /// Returns the values of the keys that this release knows.
+    pub fn values(&self) -> Values {
+        let known = self.entries.iter().filter(|(key, _)| keys::find(key).is_some());
+        known
+            .filter_map(|(key, entry)| Some((key.clone(), entry.value.clone()?)))
+            .collect()
+    }
+
+    /// Returns whether a member's flag for this key has no effect.
+    pub fn decides(&self, key: &str) -> bool {
+        self.complete || self.entries.get(key).is_some_and(|entry| entry.seeded_by.is_none())
+    }
+
+    /// Drops the exceptions of those that are no longer members.
+    pub fn keep_exceptions(&mut self, is_member: impl Fn(&MemberId) -> bool) {
+        self.exceptions.retain(|_, members| {
+            members.retain(|id, _| is_member(id));
+            !members.is_empty()
+        });
+    }
+
+    /// Forgets who seeded the entries after a restore or a recovery, because that member may be a new machine.
     pub fn enter_epoch(&mut self, epoch: u64) {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.entries.retain(|_, entry| entry.value.is_some());
             for entry in self.entries.values_mut() {
-                entry.follows = entry.follows.and(Some(NOBODY));
+                entry.seeded_by = entry.seeded_by.and(Some(NOBODY));
             }
         }
     }
@@ -167,27 +209,27 @@ impl Record {
     /// Applies the edits that `member` sends, and returns the keys that changed.
     pub fn edit(&mut self, edits: &Edits, author: Author, member: MemberId, mut stamp: Stamp) -> Vec<String> {
         stamp.revision = self.revision + 1;
-        let follows = (author != Author::Command).then_some(member);
+        let seeded_by = (author == Author::Founder).then_some(member);
         let mut changed = Vec::new();
         for (key, value) in edits {
             let before = self.entries.get(key);
-            let is_allowed = match author {
-                Author::Command => before.is_some() || value.is_some(),
-                Author::Founder => before.is_none(),
-                Author::Follower | Author::Withdrawal => before.is_some_and(|entry| entry.follows == follows),
-            };
-            if !is_allowed || before.is_some_and(|entry| entry.value == *value && entry.follows == follows) {
+            if author == Author::Founder && before.is_some_and(|entry| entry.seeded_by.is_none()) {
+                continue;
+            }
+            let is_equal = before.map_or(value.is_none(), |entry| {
+                entry.value == *value && entry.seeded_by == seeded_by
+            });
+            if self.exceptions.remove(key).is_none() && is_equal {
                 continue;
             }
             let entry = Entry {
                 value: value.clone(),
-                follows,
-                withdrawn: author == Author::Withdrawal && value.is_none(),
+                seeded_by,
                 changed: stamp.clone(),
             };
-            match (value, follows) {
-                (None, None) => self.entries.remove(key),
-                _ => self.entries.insert(key.clone(), entry),
+            match value {
+                None => self.entries.remove(key),
+                Some(_) => self.entries.insert(key.clone(), entry),
             };
             self.history.push(Change {
                 key: key.clone(),
@@ -212,15 +254,15 @@ impl Record {
     fn is_withheld(&self, key: &str) -> bool {
         let is_secret = |key: &str| {
             let entry = self.entries.get(key).filter(|_| self.is_needed(key, Class::Node));
-            keys::is_secret(key) && entry.is_some_and(|entry| entry.follows.is_some() && entry.value.is_some())
+            keys::is_secret(key) && entry.is_some_and(|entry| entry.seeded_by.is_some() && entry.value.is_some())
         };
         is_secret(key) || key == keys::REPOSITORY && (is_secret(keys::PASSPHRASE) || is_secret(keys::S3_CREDENTIALS))
     }
 
-    /// Returns the inherited secrets that keep a repository which a command has stored from members of the class node.
+    /// Returns the seeded secrets that keep a repository which a command has stored from members of the class node.
     pub(super) fn secrets_blocking_repository(&self) -> Vec<&'static str> {
         let entry = self.entries.get(keys::REPOSITORY);
-        let is_set = entry.is_some_and(|entry| entry.follows.is_none());
+        let is_set = entry.is_some_and(|entry| entry.seeded_by.is_none());
         let secrets = [keys::PASSPHRASE, keys::S3_CREDENTIALS].into_iter();
         secrets.filter(|key| is_set && self.is_withheld(key)).collect()
     }
@@ -231,11 +273,34 @@ impl Record {
         entries.retain(|key, _| self.is_needed(key, class) && (class == Class::Control || !self.is_withheld(key)));
         Self {
             revision: self.revision,
-            epoch: 0,
             entries,
-            history: Vec::new(),
             class: Some(class),
+            complete: self.complete,
+            ..Self::default()
         }
+    }
+
+    /// Returns the part for a member's class, with its exceptions.
+    pub fn for_member(&self, member: MemberId, class: Class) -> Self {
+        let mut part = self.for_class(class);
+        for (key, members) in &self.exceptions {
+            if class == Class::Control && keys::guards_access(key) {
+                part.disputed.push(key.clone());
+            }
+            let Some(value) = members.get(&member).filter(|_| keys::may_be_needed(key, class)) else {
+                continue;
+            };
+            let entry = Entry {
+                value: value.clone(),
+                seeded_by: Some(member),
+                changed: Stamp::default(),
+            };
+            match value {
+                None => part.entries.remove(key),
+                Some(_) => part.entries.insert(key.clone(), entry),
+            };
+        }
+        part
     }
 }
 
@@ -268,30 +333,22 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn entry_follows_the_founder_until_a_command_changes_it() {
+    fn seed_does_not_replace_the_value_of_a_command() {
         let mut record = Record::default();
-        assert!(!edit(&mut record, Author::Follower, "profile", Some(text("a"))));
         assert!(edit(&mut record, Author::Founder, "profile", Some(text("a"))));
-        assert!(edit(&mut record, Author::Follower, "profile", None));
-        assert!(edit(&mut record, Author::Follower, "profile", Some(text("b"))));
-        assert!(edit(&mut record, Author::Command, "profile", Some(text("b"))));
-        assert!(!edit(&mut record, Author::Command, "profile", Some(text("b"))));
-        assert!(!edit(&mut record, Author::Follower, "profile", Some(text("c"))));
+        assert!(edit(&mut record, Author::Command, "profile", Some(text("a"))));
+        assert!(!edit(&mut record, Author::Command, "profile", Some(text("a"))));
+        assert!(!edit(&mut record, Author::Founder, "profile", Some(text("b"))));
         assert!(edit(&mut record, Author::Command, "profile", None));
         assert!(!edit(&mut record, Author::Command, "profile", None));
-        assert_eq!((record.revision, record.entries.len(), record.history.len()), (5, 0, 5));
+        assert_eq!((record.revision, record.entries.len(), record.history.len()), (3, 0, 3));
     }
 
     #[test]
-    fn restored_founder_inherits_its_old_values() {
-        let mut record = Record::default();
-        edit(&mut record, Author::Founder, "profile", Some(text("hardened")));
-        let wins = |record: &Record, has_own| super::super::plan::wins(&record.entries["profile"], FOUNDER, has_own);
-        record.enter_epoch(0);
-        assert!(!wins(&record, false));
-        record.enter_epoch(1);
-        assert!(!edit(&mut record, Author::Follower, "profile", None));
-        assert!(wins(&record, false) && !wins(&record, true));
+    fn authors_of_the_previous_release_are_no_commands() {
+        for (name, author) in [("Command", Author::Command), ("Withdrawal", Author::Founder)] {
+            assert_eq!(serde_json::from_value::<Author>(name.into()).unwrap(), author);
+        }
     }
 
     #[test]
@@ -332,7 +389,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn inherited_passphrase_blocks_a_repository_that_a_command_stored() {
+    fn seeded_passphrase_blocks_a_repository_that_a_command_stored() {
         let mut record = Record::default();
         edit(&mut record, Author::Founder, keys::REPOSITORY, Some(text("/mnt")));
         edit(&mut record, Author::Founder, keys::PASSPHRASE, Some(file("hunter2")));
@@ -344,15 +401,17 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn fixture_of_level_6_is_read_and_written_unchanged() {
+    fn fixture_of_level_6_is_read_and_written_in_its_format() {
         let fixture = include_str!("record-v1.json");
         let record: Record = serde_json::from_str(fixture).unwrap();
-        assert_eq!(record.entries["registries"].follows, Some(FOUNDER));
+        assert_eq!(record.entries["registries"].seeded_by, Some(FOUNDER));
         let registries = record.value("registries").unwrap();
         registries.check(keys::find("registries").unwrap()).unwrap();
+        // Only a warning of 0.4.0 depends on that field.
+        let expected = fixture.replace("\"withdrawn\": true,", "");
         assert_eq!(
             serde_json::to_value(&record).unwrap(),
-            serde_json::from_str::<serde_json::Value>(fixture).unwrap()
+            serde_json::from_str::<serde_json::Value>(&expected).unwrap()
         );
     }
 }

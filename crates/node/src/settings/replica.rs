@@ -26,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::merge::Base;
-use super::plan::Values;
 use super::record::{Author, Edits, Record, Stamp};
 use super::wire::Written;
 use super::{failed, failure, keys, restart};
@@ -147,11 +146,17 @@ fn no_quorum(error: impl std::fmt::Display) -> Failure {
     failure(FailureKind::NoQuorum, error.to_string())
 }
 
-fn values(record: &Record) -> Values {
-    let known = record.entries.iter().filter(|(key, _)| keys::find(key).is_some());
-    known
-        .filter_map(|(key, entry)| Some((key.clone(), entry.value.clone()?)))
-        .collect()
+/// Returns the operation that stores the record.
+fn put(storage: &Storage, record: &Record) -> Result<Op, Failure> {
+    let object = json!({"metadata": {}, "spec": record});
+    let encoded = object::encode(&object, "Settings", "config.engenho.io/v1");
+    if encoded.bytes.len() > RECORD_BYTES_MAX {
+        let message = format!("the cluster's settings would exceed {RECORD_BYTES_MAX} bytes: use smaller files");
+        return Err(failure(FailureKind::Usage, message));
+    }
+    let secrets = Catalog::for_version(KubernetesVersion::DEFAULT).resource("", "v1", "secrets");
+    let secrets = secrets.ok_or_else(|| failed("the catalog has no Secrets"))?;
+    storage.put(secrets, &store_key(RECORD_KEY), &encoded).map_err(failed)
 }
 
 /// Access to the replicas, starting with this member's own.
@@ -186,13 +191,13 @@ impl Replicas {
         self.call(Call::Read).await
     }
 
-    pub async fn write(&self, edits: Edits, author: Author, user: &str, dry_run: bool) -> Result<Written, Failure> {
+    pub async fn write(&self, edits: Edits, user: &str, dry_run: bool) -> Result<Written, Failure> {
         // Below the level, a replica may not know the call.
         self.require_level()?;
         let user = user.to_owned();
         self.call(Call::Write {
             edits,
-            author,
+            author: Author::Command,
             user,
             dry_run,
         })
@@ -285,10 +290,15 @@ impl Replicas {
             }
             Call::Write {
                 edits,
-                author,
+                author: Author::Command,
                 user,
                 dry_run,
-            } => json!(self.store(peer, edits, *author, user, *dry_run).await?),
+            } => json!(self.store(peer, edits, user, *dry_run).await?),
+            // The first member sends these while it runs engenho 0.4.0.
+            Call::Write { .. } => {
+                let message = "a flag does not change the cluster's settings: run `engenho config set`";
+                return Err(failure(FailureKind::Refused, message));
+            }
         })
     }
 
@@ -318,7 +328,9 @@ impl Replicas {
             let object = object.map_err(|_| failed("the cluster's stored settings are malformed"))?;
             (record, revision) = (object.spec, stored.revision);
         }
-        record.enter_epoch(self.member.membership_view().version().epoch);
+        let view = self.member.membership_view();
+        record.enter_epoch(view.version().epoch);
+        record.keep_exceptions(|id| view.chain().class(id).is_some());
         Ok((record, revision))
     }
 
@@ -328,7 +340,7 @@ impl Replicas {
             let part = self
                 .load(storage)?
                 .0
-                .for_class(class.ok_or_else(|| failed("not a member"))?);
+                .for_member(peer, class.ok_or_else(|| failed("not a member"))?);
             Ok::<_, Failure>(Some(part).filter(|part| known != Some(digest(part).as_str())))
         };
         let store = &storage.client().store;
@@ -383,41 +395,48 @@ impl Replicas {
         Ok((!is_granted).then(|| "another member is restarting".to_owned()))
     }
 
-    async fn store(
+    fn stamp(&self, member: MemberId, user: &str) -> Stamp {
+        Stamp {
+            revision: 0,
+            time_ms: self.member.clock().unix_ms(),
+            user: user.to_owned(),
+            member: member_name(&self.member, &member),
+        }
+    }
+
+    /// Lets `change` put the values of flags into the local replica's record, unless that is complete.
+    pub async fn complete(
         &self,
-        peer: MemberId,
-        edits: &Edits,
-        author: Author,
         user: &str,
-        dry_run: bool,
-    ) -> Result<Written, Failure> {
+        change: impl FnOnce(&mut Record, Stamp) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let storage = self.storage().await?;
+        let (mut record, revision) = self.load(&storage)?;
+        if record.complete {
+            return Ok(());
+        }
+        change(&mut record, self.stamp(self.member.id(), user))?;
+        if !commit(&storage, RECORD_KEY, revision, put(&storage, &record)?).await? {
+            return Err(failed("the settings have changed meanwhile"));
+        }
+        let keys = Vec::from_iter(record.entries.keys().cloned()).join(", ");
+        tracing::info!(keys, user, "stored the cluster's settings");
+        Ok(())
+    }
+
+    async fn store(&self, peer: MemberId, edits: &Edits, user: &str, dry_run: bool) -> Result<Written, Failure> {
         self.require_level()?;
         for _ in 0..ATTEMPTS_MAX {
             let storage = self.storage().await?;
             let (before, revision) = self.load(&storage)?;
-            let stamp = Stamp {
-                revision: 0,
-                time_ms: self.member.clock().unix_ms(),
-                user: user.to_owned(),
-                member: member_name(&self.member, &peer),
-            };
             let mut after = before.clone();
-            let changed = after.edit(edits, author, peer, stamp);
+            let changed = after.edit(edits, Author::Command, peer, self.stamp(peer, user));
             let written = Written {
                 revision: if dry_run { before.revision } else { after.revision },
                 keys: edits.keys().cloned().collect(),
                 changed,
             };
-            let encoded = object::encode(
-                &json!({"metadata": {}, "spec": after}),
-                "Settings",
-                "config.engenho.io/v1",
-            );
-            if encoded.bytes.len() > RECORD_BYTES_MAX {
-                let message =
-                    format!("the cluster's settings would exceed {RECORD_BYTES_MAX} bytes: use smaller files");
-                return Err(failure(FailureKind::Usage, message));
-            }
+            let put = put(&storage, &after)?;
             let base = self.base.clone();
             let edits = edits.clone();
             let checking = tokio::task::spawn_blocking(move || validate(&base, &edits, &before, &after));
@@ -425,9 +444,6 @@ impl Replicas {
             if dry_run || written.changed.is_empty() {
                 return Ok(written);
             }
-            let secrets = Catalog::for_version(KubernetesVersion::DEFAULT).resource("", "v1", "secrets");
-            let secrets = secrets.ok_or_else(|| failed("the catalog has no Secrets"))?;
-            let put = storage.put(secrets, &store_key(RECORD_KEY), &encoded).map_err(failed)?;
             if commit(&storage, RECORD_KEY, revision, put).await? {
                 let keys = written.changed.join(", ");
                 tracing::info!(
@@ -475,8 +491,8 @@ fn validate(base: &Base, edits: &Edits, before: &Record, after: &Record) -> Resu
             checked.map_err(|error| invalid(format!("invalid {name}: {error:#}")))?;
         }
     }
-    match base.validate(&values(after)) {
-        Err(_) if edits.values().all(Option::is_none) && base.validate(&values(before)).is_err() => Ok(()),
+    match base.validate(&after.values()) {
+        Err(_) if edits.values().all(Option::is_none) && base.validate(&before.values()).is_err() => Ok(()),
         result => result.map_err(|error| invalid(format!("the settings would be invalid: {error:#}"))),
     }
 }

@@ -21,7 +21,7 @@ use serde::Serialize;
 use super::follower::Settings;
 use super::record::{Author, Edits, Record, Stamp};
 use super::wire::{MemberView, Report, Request, State, Stored, View, Written};
-use super::{failed, failure, keys};
+use super::{METHOD_IN_USE, failed, failure, keys};
 
 /// Mesh RPC that returns a member's [`Report`]. Its payload is the current revision.
 pub const METHOD_REPORT: &str = "settings-report";
@@ -68,6 +68,7 @@ impl Settings {
                     let record = serde_json::from_slice(payload).map_err(|_| "malformed request")?;
                     serde_json::to_vec(&self.newly_failing(record).await)
                 }
+                METHOD_IN_USE => serde_json::to_vec(&self.usage().await),
                 _ => return self.replicas.answer(peer, method, payload).await,
             };
             answer.map_err(|error| error.to_string())
@@ -79,20 +80,24 @@ impl Settings {
         let record = Arc::new(record);
         let mut failing = self.check_restart(&record).await.unwrap_or_default();
         let started = &self.started;
-        failing.retain(|key, _| !started.failed.contains_key(key) || started.supplied.get(key) != record.value(key));
+        failing
+            .retain(|key, _| !started.failed.contains_key(key) || started.in_use.stored.get(key) != record.value(key));
         failing
     }
 
     /// Refuses edits that conflict with the own settings of this member or of a replica that answers.
     async fn check_on_replicas(&self, mut record: Record, edits: &Edits) -> Result<(), Failure> {
         record.edit(edits, Author::Command, self.member.id(), Stamp::default());
-        let record = record.for_class(Class::Control);
-        let payload = encode(&record)?;
+        let part = |id| record.for_member(id, Class::Control);
         let asking = replicas(&self.member).into_iter().map(|id| {
-            let call = self.member.call(id, METHOD_CHECK, payload.clone(), CHECK_DEADLINE);
-            async move { Some((id, serde_json::from_slice(&call.await.ok()?).ok()?)) }
+            let payload = encode(&part(id));
+            async move {
+                let answer = self.member.call(id, METHOD_CHECK, payload.ok()?, CHECK_DEADLINE).await;
+                Some((id, serde_json::from_slice(&answer.ok()?).ok()?))
+            }
         });
-        let mut answers = vec![(self.member.id(), self.newly_failing(record).await)];
+        let asking = Vec::from_iter(asking);
+        let mut answers = vec![(self.member.id(), self.newly_failing(part(self.member.id())).await)];
         answers.extend(join_all(asking).await.into_iter().flatten());
         for (id, failing) in answers {
             if let Some((key, error)) = failing.first_key_value() {
@@ -109,10 +114,10 @@ impl Settings {
         // Without a quorum, this fails sooner than a write, and has certainly changed nothing.
         let (record, _) = self.read().await?;
         if edits.values().any(Option::is_some) {
-            self.replicas.write(edits.clone(), Author::Command, &user, true).await?;
+            self.replicas.write(edits.clone(), &user, true).await?;
             self.check_on_replicas(record, &edits).await?;
         }
-        let written = self.replicas.write(edits, Author::Command, &user, dry_run).await;
+        let written = self.replicas.write(edits, &user, dry_run).await;
         written.map_err(|error| match error.kind {
             FailureKind::Failed if !dry_run => failed(format!(
                 "failed to confirm the change: {}; see `engenho config get` for whether it is stored",
@@ -178,7 +183,7 @@ impl Settings {
         }
     }
 
-    pub(super) async fn whole_view(&self) -> View {
+    async fn whole_view(&self) -> View {
         let (record, restarting, unconfirmed) = match self.read().await {
             Ok((record, restarting)) => (record, restarting, None),
             Err(error) => {
@@ -201,26 +206,29 @@ impl Settings {
             let stored = Stored {
                 value: entry.value.as_ref()?.describe(key),
                 follows: entry
-                    .follows
-                    .filter(|id| members_now.contains(id))
+                    .seeded_by
+                    .filter(|id| !record.complete && members_now.contains(id))
                     .map(|id| member_name(&self.member, &id)),
                 changed: entry.changed.clone(),
             };
             Some((key.clone(), stored))
         });
+        let settings = stored.collect();
         View {
             revision: record.revision,
             unconfirmed,
-            settings: stored.collect(),
+            settings,
             members,
+            complete: record.complete,
+            exceptions: record.exceptions.into_keys().collect(),
             history: record.history,
         }
     }
 
     /// Returns this member's own values of `names`, or of all keys.
-    fn adopted(&self, names: &[String]) -> Result<Edits, Failure> {
+    async fn adopted(&self, names: &[String]) -> Result<Edits, Failure> {
         let usage = |message: String| failure(FailureKind::Usage, message);
-        let mut own = self.own_now();
+        let mut own = self.flags_now().await?;
         for name in names {
             keys::require(name)?;
             if !own.contains_key(name) {
@@ -285,7 +293,7 @@ impl SettingsApi for Settings {
                 Request::TakeTurn => return Err(usage("only a member's own socket takes its turn to restart")),
                 Request::Raw { key } => return encode(&self.raw(&key).await?),
                 Request::Edit { edits, dry_run } => (edits, dry_run),
-                Request::Adopt { keys, dry_run } if is_local => (self.adopted(&keys)?, dry_run),
+                Request::Adopt { keys, dry_run } if is_local => (self.adopted(&keys).await?, dry_run),
                 Request::Adopt { .. } => return Err(usage("only a member's own socket adopts: run the command there")),
             };
             encode(&self.write(edits, dry_run).await?)

@@ -1,4 +1,4 @@
-//! The settings with which a member starts: its own, and the cluster's from its cache.
+//! The settings with which a member starts: its machine's, and the cluster's from its cache.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,18 +8,19 @@ use anyhow::{Context, Result, anyhow};
 use engenho_member::keys::KeyStore;
 use engenho_member::settings::ClusterSettings;
 use revoada::MembershipView;
-use revoada_core::MemberId;
+use revoada_core::format;
 use revoada_core::key::SecretKey;
 
 use super::cache::Cache;
 use super::document::MemoryFiles;
 use super::merge::Base;
-use super::plan::{self, OwnValues, Values};
-use super::record::Record;
+use super::plan::{InUse, OwnValues, Values};
+use super::record::{COMPLETE_LEVEL, Record};
 use super::{keys, local};
 use crate::cli::{self, EffectiveConfig};
+use crate::output::CommandError;
 use crate::run::config::{LiveConfig, Mode, RunConfig};
-use crate::run::reload::ConfigSource;
+use crate::run::reload::{self, ConfigSource};
 
 /// The state at the start of the process.
 pub struct Started {
@@ -30,8 +31,10 @@ pub struct Started {
     pub(super) arguments: Vec<OsString>,
     pub(super) own: EffectiveConfig,
     pub(super) own_values: OwnValues,
-    /// The cluster's values that won, including those in `failed`.
-    pub(super) supplied: Values,
+    /// Includes the values in `failed`.
+    pub(super) in_use: InUse,
+    /// The member runs `engenho join`, and has never had the cluster's settings.
+    pub(super) is_joining: bool,
     pub(super) failed: BTreeMap<String, String>,
     pub(super) base: Base,
     pub(super) files: MemoryFiles,
@@ -41,13 +44,15 @@ pub struct Started {
 }
 
 impl Started {
-    /// Reads the cache, and puts the cluster's values into `config`.
+    /// Reads the cache, and puts the cluster's values into `config`. A member that creates its cluster at
+    /// `founding_level` starts with the values that it is going to store.
     pub async fn load(
         config: &mut RunConfig,
         source: &ConfigSource,
         key: &SecretKey,
         known: &MembershipView,
         key_store: &KeyStore,
+        founding_level: Option<u32>,
     ) -> Result<Self> {
         let cache = Cache::new(&config.data_dir, key, known.chain().cluster(), key_store.provider())?;
         let cached = cache.load().await.unwrap_or_else(|error| {
@@ -59,27 +64,42 @@ impl Started {
             None
         });
         let own_values = local::read_all(&source.effective);
-        let supplied = cached
-            .as_ref()
-            .map(|(record, _)| plan::supplied(record, key.member_id(), &own_values));
+        let issuer = ClusterSettings::of(known)?.issuer;
+        let is_seeding = cached.is_none() && founding_level >= Some(format::STORAGE);
+        let mut first = Record::default();
+        if is_seeding {
+            // These errors name the files.
+            reload::check_files(config, &issuer)?;
+            first = Record::seed(&seeds(&own_values)?, key.member_id());
+            first.complete = founding_level >= Some(COMPLETE_LEVEL);
+        }
+        let in_use = InUse::of(cached.as_ref().map_or(&first, |(record, _)| record), &own_values);
+        if let Some(error) = source.invalid_flags.clone().filter(|_| !in_use.is_complete) {
+            return Err(error.into());
+        }
+        let has_served = config.data_dir.join("admin.kubeconfig").exists();
         let mut started = Self {
             effective: source.effective.clone(),
             own_live: config.live.clone(),
             arguments: source.arguments.clone(),
             own: source.effective.clone(),
             own_values,
-            supplied: supplied.unwrap_or_default(),
+            in_use,
+            is_joining: source.effective.command() == "join" && cached.is_none() && !has_served,
             failed: BTreeMap::new(),
             base: Base {
                 data_dir: config.data_dir.clone(),
-                issuer: ClusterSettings::of(known)?.issuer,
+                issuer,
             },
             files: MemoryFiles::default(),
             cache,
             cached,
         };
-        if !started.supplied.is_empty() {
-            let merged = started.base.merge(&started.own, &started.supplied, &started.files)?;
+        if !started.in_use.stored.is_empty() || started.in_use.is_complete && !started.own_values.is_empty() {
+            let merged = started.base.merge(&started.own, &started.in_use, &started.files)?;
+            if let Some((key, error)) = merged.failed.first_key_value().filter(|_| is_seeding) {
+                return Err(unstorable(key, error).into());
+            }
             // The start has adapted these to the host's IP family.
             *config = RunConfig {
                 mode: config.mode.clone(),
@@ -99,20 +119,36 @@ impl Started {
     }
 }
 
+fn unstorable(key: &str, reason: &str) -> CommandError {
+    CommandError::usage(
+        format!("the new cluster cannot store {key}: {reason}"),
+        format!("correct --{key}, or remove it"),
+    )
+}
+
+/// Returns the values of a new cluster.
+fn seeds(flags: &OwnValues) -> Result<Values, CommandError> {
+    let mut values = Values::new();
+    for (name, value) in flags {
+        let value = value.clone().map_err(|error| unstorable(name, &error.message))?;
+        let checked = value.check(keys::require(name)?);
+        checked.map_err(|error| unstorable(name, &format!("{error:#}")))?;
+        values.insert(name.clone(), value);
+    }
+    Ok(values)
+}
+
 /// Returns the values of `record` that would fail at the next start, or the reason that this would fail as a whole.
-pub(super) fn rehearse(
-    base: &Base,
-    arguments: &[OsString],
-    record: &Record,
-    me: MemberId,
-) -> Result<BTreeMap<String, String>> {
+pub(super) fn rehearse(base: &Base, arguments: &[OsString], record: &Record) -> Result<BTreeMap<String, String>> {
     let mut cli = cli::parse(arguments).map_err(|stop| match stop {
         cli::ParseError::Usage(error) => anyhow!(error.message),
         cli::ParseError::Help(_) => anyhow!("its command line is invalid"),
     })?;
     let flags = cli.command.node_flags().context("it has no flags")?;
-    let own = flags.clone().into_config(Mode::Up, &base.data_dir);
-    own.map_err(|error| anyhow!(error.message))?;
-    let supplied = plan::supplied(record, me, &local::read_all(&cli.effective));
-    Ok(base.merge(&cli.effective, &supplied, &MemoryFiles::default())?.failed)
+    if !record.complete {
+        let own = flags.clone().into_config(Mode::Up, &base.data_dir);
+        own.map_err(|error| anyhow!(error.message))?;
+    }
+    let in_use = InUse::of(record, &local::read_all(&cli.effective));
+    Ok(base.merge(&cli.effective, &in_use, &MemoryFiles::default())?.failed)
 }

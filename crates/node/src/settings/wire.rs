@@ -41,6 +41,10 @@ pub struct View {
     /// The reason that this is the member's own copy, which may be outdated and has no history.
     pub unconfirmed: Option<String>,
     pub settings: BTreeMap<String, Stored>,
+    /// The members' flags have no effect.
+    pub complete: bool,
+    /// The keys of which some members have kept another value since the upgrade.
+    pub exceptions: Vec<String>,
     pub members: Vec<MemberView>,
     pub history: Vec<Change>,
 }
@@ -50,7 +54,7 @@ pub struct View {
 #[serde(default)]
 pub struct Stored {
     pub value: String,
-    /// The member whose configuration it follows.
+    /// The member whose flag it came from, until the settings are [complete](View::complete).
     pub follows: Option<String>,
     pub changed: Stamp,
 }
@@ -78,7 +82,7 @@ pub struct Report {
     pub settings: BTreeMap<String, Effective>,
 }
 
-/// The value that wins on a member.
+/// A member's value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Effective {

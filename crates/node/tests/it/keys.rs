@@ -9,7 +9,7 @@ use engenho_etcd_wire::etcdserverpb::kv_client::KvClient;
 use engenho_harness::{Access, ApiClient, Cluster, MemberProcess, eventually};
 use serde_json::{Value, json};
 
-use crate::support::{READY, SETTLED, binary, config_maps, create, side_by_side, value};
+use crate::support::{READY, SETTLED, binary, config_maps, create, set_config, side_by_side, value};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
@@ -377,7 +377,7 @@ fn encrypt_resources_also_encrypts_existing_plaintext_objects() {
         let before = value(&member.api()?, "old").await?;
         assert_eq!(key_ids(member, "example.com/pins").await?, [Vec::new()].into());
 
-        restart(member, &["--encrypt-resources=configmaps, pins.example.com"]).await?;
+        set_config(member, &["encrypt-resources=configmaps, pins.example.com"]).await?;
         post(member, pins, &pin("new")).await?;
         for resource in ["core/configmaps", "example.com/pins"] {
             eventually(resource, SETTLED, async || {
@@ -387,7 +387,7 @@ fn encrypt_resources_also_encrypts_existing_plaintext_objects() {
             })
             .await?;
         }
-        restart(member, &[]).await?;
+        member.cli(&["config", "unset", "encrypt-resources"]).await?.ok()?;
         assert_eq!(value(&member.api()?, "old").await?, before);
         until_read(member, pins, |list| {
             list["items"][0]["digits"] == 1234 && list["items"][1]["digits"] == 1234

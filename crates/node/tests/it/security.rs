@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use engenho_harness::{ApiClient, Cluster, eventually};
 use serde_json::{Value, json};
 
-use crate::support::{binary, side_by_side};
+use crate::support::{binary, set_config, side_by_side};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -27,7 +27,7 @@ async fn until_host_pod_gets(api: &ApiClient, namespace: &str, status: u16) -> R
 }
 
 #[test]
-fn pod_security_defaults_and_exemptions_apply_and_reload() {
+fn pod_security_defaults_and_exemptions_apply_and_change_only_by_a_command() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         let (file, included) = (cluster.root().join("admission.yaml"), cluster.root().join("psa.yaml"));
@@ -57,15 +57,19 @@ fn pod_security_defaults_and_exemptions_apply_and_reload() {
             .want(200)?;
         until_host_pod_gets(&api, "kube-public", 201).await?;
 
+        let setting = format!("admission-control-config-file={}", file.display());
         enforce("strict")?;
-        eventually("status reports the invalid file", SOON, async || {
+        let refusal = member.cli(&["config", "set", &setting]).await?.refused(2)?;
+        ensure!(refusal.contains("defaults.enforce"), "{refusal}");
+        enforce("privileged")?;
+        eventually("status reports the edit of the included file", SOON, async || {
             let status = member.cli(&["status"]).await?.ok()?;
-            ensure!(status.contains("defaults.enforce"), "{status}");
+            ensure!(status.contains(&format!("engenho config set {setting}")), "{status}");
             Ok(())
         })
         .await?;
         until_host_pod_gets(&api, "default", 403).await?;
-        enforce("privileged")?;
+        set_config(member, &[&setting]).await?;
         until_host_pod_gets(&api, "default", 201).await?;
         cluster.finish().await
     });

@@ -17,6 +17,12 @@ pub fn binary() -> &'static Path {
     &BINARY
 }
 
+/// Runs `engenho config set` with these `KEY=VALUE` settings, which waits until the members have applied them.
+pub async fn set_config(member: &engenho_harness::MemberProcess, settings: &[&str]) -> anyhow::Result<()> {
+    let args = [&["config", "set"], settings].concat();
+    member.cli(&args).await?.ok().map(drop)
+}
+
 /// Maximum time from start to ready, for a debug build with seven other members starting concurrently.
 pub const READY: Duration = Duration::from_secs(60);
 

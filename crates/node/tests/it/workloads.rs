@@ -356,15 +356,6 @@ fn new_leader_completes_rollouts_jobs_and_namespace_deletion() {
         let mut cluster = Cluster::empty(binary())?;
         with_fake_nodes(&mut cluster, 20).await?;
         cluster.grow(2).await?;
-        for member in &mut cluster.members[1..] {
-            // Each member must simulate the same nodes when it becomes the leader.
-            member.stop(READY).await?;
-            member
-                .flags
-                .extend(["--fake-nodes", "20", "--fake-ready-after-ms", "100"].map(str::to_owned));
-            member.up()?;
-            member.ready(READY).await?;
-        }
         cluster.settled(SETTLED).await?;
         let client = cluster.members[0].api()?;
         prepare(&client, "work").await?;

@@ -43,7 +43,7 @@ impl From<EtcdError> for Status {
 pub(crate) fn read_only(key: &[u8]) -> Status {
     Status::permission_denied(format!(
         "engenho: \"{}\" is in the key range of this cluster's Kubernetes objects, which are read-only here: use keys outside of /registry/ \
-         (for kube-apiserver: --etcd-prefix), or start all members with --etcd-registry-writes",
+         (for kube-apiserver: --etcd-prefix), or turn on --etcd-registry-writes with `engenho config set`",
         key[..key.len().min(200)].escape_ascii()
     ))
 }

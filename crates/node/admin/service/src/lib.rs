@@ -2,7 +2,6 @@
 
 mod access;
 pub mod controllers;
-mod external_ips;
 mod images;
 mod keys;
 mod links;
@@ -20,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use engenho_admin::access::{AccessLists, AccessReply, AccessRequest};
+use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest};
 use engenho_admin::api::{
     AdminApi, BinaryRow, Diagnostics, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow,
     ImageUpdate, KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StoreStatus, TicketReply,
@@ -31,6 +30,7 @@ use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesU
 use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
 use engenho_admin::replicas::{Removal, VolumeRequest, VolumeRow};
 use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
+use engenho_apiserver::grants;
 use engenho_backup::{Manifest, Snapshots};
 use engenho_host::announcer::Announcer;
 use engenho_host::warnings::Warnings;
@@ -201,6 +201,7 @@ impl AdminService {
     }
 
     async fn finalize(&self, absent: AbsentMembers) -> anyhow::Result<()> {
+        pod_encryption::check_finalize(&self.member)?;
         Ok(self
             .member
             .raise_level_to(format::SUPPORTED.max, absent)
@@ -232,6 +233,7 @@ impl AdminService {
             |error| revoada::Alarm::new("SnapshotFailed", format!("the latest snapshot failed: {error}"));
         cluster.alarms.extend(snapshot.error.as_ref().map(failed_snapshot));
         cluster.alarms.extend(self.attestation.alarms());
+        cluster.alarms.extend(self.warnings.alarms());
         let backups = volume_backups::report(&self.local).alarms().into_iter();
         cluster
             .alarms
@@ -246,6 +248,7 @@ impl AdminService {
         let store = self.stores.current().map(|store| store.stats());
         let running = Vec::from_iter(controllers.iter().map(|controller| controller.name.as_str()));
         let import = engenho_import_target::warning(self.stores.current().as_deref(), &running);
+        let granted = self.stores.current().map(|store| grants::listed(&store));
         FullStatus {
             cluster,
             replica: store.is_some(),
@@ -261,6 +264,7 @@ impl AdminService {
             upgrade: self.upgrades.status(),
             warnings: [
                 Vec::from_iter(idle_leader.into_iter().chain(import)),
+                grants::warnings(&granted.unwrap_or_default()),
                 self.warnings.all(&self.member),
                 recovery::warnings(&self.member),
                 Vec::from_iter(self.member.save_failure().map(|cause| {
@@ -270,7 +274,6 @@ impl AdminService {
                 })),
                 links::warnings(&self.member, |ids| self.names(ids)),
                 self.virtual_ip_warnings(),
-                Vec::from_iter(self.external_ip_warning()),
                 self.node_warnings(),
                 self.store_size_warnings(),
                 volumes::warnings(&self.stored_rows()),
@@ -295,6 +298,7 @@ impl AdminService {
         self.guard_removal(removal).await.map(drop)
     }
 
+    /// Like [`Self::check_removal`]. Returns false if the member's images could not be checked.
     async fn guard_removal(&self, removal: Removal<'_>) -> Result<bool, Failure> {
         self.guard_copies(removal).await?;
         let id = match removal {
@@ -443,23 +447,20 @@ impl AdminService {
         left.map_err(|error| self.admin_failure(error))
     }
 
-    async fn expel(&self, member: &str, reason: &str) -> Result<(), Failure> {
-        let id = self.find(member)?;
+    async fn expel(&self, request: ExpelRequest) -> Result<ExpelReply, Failure> {
+        let images_unchecked = !request.force && !self.guard_removal(Removal::Expel(&request.member)).await?;
+        let id = self.find(&request.member)?;
         if id == self.member.id() {
             return Err(Failure {
                 kind: FailureKind::Refused,
                 message: "a member cannot expel itself: use `engenho leave`".into(),
             });
         }
-        // The operator's text goes last, because a long reason is truncated.
-        let reason = match self.member.records_access() {
-            true => format!("{}: {reason}", access::reason_at(&self.member)),
-            false => reason.to_owned(),
-        };
-        self.member
-            .expel(id, &reason)
-            .await
-            .map_err(|error| self.admin_failure(error))
+        let expelled = access::expel(&self.member, id, &request).await;
+        Ok(ExpelReply {
+            images_unchecked,
+            ..expelled.map_err(|error| self.admin_failure(error))?
+        })
     }
 
     async fn attachments(&self, receipts: Option<String>) -> Result<engenho_tameshi::Attachments, Failure> {
@@ -590,7 +591,6 @@ impl AdminApi for AdminService {
         fn volumes() -> Result<Vec<VolumeRow>, Failure>;
         fn change_volumes(request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure>;
         fn check_removal<'a>(removal: Removal<'a>) -> Result<(), Failure>;
-        fn guard_removal<'a>(removal: Removal<'a>) -> Result<bool, Failure>;
         fn check_image_removal<'a>(name: &'a str) -> Result<(), Failure>;
         fn explain<'a>(pod: &'a str) -> Result<serde_json::Value, Failure>;
         fn ticket(request: TicketRequest) -> Result<TicketReply, Failure>;
@@ -614,7 +614,7 @@ impl AdminApi for AdminService {
         fn upgrade_kubernetes(request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure>;
         fn wait_for_failure_detector() -> ();
         fn recover(force: bool) -> Result<RecoverReply, Failure>;
-        fn expel<'a, 'b>(member: &'a str, reason: &'b str) -> Result<(), Failure>;
+        fn expel(request: ExpelRequest) -> Result<ExpelReply, Failure>;
     }
 
     fn backup_verifications(&self) -> Vec<engenho_admin::volumes::BackupVerification> {

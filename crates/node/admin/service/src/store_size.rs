@@ -61,7 +61,7 @@ fn describe(stored: u64, quota: u64, machines: &[Machine], cgroup_limit: Option<
     if is_near(quota) {
         let remedy = match source {
             Some(replica) => format!("add memory to {}, the replica with the least", replica.name),
-            None => "raise --store-quota".to_owned(),
+            None => "raise it with `engenho config set store-quota`".to_owned(),
         };
         warnings.push(format!(
             "the store has {size}, and writes are refused above its quota of {}: delete objects, or {remedy}",
@@ -85,7 +85,7 @@ fn describe(stored: u64, quota: u64, machines: &[Machine], cgroup_limit: Option<
     {
         warnings.push(format!(
             "the store has {size}, and can outgrow the memory limit of this member's cgroup, {}: raise that limit, or \
-             set --store-quota to an eighth of it",
+             give `engenho config set store-quota` an eighth of it",
             bytes(limit)
         ));
     }
@@ -123,7 +123,7 @@ mod tests {
     fn nearly_full_store_names_the_source_of_its_quota() {
         assert!(warnings(800, 1_000, None)[0].contains("add memory to mid"));
         assert!(warnings(399, 500, None).is_empty());
-        assert!(warnings(400, 500, None)[0].ends_with("raise --store-quota"));
+        assert!(warnings(400, 500, None)[0].ends_with("raise it with `engenho config set store-quota`"));
     }
 
     #[test]

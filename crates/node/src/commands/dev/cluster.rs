@@ -111,8 +111,9 @@ impl DevCluster {
         if fresh > 0 {
             self.expel_lost_members().await?;
             let ticket = self.ticket(fresh as u32).await?;
+            let spawn = spawn.for_join(self.last.as_ref().map_or(0, |status| status.cluster.format_level));
             for member in self.members.iter_mut().filter(|member| !member.is_started()) {
-                member.start(spawn, &all, Some(&ticket))?;
+                member.start(&spawn, &all, Some(&ticket))?;
             }
         }
         while self
@@ -295,7 +296,13 @@ impl DevCluster {
                 continue;
             }
             let lost = format!("{name} has lost its directory {}", member.dir.display());
-            let expelled = Client::new(&ready.dir).expel(name, "its directory is lost").await;
+            let request = engenho_admin::access::ExpelRequest {
+                member: name.clone(),
+                reason: "its directory is lost".to_owned(),
+                force: false,
+                disk_is_safe: true,
+            };
+            let expelled = Client::new(&ready.dir).expel(&request).await;
             expelled.map_err(|error| {
                 CommandError::failed(
                     format!("{lost}, and cannot be replaced: {error}"),

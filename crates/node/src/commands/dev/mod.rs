@@ -64,6 +64,10 @@ async fn foreground(args: &DevArgs, data_dir: &Path, flags: &EffectiveConfig) ->
         .then(|| Demo::new(args))
         .transpose()?;
     let settings = Settings::new(args, flags)?;
+    if let Some(dir) = dir {
+        // A member with an unreadable copy of the settings warns by itself.
+        crate::settings::check_flags(&dir.join("n1"), flags).await?;
+    }
     let signals = Signals::listen()?;
     let pods_disabled = pods::disabled_reason(&settings)?;
     let mut claims = PortClaims::default();

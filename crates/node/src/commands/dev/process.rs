@@ -26,6 +26,8 @@ use super::ports::Ports;
 use super::settings::Settings;
 use crate::commands::member::REMOVED_EXIT_STATUS;
 use crate::output::{CommandError, clean};
+use crate::settings::keys;
+use crate::settings::record::COMPLETE_LEVEL;
 
 /// A member's log, in its data directory.
 pub const LOG_FILE: &str = "engenho.log";
@@ -40,6 +42,7 @@ const TAIL_LINES: usize = 12;
 const TAIL_BYTES: u64 = 16 * 1024;
 
 /// Options that all members are started with.
+#[derive(Clone)]
 pub struct SpawnOptions {
     /// Path of this program.
     pub executable: PathBuf,
@@ -70,6 +73,17 @@ impl SpawnOptions {
             inherited: inherited.collect(),
             lb_pool: Vec::new(),
         })
+    }
+
+    /// Returns the options for a join at a format level. `engenho config set` may have outdated the cluster's flags.
+    pub(super) fn for_join(&self, level: u32) -> Self {
+        let is_stored = |argument: &String| {
+            let key = argument.trim_start_matches('-').split('=').next();
+            level >= COMPLETE_LEVEL && key.and_then(keys::find).is_some()
+        };
+        let mut options = self.clone();
+        options.arguments.retain(|argument| !is_stored(argument));
+        options
     }
 
     fn command(&self, data_dir: &Path) -> Command {

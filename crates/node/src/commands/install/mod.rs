@@ -40,6 +40,7 @@ use crate::cli::values::Seconds;
 use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, InstallArgs, join_secret};
 use crate::output::CommandError;
 use crate::run::install_guard::{self, SavedFile};
+use crate::settings::{check_flags, keys};
 
 /// Default data directory of a member that runs as root.
 pub(super) const SYSTEM_DATA_DIR: &str = DATA_DIR;
@@ -57,6 +58,8 @@ struct Installation {
     data_dir: PathBuf,
     /// The member joins a cluster, and does not create one.
     joins: bool,
+    /// The settings of the installed configuration file.
+    settings: EffectiveConfig,
     /// Fingerprint of the cluster's release key with which the binary was verified.
     signer: Option<String>,
     changes: Changes,
@@ -109,6 +112,10 @@ async fn run(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandEr
         installation.wait(wait).await?
     };
     report.outcome(&installation, &outcome)?;
+    if outcome.state == State::Ready {
+        // Only a member that has joined knows the cluster's settings.
+        check_flags(&installation.data_dir, &installation.settings).await?;
+    }
     outcome.into_result(wait.is_some())
 }
 
@@ -148,6 +155,7 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
     let settings = validate(&root, &configuration.render(), given)?;
     if let Some(view) = &view {
         data_check::check_settings(&stored, view, &settings)?;
+        warnings.extend(check_flags(&stored, &comparable(&root, &settings)).await?);
     }
     warnings.extend(stop_timeout::warning(init, &root, &configuration));
 
@@ -169,7 +177,7 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
         None => {}
     }
     if has_secret {
-        let secret = secret::store(&root, given, settings, &mut changes)?;
+        let secret = secret::store(&root, given, settings.clone(), &mut changes)?;
         if let Some((view, secret)) = view.as_ref().zip(secret) {
             warnings.extend(secret::check(view, &secret)?);
         }
@@ -229,6 +237,7 @@ async fn prepare(root: Root, args: &InstallArgs, given: &EffectiveConfig) -> Res
     Ok(Installation {
         needs_turn: action == Some(Action::Restart) && can_keep_quorum && is_answered,
         joins,
+        settings,
         signer,
         root,
         init,
@@ -277,6 +286,15 @@ impl Installation {
         }
         Ok(outcome)
     }
+}
+
+/// Returns the settings that can be compared with the cluster's. The files of a disk image are not at their paths.
+fn comparable(root: &Root, settings: &EffectiveConfig) -> EffectiveConfig {
+    let mut settings = settings.clone();
+    for key in keys::storable().filter(|key| key.is_path && !root.is_live()) {
+        settings.reset(key);
+    }
+    settings
 }
 
 /// Returns the root of the installation, if this user may change it.

@@ -12,7 +12,7 @@ use super::Families;
 const SNAPSHOT_FAILED: &str = "SnapshotFailed";
 const WITNESS_REFUSED: &str = "WitnessRefused";
 
-/// `others` are the alarms of the chain's outside witnesses and of volume backups.
+/// `others` are the alarms of the chain's outside witnesses, of the cluster's settings and of volume backups.
 pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapshot, others: &[Alarm]) {
     out.gauge(
         "engenho_format_level",
@@ -42,7 +42,7 @@ pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapsh
 fn count_alarms<'a>(alarms: impl Iterator<Item = &'a Alarm>, snapshot: &LastSnapshot) -> BTreeMap<&'a str, f64> {
     let mut counts: BTreeMap<&'a str, f64> = BTreeMap::new();
     for kind in Alarm::kinds()
-        .chain([WITNESS_REFUSED])
+        .chain([WITNESS_REFUSED, crate::settings::ALARM])
         .chain(engenho_volume_backup::cluster::ALARM_KINDS)
     {
         counts.insert(kind, 0.0);

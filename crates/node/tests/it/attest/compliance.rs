@@ -5,7 +5,7 @@ use engenho_harness::{Access, Cluster, MemberProcess};
 use serde_json::json;
 
 use super::{Shell, assert_contains, cli, cli_json, has_programs};
-use crate::support::{binary, side_by_side};
+use crate::support::{binary, set_config, side_by_side};
 
 async fn failing(member: &MemberProcess) -> Result<String> {
     let report = cli_json(member, "compliance scan").await?;
@@ -47,15 +47,15 @@ fn hardened_profile_passes_until_a_member_or_namespace_is_weakened() {
         );
         assert_eq!(cli(member, "compliance scan --strict").await?.code, Some(1));
 
-        cluster
-            .add(&["--profile=default", "--token-auth-file", &shell.path("tokens")])
-            .await?;
+        let tokens = format!("token-auth-file={}", shell.path("tokens"));
+        set_config(member, &["profile=default", &tokens]).await?;
+        cluster.add(&[]).await?;
         let member = &cluster.members[1];
         assert_contains(
             &failing(member).await?,
-            " 1.2.1 1.2.2 1.2.16 1.2.18 1.2.19 1.2.30 3.2.1 5.2.1 ",
+            " 1.2.1 1.2.2 1.2.3 1.2.16 1.2.18 1.2.19 1.2.30 3.2.1 5.2.1 ",
         );
-        assert_contains(&cli(member, "compliance scan").await?.ok()?, "n2: a token file is set");
+        assert_contains(&cli(member, "compliance scan").await?.ok()?, "a token file is set");
         if has_programs(&["trestle"]) {
             std::fs::write(
                 shell.path("results.json"),

@@ -4,11 +4,11 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::ensure;
-use engenho_harness::{Access, Cluster, eventually, run_cli};
+use engenho_harness::{Access, Cluster, MemberProcess, eventually, run_cli};
 use serde_json::{Value, json};
 
 use super::{SOON, until_status, until_warning};
-use crate::support::{binary, replace_file, side_by_side};
+use crate::support::{READY, binary, replace_file, require_alarm_metric, side_by_side};
 
 const KUBE_DNS: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
 
@@ -71,13 +71,21 @@ fn invalid_file_is_reported_with_its_flag_path_and_line() {
     });
 }
 
+/// Waits until the member has this many alarms about its settings.
+async fn until_alarms(member: &MemberProcess, count: usize) -> anyhow::Result<()> {
+    let check = async || require_alarm_metric(member, "SettingsDiffer", count).await;
+    eventually(&format!("{} has {count} alarms", member.name), SOON, check).await
+}
+
 #[test]
-fn files_are_reloaded_and_an_invalid_one_keeps_the_last_valid_content() {
+fn files_are_reloaded_until_finalize_stores_the_values_of_each_member() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         let (file, tokens) = (cluster.root().join("c.toml"), cluster.root().join("tokens.csv"));
         fs::write(&file, "")?;
-        cluster.add(&["--config", &file.to_string_lossy()]).await?;
+        cluster
+            .add(&["--config", &file.to_string_lossy(), "--format-level=6"])
+            .await?;
         let member = cluster.member("n1")?;
         let holder = |token: &str| member.api_as(Access::Token(token.to_owned()));
         let (first, second) = (holder("first-token")?, holder("second-token")?);
@@ -102,38 +110,45 @@ fn files_are_reloaded_and_an_invalid_one_keeps_the_last_valid_content() {
         until_warning(member, "restart the member to apply the change of zone", true).await?;
 
         cluster.add(&["--store-retention=1h"]).await?;
-        until_warning(cluster.member("n1")?, "--store-retention differs between members", true).await?;
+        let (member, joined) = (cluster.member("n1")?, cluster.member("n2")?);
+        until_warning(member, "--store-retention differs between members", true).await?;
+
+        let finalized = member.cli(&["upgrade", "finalize", "--yes"]).await?;
+        let listed = "different values of store-retention, token-auth-file";
+        ensure!(finalized.stderr.contains(listed), "{finalized:?}");
+        until_alarms(joined, 1).await?;
+        fs::write(&tokens, "first-token,ana,1")?;
+        until_alarms(member, 2).await?;
+        first.get("/api").await?.want(401)?;
+        second.get("/api").await?.want(200)?;
+        let elsewhere = joined.api_as(Access::Token("second-token".to_owned()))?;
+        elsewhere.get("/api").await?.want(401)?;
+
+        member.cli(&["config", "adopt", "token-auth-file"]).await?.ok()?;
+        first.get("/api").await?.want(200)?;
+        second.get("/api").await?.want(401)?;
+        until_alarms(member, 0).await?;
+        until_alarms(joined, 0).await?;
         cluster.finish().await
     });
 }
 
 #[test]
-fn status_warns_of_an_emptied_policy_and_a_nearly_full_store() {
+fn status_warns_of_an_empty_policy_and_a_nearly_full_store() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
-        let [file, admission, audit] = ["c.toml", "admission.yaml", "audit.yaml"].map(|name| cluster.root().join(name));
-        let settings = format!("admission-control-config-file = {admission:?}\naudit-policy = {audit:?}\n");
-        let defaults = "{apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration, \
-                        defaults: {enforce: baseline}}";
-        let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}";
-        let files = [
-            (&admission, defaults, "admission.yaml is empty, so your Pod Security"),
-            (&audit, policy, "audit.yaml is empty, so no request is audited"),
-            (&file, settings.as_str(), "c.toml is empty, so your Pod Security"),
-        ];
-        for (path, content, _) in files {
-            fs::write(path, content)?;
-        }
-        cluster
-            .add(&["--config", &file.to_string_lossy(), "--store-quota=3Mi"])
-            .await?;
+        let empty = cluster.root().join("empty.yaml");
+        fs::write(&empty, "")?;
+        let flags = ["admission-control-config-file", "audit-policy"].map(|key| format!("--{key}={}", empty.display()));
+        cluster.add(&[&flags[0], &flags[1], "--store-quota=3Mi"]).await?;
         let member = cluster.member("n1")?;
-        for (path, content, warning) in files {
-            fs::write(path, "")?;
-            until_warning(member, warning, true).await?;
-            fs::write(path, content)?;
-            until_warning(member, "is empty", false).await?;
-        }
+        until_warning(member, "is empty, so your Pod Security", true).await?;
+        until_warning(member, "is empty, so no request is audited", true).await?;
+        member
+            .cli(&["config", "unset", "admission-control-config-file"])
+            .await?
+            .ok()?;
+        until_warning(member, "is empty, so your Pod Security", false).await?;
 
         until_warning(member, "its quota", false).await?;
         for name in ["a", "b", "c"] {
@@ -147,14 +162,25 @@ fn status_warns_of_an_emptied_policy_and_a_nearly_full_store() {
 }
 
 #[test]
-fn member_with_only_a_ticket_follows_the_settings_of_the_cluster() {
+fn members_use_the_stored_settings_whatever_their_flags_say() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         let (first, second) = (cluster.root().join("first.csv"), cluster.root().join("second.csv"));
         fs::write(&first, "first-token,ana,1")?;
         fs::write(&second, "second-token,bo,2")?;
         cluster.add(&["--token-auth-file", &first.to_string_lossy()]).await?;
-        cluster.add(&[]).await?;
+        let ticket = cluster.member("n1")?.ticket(1).await?;
+        let mut joiner = cluster.next_member();
+        joiner.flags.push("--profile=hardened".to_owned());
+        for _ in 0..2 {
+            joiner.join(&ticket, false)?;
+            ensure!(joiner.exit(READY).await?.code() == Some(4), "{}", joiner.log_tail(20));
+            ensure!(joiner.log_tail(3).contains("engenho config set profile="));
+        }
+        joiner.flags.clear();
+        joiner.join(&ticket, false)?;
+        joiner.ready(READY).await?;
+        cluster.members.push(joiner);
         let joined = cluster.member("n2")?;
         let holder = |token: &str| joined.api_as(Access::Token(token.to_owned()));
         holder("first-token")?.get("/api").await?.want(200)?;
@@ -188,13 +214,34 @@ fn member_with_only_a_ticket_follows_the_settings_of_the_cluster() {
         bo.post("/engenho/v1/settings", &json!({})).await?.want(403)?;
         admin.get("/engenho/v1/settings").await?.want(200)?;
 
-        until_warning(cluster.member("n1")?, "overrides the different value", true).await?;
+        until_alarms(cluster.member("n1")?, 1).await?;
         joined
             .cli(&["config", "set", "store-quota", "much"])
             .await?
             .refused(2)?;
         let shown = joined.cli(&["config", "get", "-o", "json"]).await?.ok()?;
         ensure!(!shown.contains("second-token") && !shown.contains("much"), "{shown}");
+
+        let file = cluster.root().join("c.toml");
+        let check = ["config", "check", &file.to_string_lossy()];
+        let member = cluster.member_mut("n2")?;
+        member.stop(READY).await?;
+        fs::write(&file, format!("token-auth-file = {second:?}"))?;
+        member.cli(&check).await?.ok()?;
+        fs::write(&file, format!("token-auth-file = {first:?}"))?;
+        let refusal = member.cli(&check).await?.refused(4)?;
+        ensure!(refusal.contains("engenho config set token-auth-file="), "{refusal}");
+
+        // An unattended restart, with a flag that differs and one whose file is gone.
+        member.flags = vec![format!("--config={}", file.display()), "--registries=/gone".to_owned()];
+        member.up()?;
+        member.ready(READY).await?;
+        until_alarms(member, 2).await?;
+        member.signal(rustix::process::Signal::HUP)?;
+        for (token, status) in [("first-token", 401), ("second-token", 200)] {
+            let api = member.api_as(Access::Token(token.to_owned()))?;
+            api.get("/api").await?.want(status)?;
+        }
         cluster.finish().await
     });
 }

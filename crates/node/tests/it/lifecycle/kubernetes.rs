@@ -7,7 +7,7 @@ use engenho_harness::{Cluster, Load, MemberProcess, eventually, prepare};
 use serde_json::{Value, json};
 
 use super::{cli_json, start};
-use crate::support::{READY, SETTLED, binary, gentle, require_all, side_by_side};
+use crate::support::{READY, SETTLED, binary, gentle, require_all, set_config, side_by_side};
 
 const LOADS: &str = "loads";
 const ISSUER: &str = "https://id.example.test";
@@ -139,6 +139,7 @@ fn upgrade_that_stops_pods_needs_force_and_its_snapshot_outlives_its_passphrase(
         ensure!(before.contains("/before-upgrade."), "{before}");
 
         std::fs::write(&passphrase, "battery staple")?;
+        set_config(member, &[&format!("snapshot-passphrase-file={passphrase}")]).await?;
         // The third has the new passphrase for certain, and the fourth shows that its pruning is over.
         let mut seen = Vec::new();
         for _ in 0..4 {

@@ -102,9 +102,8 @@ fn snapshots_are_uploaded_pruned_and_restored() {
 
         // Enough for an upload in two parts.
         fs::copy(member.data_dir().join("snapshot.passphrase"), &passphrase)?;
-        member.stop(READY).await?;
-        member.flags.truncate(member.flags.len() - flags.len());
-        start(&mut member).await?;
+        let unset = ["config", "unset", "snapshot-interval", "snapshot-keep", "snapshot-s3"];
+        member.cli(&unset).await?.ok()?;
         populate(&member).await?;
         for key in 0..9 {
             let put = pb::PutRequest {

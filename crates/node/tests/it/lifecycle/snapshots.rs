@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use engenho_harness::{ApiClient, Cluster, MemberProcess, eventually};
 
 use super::{cli_json, populate, start, verify};
-use crate::support::{READY, SETTLED, binary, config_maps, create, side_by_side, value};
+use crate::support::{READY, SETTLED, binary, config_maps, create, set_config, side_by_side, value};
 
 async fn revision(api: &ApiClient) -> anyhow::Result<u64> {
     let list = api.get(&config_maps("")).await?.want(200)?.json()?;
@@ -45,7 +45,7 @@ fn cluster_is_restored_on_a_new_machine() {
         let seen = revision(&saver.api()?).await?;
         cluster.members[3].kill().await?;
         let survivor = &cluster.members[0];
-        survivor.cli(&["expel", "n4"]).await?.ok()?;
+        survivor.cli(&["expel", "n4", "--disk-is-safe"]).await?.ok()?;
         for kind in ["ticket", "kubeconfig"] {
             let listed = cli_json(survivor, &[kind, "list"]).await?;
             let id = listed[0]["id"].as_str().context("no id")?;
@@ -76,16 +76,20 @@ fn cluster_is_restored_on_a_new_machine() {
                 .refused(4)?
                 .contains("not empty")
         );
-        ensure!(
-            restore(&fresh, &file, &passphrase)
-                .await?
-                .ok()?
-                .contains("are valid again")
-        );
+        let printed = restore(&fresh, &file, &passphrase).await?.ok()?;
+        ensure!(printed.contains("no earlier credential stays valid"), "{printed}");
         start(&mut fresh).await?;
+        // No member with the revocations has started, and the chain does not list an admin.kubeconfig.
+        for old in [stolen.as_ref(), old_kubeconfig.as_path()] {
+            ApiClient::from_kubeconfig(old)?
+                .get(&config_maps(""))
+                .await?
+                .want(401)?;
+        }
+        ensure!(cli_json(&fresh, &["ticket", "list"]).await? == serde_json::json!([]));
         verify(&fresh).await?;
 
-        let api = ApiClient::from_kubeconfig(&old_kubeconfig)?;
+        let api = fresh.api()?;
         api.get(&config_maps("too-late")).await?.want(404)?;
         ensure!(revision(&api).await? > seen);
         let watch = format!("{}?watch=1&resourceVersion={seen}&timeoutSeconds=5", config_maps(""));
@@ -105,7 +109,7 @@ fn cluster_is_restored_on_a_new_machine() {
         let restored = &cluster.members[1];
         eventually("the survivor has applied its revocations again", SETTLED, async || {
             let warnings = cli_json(restored, &["status"]).await?["warnings"].to_string();
-            ensure!(warnings.contains("may be valid again; 3 of those"), "{warnings}");
+            ensure!(warnings.contains("may be valid again; 4 of those"), "{warnings}");
             Ok(())
         })
         .await?;
@@ -125,8 +129,9 @@ async fn replace_keys_and_restore_in_place(
     kept: &str,
     passphrase: &str,
 ) -> anyhow::Result<()> {
+    set_config(member, &["snapshot-interval=12h", "snapshot-keep=1"]).await?;
     member.stop(READY).await?;
-    member.flags = vec!["--snapshot-keep=1".to_owned()];
+    member.flags.clear();
     let foreign = member.data_dir().join("snapshots/auto.n1.20200101T000000Z.snapshot");
     fs::write(&foreign, "of another cluster")?;
     start(member).await?;
@@ -322,11 +327,9 @@ fn rotation_without_a_snapshot_gets_one_at_the_next_start() {
             Ok(())
         })
         .await?;
-        member.stop(READY).await?;
         ensure!(!member.data_dir().join("snapshots").exists());
-        // The default schedule alone would wait for five minutes.
-        member.flags.clear();
-        start(member).await?;
+        // This restarts the member. The default schedule alone would wait for five minutes.
+        member.cli(&["config", "unset", "snapshot-interval"]).await?.ok()?;
         eventually("a snapshot is saved", READY, async || {
             ensure!(!snapshot_paths(member).await?.is_empty());
             Ok(())

@@ -16,7 +16,7 @@ use super::objects::{deployment, pod, questions, service, spec};
 use super::reachability::client;
 use super::session::{is_ready, text};
 use super::world::World;
-use crate::support::{READY, SETTLED};
+use crate::support::{READY, SETTLED, set_config};
 
 /// Number of pods that run while the member is killed.
 const PODS: usize = 20;
@@ -108,6 +108,9 @@ async fn readiness(world: &World) -> anyhow::Result<String> {
 
 /// Restarts each member in turn. No Node becomes NotReady, and no pod leaves its Service.
 pub async fn stays_ready(world: &mut World) -> anyhow::Result<()> {
+    // On a busy machine, a debug build can take longer to start than the default allows.
+    set_config(&world.cluster.members[0], &["node-monitor-grace-period=60s"]).await?;
+    world.restart_all().await?;
     connectivity::start(world).await?;
     let before = readiness(world).await?;
     for index in 0..world.cluster.members.len() {
@@ -116,8 +119,6 @@ pub async fn stays_ready(world: &mut World) -> anyhow::Result<()> {
             0 => member.kill().await?,
             _ => drop(member.stop(READY).await?),
         }
-        // On a busy machine, a debug build can take longer to start than the default allows.
-        member.flags.push("--node-monitor-grace-period=60s".to_owned());
         world.restart_all().await?;
     }
     for echo in connectivity::echo_pods(world).await? {

@@ -191,8 +191,8 @@ pub async fn dual_stack(world: &World) -> anyhow::Result<()> {
 
 /// Repeats [`dual_stack`] after switching from direct routes to the VXLAN overlay while the pods run.
 pub async fn tunnelled(world: &mut World) -> anyhow::Result<()> {
-    // Otherwise the first member's value would replace the flag until the others have restarted once more.
-    let unset = ["config", "unset", "direct-routes"];
+    // All members restart at once, which is quicker than in turn.
+    let unset = ["config", "unset", "direct-routes", "--no-wait"];
     world.cluster.members[0].cli(&unset).await?.ok()?;
     for member in &mut world.cluster.members {
         member.flags.retain(|flag| flag != "--direct-routes");

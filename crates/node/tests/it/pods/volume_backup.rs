@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::SOON;
 use super::objects::{deployment, spec};
 use super::world::{HostKind, World, on_hosts, with_deadline};
-use crate::support::READY;
+use crate::support::{READY, set_config};
 
 /// The pod starts on `n2`, which has only a node's credentials.
 const HOSTS: [HostKind; 2] = [HostKind::RunsPods, HostKind::IsNode];
@@ -326,9 +326,13 @@ async fn replace_machines(world: &mut World) -> anyhow::Result<()> {
     if fs::exists(path(world, "volumes"))? {
         fs::remove_dir_all(path(world, "volumes"))?;
     }
-    engenho(world, "n1", &format!("snapshot restore {file} --yes"))
-        .await?
-        .ok()?;
+    engenho(
+        world,
+        "n1",
+        &format!("snapshot restore {file} --yes --keep-credentials"),
+    )
+    .await?
+    .ok()?;
     let member = &mut world.cluster.members[0];
     member.up()?;
     member.ready(READY).await?;
@@ -348,7 +352,10 @@ async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    world.cluster.members[0].cli(&["expel", "n2", "--force"]).await?.ok()?;
+    world.cluster.members[0]
+        .cli(&["expel", "n2", "--force", "--disk-is-safe"])
+        .await?
+        .ok()?;
     world.session().ok("wait node/n2 --for=delete --timeout=50s").await?;
     volume(world, "n1", "restore --all").await?.ok()?;
     // Spares the wait for the garbage collector.
@@ -373,18 +380,15 @@ async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
     volume(world, "n1", "backup --all --take-over").await?.ok()?;
 
     let schedule = [
-        format!("--volume-backup-repository={}", path(world, "repository")),
-        format!("--volume-backup-passphrase-file={}", path(world, "passphrase")),
-        "--volume-backup-interval=2s".to_owned(),
+        format!("volume-backup-repository={}", path(world, "repository")),
+        format!("volume-backup-passphrase-file={}", path(world, "passphrase")),
+        "volume-backup-interval=2s".to_owned(),
     ];
-    let member = &mut world.cluster.members[0];
+    let member = &world.cluster.members[0];
     let without_flags = ["volume", "restore", "default/data", "--from", "default/absent"];
     let refusal = member.cli(&without_flags).await?.refused(2)?;
     ensure!(refusal.contains("no backup schedule"), "{refusal}");
-    member.stop(READY).await?;
-    member.flags.extend(schedule);
-    member.up()?;
-    member.ready(READY).await?;
+    set_config(member, &schedule.each_ref().map(String::as_str)).await?;
     until_backed_up(world, "n1", claims).await?;
     eventually("the schedule has made a backup", 3 * SOON, async || {
         let listed = volume(world, "n1", "backups default/data").await?.ok()?;
@@ -400,13 +404,8 @@ async fn recover(world: &mut World, claims: &[&str]) -> anyhow::Result<()> {
 
 /// Makes two backups in another repository than that of the schedule, and deletes the newer.
 async fn forget_elsewhere(world: &mut World) -> anyhow::Result<()> {
-    let member = &mut world.cluster.members[0];
-    member.stop(READY).await?;
-    member
-        .flags
-        .retain(|flag| !flag.starts_with("--volume-backup-interval"));
-    member.up()?;
-    member.ready(READY).await?;
+    let unset = ["config", "unset", "volume-backup-interval"];
+    world.cluster.members[0].cli(&unset).await?.ok()?;
     eventually("the kubelet has started", SOON, async || shell(world, "true").await).await?;
     let (member, other) = (&world.cluster.members[0], path(world, "third"));
     let line = format!("volume backup default/data -o json --repository {other}");

@@ -13,13 +13,13 @@ These are the keys of a member's TOML configuration file. Each is also a flag of
 [Configure a member](../CONFIGURATION.md). The file also accepts the long flags of [other commands](commands.md), as their defaults.
 
 - The **class** says who owns a setting. A *machine* setting is each member's own. The cluster [stores](../CLUSTER-SETTINGS.md) a *cluster*
-  setting, and `engenho config set` overrides the members' values. It gets one *at creation* from its first member, and one *by flag* from any member.
+  setting: the key seeds a new cluster, and only `engenho config set` changes it. It gets one *at creation* from its first member, and one *by flag* from any member.
 - A **duration** is a string such as `\"90s\"`, `\"1h30m\"` or `\"30d\"`. The units are `s`, `m`, `h`, `d` and `w`.
 - A **size** is a Kubernetes quantity of at least `\"1Mi\"`, such as `\"20Gi\"`.
 - A **list** is a TOML array, or a string with comma-separated values.
 - **Reloads** is yes if a running member applies a change without a restart. Adding or removing `audit-policy` or
   `authorization-config` still needs a restart.
-- `engenho status` warns if a key marked [must match on all members] differs between members.";
+- Below format level 7, `engenho status` warns if a key marked [must match on all members] differs between members.";
 
 /// Returns the Markdown blocks of the page.
 pub fn page() -> Vec<String> {

@@ -47,7 +47,7 @@ pub async fn release(objects: &Objects<'_>, chart: Chart<'_>, config: &Value, ap
     if object::is_terminating(chart.0) {
         pass.uninstall(approval).await
     } else if options.is_disabled {
-        let message = "the leader runs with `--disable helm`; remove that from every member to run Helm";
+        let message = "the leader runs with `--disable helm`; change that with `engenho config set disable`";
         pass.report(State::Progressing, "Disabled", message.to_owned()).await
     } else {
         pass.install(config, approval).await

@@ -20,7 +20,7 @@ const PRUNE_RETRY_MS: u64 = 3_600_000;
 /// The beginning of a backup's warning of damage.
 const DAMAGE: &str = "the repository has ";
 const UNATTENDED: &str = "no member with a backup schedule has a current copy of the volume: \
-    set --volume-backup-repository on the node of its pods";
+    run `engenho config set volume-backup-repository`";
 
 /// This member's part in the scheduled backups of a volume.
 pub(super) enum Duty {

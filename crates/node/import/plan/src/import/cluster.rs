@@ -64,7 +64,7 @@ pub fn check(survey: &Survey, target: Option<&Target>, version: KubernetesVersio
             Warning,
             "pod-security",
             "Talos enforces the Pod Security level `baseline` by default, and engenho does not",
-            "set that default with `--admission-control-config-file`",
+            "set that default with `engenho config set admission-control-config-file`",
         )),
         _ => {}
     }

@@ -200,12 +200,12 @@ fn report_overlap(edit: &mut Edit<'_>, spec: &Value, software: Software) {
         Software::KubeVip if !is_only_for_api() => edit.warn(
             "kube-vip",
             "kube-vip is copied, and announces the source's addresses",
-            "replace it with `--api-vip` and `--lb-pool`, or run the members with `--disable load-balancer`",
+            "replace it with `--api-vip` and `--lb-pool`, or run `engenho config set disable load-balancer`",
         ),
         Software::MetricsServer => edit.note(
             "metrics-server",
             "your metrics-server is copied, although its API is built in",
-            "uninstall it here, or run the members with `--disable metrics-api`",
+            "uninstall it here, or run `engenho config set disable metrics-api`",
         ),
         Software::Upgrader => edit.warn(
             "system-upgrade",

@@ -4,6 +4,7 @@
 //! user's files still apply, and each write has one that reverts it.
 
 mod findings;
+mod grants;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +21,11 @@ use crate::survey::DEFAULT_INGRESS_CLASS;
 
 const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
 /// The resources to read, in this order.
-const READS: [&str; 12] = [
+const READS: [&str; 13] = [
     "deployments.apps",
     "daemonsets.apps",
     "configmaps",
+    "namespaces",
     "nodes",
     "services",
     "helmcharts.helm.cattle.io",
@@ -256,7 +258,7 @@ impl Inventory {
             ),
             ([_], None) => (
                 "the IngressClass engenho is missing, so the built-in gateway is probably off".to_owned(),
-                "remove `--disable gateway` from every member",
+                "remove `gateway` from the list with `engenho config set disable`",
             ),
             (several, _) => (
                 format!(
@@ -320,7 +322,8 @@ impl Inventory {
             wanted => classes.iter().any(|class| name(class) == wanted),
         };
         let ingresses = Vec::from_iter(self.all("Ingress").iter().filter(moves));
-        let (stop, mut start) = (self.stop(controller), Vec::new());
+        let stop = self.stop(controller);
+        let mut start = grants::writes(self, &ingresses, &mut switch.report);
         for class in classes {
             switch.report.add(class_finding(name(class)));
             let metadata = json!({
