@@ -56,6 +56,7 @@ in
     boot.kernelModules = [
       "overlay"
       "vxlan"
+      "wireguard"
     ];
     networking.dhcpcd.denyInterfaces = [
       "engenho*"

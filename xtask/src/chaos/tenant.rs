@@ -156,7 +156,7 @@ impl Tenant {
         let ports = [
             (addresses.mesh.port(), "UDP"),
             (addresses.api.port(), "TCP"),
-            (8472, "UDP"),
+            (8473, "UDP"),
             (10_250, "TCP"),
         ];
         let hosts: Vec<String> = world
@@ -175,6 +175,13 @@ impl Tenant {
                 self.submit(world, &service).await?;
             }
         }
+        // Host ports need this grant, and must not capture a member's port even with it.
+        let grant = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "privileged"}}});
+        let namespace = format!("/api/v1/namespaces/{}", self.namespace);
+        until("the tenant may use host ports", async || {
+            world.api()?.merge_patch(&namespace, &grant).await?.want(200).map(drop)
+        })
+        .await?;
         let port = |(at, (port, protocol))| json!({"containerPort": 7000 + at, "hostPort": port, "protocol": protocol});
         let host_ports: Vec<Value> = ports.into_iter().enumerate().map(port).collect();
         self.submit(world, &deployment("host", 3, json!({"ports": host_ports})))

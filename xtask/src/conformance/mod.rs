@@ -55,9 +55,9 @@ pub struct Args {
     /// Member that receives the suite's API requests
     #[arg(long, value_enum, default_value_t = EntryPoint::Leader)]
     through: EntryPoint,
-    /// Encrypt the pod network
-    #[arg(long)]
-    pod_encryption: bool,
+    /// The members' --pod-encryption
+    #[arg(long, value_parser = ["on", "off"])]
+    pod_encryption: Option<String>,
     /// Run only tests whose name matches
     #[arg(long, value_name = "REGEX")]
     focus: Option<regex::Regex>,

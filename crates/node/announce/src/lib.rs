@@ -67,6 +67,12 @@ pub struct NodeAnnouncement {
     /// WireGuard key, if `--pod-encryption` is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_key: Option<PodKey>,
+    /// WireGuard key, if `--pod-encryption` is not set. It is used from [`POD_ENCRYPTION_LEVEL`] on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_pod_key: Option<PodKey>,
+    /// The reason that the member's pod traffic would break at that level, with the ways out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption_obstacle: Option<String>,
     /// The member's part in serving traffic from outside. `None` from older releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traffic: Option<TrafficReport>,
@@ -118,7 +124,7 @@ pub struct TrafficReport {
 pub struct ContractReport {
     /// True if it enforces NetworkPolicies.
     pub policies: bool,
-    /// True with `--pod-encryption on`.
+    /// True with `--pod-encryption on`. Only 0.4.0 and earlier read it.
     pub encrypted: bool,
     /// The reason that it cannot proxy HTTP contracts.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -193,7 +199,16 @@ impl StaticPodReferences {
     }
 }
 
+/// First format level at which pod traffic is encrypted by default, and never with exceptions.
+pub const POD_ENCRYPTION_LEVEL: u32 = 7;
+
 impl NodeAnnouncement {
+    /// Returns the WireGuard key, if the member encrypts pod traffic at this format level.
+    pub fn pod_key_at(&self, level: u32) -> Option<&PodKey> {
+        let by_default = self.default_pod_key.as_ref().filter(|_| level >= POD_ENCRYPTION_LEVEL);
+        self.pod_key.as_ref().or(by_default)
+    }
+
     /// Decodes the Kubernetes part of an announcement. Returns the default if it is missing or malformed.
     pub fn of(announcement: &revoada::Announcement) -> Self {
         serde_json::from_str(&announcement.extra).unwrap_or_default()

@@ -110,8 +110,10 @@ fn groups(args: &CheckOptions, options: &Options, open: &OpenPorts) -> Vec<Group
     };
     if args.runtime != Runtime::None {
         members.tcp.extend([KUBELET_PORT, engenho_volume_agent::PORT]);
-        members.udp.extend(options.tunnel.as_ref().map(|tunnel| tunnel.port));
-        members.udp.extend(options.encryption.as_ref().map(|it| it.port));
+        let encrypted = options.encryption.as_ref().map(|it| it.port);
+        members
+            .udp
+            .extend(encrypted.or(options.tunnel.as_ref().map(|tunnel| tunnel.port)));
     }
     let gateway = Group {
         purpose: ": on a control member, clients need these ports for Ingresses and the present Gateways",

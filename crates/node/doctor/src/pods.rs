@@ -150,7 +150,7 @@ async fn network(options: &Options) -> Vec<Check> {
     if missing.is_empty() {
         let found = match options.foreign {
             Some(_) => "the CNI plugins are installed, and nftables works",
-            None if options.encryption.is_some() => "bridges, VXLAN, WireGuard, bandwidth limits and nftables work",
+            None if options.encryption.is_some() => "bridges, WireGuard, bandwidth limits and nftables work",
             None => "bridges, VXLAN, bandwidth limits and nftables work",
         };
         return vec![Check::ok("pod network", found)];
@@ -178,7 +178,10 @@ fn ports(args: &CheckOptions, options: &Options) -> Vec<Check> {
     )];
     // A stopped member leaves its VXLAN interface in place for its pods, and that interface holds the port.
     let is_new = |name: &str| !Path::new("/sys/class/net").join(name).exists();
-    let tunnel = options.tunnel.as_ref().filter(|_| options.foreign.is_none());
+    let tunnel = options
+        .tunnel
+        .as_ref()
+        .filter(|_| options.foreign.is_none() && options.encryption.is_none());
     checks.extend(tunnel.filter(|tunnel| is_new(&tunnel.interface)).map(|tunnel| {
         check(
             "tunnel port",

@@ -66,7 +66,7 @@ pub use self::compat::node_clients;
 pub use self::component_metrics::ComponentMetrics;
 pub use self::config::NetworkConfig;
 pub use self::dialer::EgressDialer;
-pub use self::encryption::pod_key;
+pub use self::encryption::EncryptionSetting;
 use self::external::ExternalComponents;
 pub use self::local_volumes::{guard_uninstallers, protected_paths, volume_inventory};
 pub use self::no_quorum::{METHOD_READINESS, answer_readiness, observe_readiness};

@@ -1,6 +1,6 @@
-//! Adaptation of a node to NAT between members: WireGuard's tunnels through the mesh, and the Service `kubernetes`.
+//! Adaptation of a node to NAT and firewalls between members: WireGuard's tunnels through the mesh, and the Service `kubernetes`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -67,10 +67,7 @@ struct Follower<'a> {
 
 /// Follows the mesh's links, and carries WireGuard's tunnels. Never returns.
 pub(super) async fn follow(deps: KubeletDeps, network: Network, proxy: Proxy) {
-    let channel = deps
-        .network
-        .is_encrypted
-        .then(|| deps.member.mesh().datagrams(WIREGUARD_CHANNEL));
+    let channel = (!deps.network.is_external()).then(|| deps.member.mesh().datagrams(WIREGUARD_CHANNEL));
     let device = SocketAddr::from((Ipv4Addr::LOCALHOST, Encryption::default().port));
     let ports = channel.flatten().map(|channel| UdpProxy::new(channel, device));
     let receive = async {
@@ -90,13 +87,26 @@ impl Follower<'_> {
         let (deps, mut evidence, mut since) = (self.deps, Evidence::None, Instant::now());
         let local_api = local_api(deps);
         let (mut link_changes, mut states) = (deps.member.mesh().watch_links(), deps.member.watch_peer_states());
-        let mut uses_tunnels = network.uses_mesh_tunnels().await;
+        let mut tunnelled = network.tunnelled_nodes().await;
+        let mut settings = deps.slot.encryption.subscribe();
+        let mut views = deps.member.watch_membership_view();
+        let mut blocked_since = None;
         loop {
             link_changes.mark_unchanged();
             states.mark_unchanged();
+            settings.mark_unchanged();
+            views.mark_unchanged();
             let links = deps.member.mesh().links();
             self.update_routes(&links);
-            let found = self.evidence(*uses_tunnels.borrow_and_update());
+            let in_tunnels = tunnelled.borrow_and_update().clone();
+            let blocked = self.neighbours_among(&in_tunnels);
+            blocked_since = (!blocked.is_empty()).then(|| blocked_since.unwrap_or_else(Instant::now));
+            let is_lasting = blocked_since.is_some_and(|since| since.elapsed() >= LASTING);
+            deps.warnings.set(
+                "WireGuard",
+                Vec::from_iter(is_lasting.then(|| blocked_warning(&blocked))),
+            );
+            let found = self.evidence(in_tunnels.len() > blocked.len());
             if found != evidence {
                 (evidence, since) = (found, Instant::now());
             }
@@ -106,16 +116,18 @@ impl Follower<'_> {
             let is_separated = deps.slot.is_separated() == Some(true);
             proxy.set_local_api(local_api.filter(|_| is_separated));
             if let Some(ports) = ports {
-                network.set_mesh_tunnels(self.tunnels(ports, is_separated));
+                network.set_mesh_tunnels(self.tunnels(ports));
             }
             let warning = is_separated.then(|| self.warning(&links)).flatten();
             deps.warnings.set("NAT", Vec::from_iter(warning));
             deps.member.tick(INTERVAL).await;
-            if evidence == Evidence::None && deps.slot.is_separated() == Some(false) {
+            if evidence == Evidence::None && blocked.is_empty() && deps.slot.is_separated() == Some(false) {
                 tokio::select! {
                     _ = link_changes.changed() => {}
                     _ = states.changed() => {}
-                    Ok(()) = uses_tunnels.changed() => {}
+                    Ok(()) = tunnelled.changed() => {}
+                    Ok(()) = views.changed() => {}
+                    _ = settings.changed() => {}
                 }
             }
         }
@@ -154,6 +166,16 @@ impl Follower<'_> {
         })
     }
 
+    /// Returns those of the members that are on this host's networks.
+    fn neighbours_among(&self, names: &BTreeSet<String>) -> Vec<String> {
+        let view = self.deps.member.membership_view();
+        let admitted = view.chain().admitted().iter();
+        let neighbours = admitted.filter(|(id, admitted)| {
+            names.contains(&admitted.name) && self.routes.get(*id).is_some_and(|route| route.is_neighbour)
+        });
+        neighbours.map(|(_, admitted)| admitted.name.clone()).collect()
+    }
+
     fn evidence(&self, uses_tunnels: bool) -> Evidence {
         let distant = || {
             self.routes
@@ -172,40 +194,36 @@ impl Follower<'_> {
         }
     }
 
-    /// Opens a port for each member beyond this host's networks, and closes the others.
-    fn tunnels(&self, ports: &UdpProxy, is_separated: bool) -> BTreeMap<String, MeshTunnel> {
+    /// Opens a port for each member, while this one encrypts, and closes the others.
+    fn tunnels(&self, ports: &UdpProxy) -> BTreeMap<String, MeshTunnel> {
         let (member, view) = (&self.deps.member, self.deps.member.membership_view());
         let admitted = view.chain().admitted();
-        let reach = |id: &MemberId| match self.routes.get(id) {
-            Some(route) => (!route.is_neighbour).then_some(route.reach),
-            // A large cluster has no link between most pairs. The tunnel's first packet makes one.
-            None if is_separated && *id != member.id() && !admitted.get(id)?.witness => {
-                let states = member.watch_peer_states();
-                let announced = *states.borrow().get(id)?.announcement.addresses.first()?;
-                Some(Reach::Routable(announced.ip()))
-            }
-            None => None,
-        };
-        ports.retain(&|id| reach(id).is_some());
-        let tunnels = admitted.iter().filter_map(|(id, admitted)| {
-            let reach = reach(id)?;
-            let opened = ports.open(*id);
-            let opened = opened.inspect_err(|error| tracing::debug!(%error, "failed to open a tunnel for WireGuard"));
-            let tunnel = MeshTunnel {
-                endpoint: opened.ok()?,
-                address: reach.address(),
-                is_routable: reach.is_routable(),
-                is_translated: self.routes.get(id).is_some_and(|route| route.is_translated),
-            };
-            Some((admitted.name.clone(), tunnel))
-        });
+        let is_encrypted = self.deps.is_encrypted();
+        let is_peer =
+            |id: &MemberId| is_encrypted && *id != member.id() && admitted.get(id).is_some_and(|it| !it.witness);
+        ports.retain(&is_peer);
+        let tunnels = admitted
+            .iter()
+            .filter(|(id, _)| is_peer(id))
+            .filter_map(|(id, admitted)| {
+                // A large cluster has no link between most pairs. The tunnel's first packet makes one.
+                let route = self.routes.get(id);
+                let opened = ports.open(*id);
+                let opened =
+                    opened.inspect_err(|error| tracing::debug!(%error, "failed to open a tunnel for WireGuard"));
+                let tunnel = MeshTunnel {
+                    endpoint: opened.ok()?,
+                    is_routable: route.is_none_or(|route| route.reach.is_routable()),
+                    is_translated: route.is_some_and(|route| route.is_translated),
+                };
+                Some((admitted.name.clone(), tunnel))
+            });
         tunnels.collect()
     }
 
     /// Returns the warning about members that VXLAN cannot reach. With encryption, the network reports those itself.
     fn warning(&self, links: &[LinkReport]) -> Option<String> {
-        let config = &self.deps.network;
-        if config.is_encrypted || config.cni.as_ref().is_some_and(|cni| cni.is_absolute()) {
+        if self.deps.is_encrypted() || self.deps.network.is_external() {
             return None;
         }
         let (states, is_behind_nat) = (
@@ -221,12 +239,22 @@ impl Follower<'_> {
         names.sort_unstable();
         (!names.is_empty()).then(|| {
             format!(
-                "NAT or a firewall separates this node from {}, and only encrypted pod traffic crosses it: set \
-                 `--pod-encryption on` on all members",
+                "NAT or a firewall separates this node from {}, and only encrypted pod traffic crosses it: run \
+                 `engenho config set pod-encryption on`",
                 names.join(", ")
             )
         })
     }
+}
+
+/// Returns the warning about members on this host's networks that WireGuard reaches only through the mesh.
+fn blocked_warning(names: &[String]) -> String {
+    format!(
+        "pod traffic to {} goes through the mesh, which is slower and pauses while a member restarts: allow UDP port {} \
+         between the members, also for full-size packets",
+        names[..names.len().min(NAMES_MAX)].join(", "),
+        Encryption::default().port
+    )
 }
 
 /// Returns the address of this member's API listener in the primary IP family of Services. The announced one may belong

@@ -1,5 +1,6 @@
 //! Shared slot through which the member's other components reach the running kubelet.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,7 @@ use ipnet::IpNet;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use crate::ComponentMetrics;
+use crate::{ComponentMetrics, EncryptionSetting};
 
 /// Handles of the running kubelet and its companions.
 #[derive(Clone)]
@@ -58,6 +59,9 @@ pub struct KubeletSlot {
     avoided: watch::Sender<Arc<Avoided>>,
     routes: Mutex<Arc<PodRoutes>>,
     is_container: AtomicBool,
+    pub(super) encryption: watch::Sender<EncryptionSetting>,
+    /// The pod CIDRs to which the path probes are being lost.
+    pub(super) suspects: watch::Sender<BTreeSet<IpNet>>,
 }
 
 impl KubeletSlot {
@@ -73,6 +77,12 @@ impl KubeletSlot {
     /// Sets whether the member is a container's main process. Call it before the volume agent starts.
     pub fn set_container(&self, is_container: bool) {
         self.is_container.store(is_container, Ordering::Relaxed);
+    }
+
+    /// Sets the value of `--pod-encryption`. Call it before the kubelet starts, and at each change.
+    pub fn set_encryption(&self, setting: EncryptionSetting) {
+        self.encryption
+            .send_if_modified(|before| std::mem::replace(before, setting) != setting);
     }
 
     pub(super) fn is_container(&self) -> bool {

@@ -49,6 +49,11 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
     let external = prepare_host(deps)?;
     let network = open_network(deps, &external, &program, served_dns)?;
     network.mark_unmanaged().await;
+    network.set_keyring(encryption::Keys::default().keyring(deps));
+    if let Err(error) = network.confine().await {
+        // The first sync installs the same rules, and reports a failure that lasts.
+        tracing::debug!(%error, "failed to block unencrypted pod traffic");
+    }
 
     let requests = metrics::ClientMetrics::new()?;
     let reader = client::client(deps, client::network(&deps.member), &requests);
@@ -96,6 +101,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
     };
     let dir = deps.paths.kubelet.clone();
     let mut setup = KubeletSetup::new(client.clone(), Arc::clone(&runtime), settings, dir, stop.clone());
+    setup.reader = reader.clone();
     setup.static_pods = Some(deps.paths.manifests.clone());
     setup.log_links = deps.paths.log_links.clone();
     setup.tuning = deps.kubelet.tuning.clone();
@@ -165,7 +171,7 @@ fn open_network(
         services: options.service_ranges.clone(),
     });
     options.pod_ranges = ranges(&deps.info.pod_cidr);
-    options.encryption = deps.network.is_encrypted.then(Encryption::default);
+    options.encryption = options.foreign.is_none().then(Encryption::default);
     let network = match external.is_chained() {
         true => Network::open_chained(options),
         false => Network::open(options),
@@ -185,8 +191,10 @@ fn follow_cluster(deps: &KubeletDeps, network: &Network, reader: &Client, stop: 
     let slot = Arc::clone(&deps.slot);
     let follow_routes = move |_, network| crate::paths::follow_routes(network, Arc::clone(&slot));
     spawn_follower("pod route follower", deps, network, stop, follow_routes);
-    if deps.network.is_encrypted {
-        spawn_follower("WireGuard key follower", deps, network, stop, encryption::follow_keys);
+    if !deps.network.is_external() {
+        let own = deps.clone();
+        let follow_keys = move |_, network| encryption::follow(own.clone(), network);
+        spawn_follower("WireGuard key follower", deps, network, stop, follow_keys);
     }
 }
 

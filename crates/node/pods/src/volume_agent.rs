@@ -14,7 +14,7 @@ use engenho_host::addresses;
 use engenho_replica_store::Store;
 use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, FORMAT_LEVEL, Host, KubeletShare};
 use futures_util::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 
 use crate::{KubeletDeps, RETRY, clients, ranges};
 
@@ -29,7 +29,7 @@ impl Host for KubeletDeps {
 
     fn overlay_address(&self, published: Option<IpAddr>) -> Option<IpAddr> {
         let is_separated = self.slot.is_separated();
-        if !self.network.is_encrypted || is_separated == Some(false) {
+        if !self.is_encrypted() || is_separated == Some(false) {
             return None;
         }
         let pods = ranges(&self.info.pod_cidr);
@@ -120,11 +120,9 @@ impl VolumeStore for LocalStore {
         })
     }
 
-    async fn driver_to_remount(&self, pod: &Pod) -> Option<String> {
-        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let has_claim = volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
-        let uid = pod.metadata.uid.as_deref().filter(|_| has_claim)?;
-        self.0.has_failed_device(uid).await.then(|| DRIVER.to_owned())
+    async fn has_failed_device(&self, pod_uid: &str) -> Result<bool, String> {
+        let has_failed = self.0.has_failed_device(pod_uid).await;
+        has_failed.map_err(|error| format!("{error:#}"))
     }
 }
 

@@ -131,7 +131,7 @@ pub struct DoctorArgs {
         long,
         value_name = "on|off",
         value_enum,
-        default_value = "off",
+        default_value = "on",
         hide_possible_values = true
     )]
     pub pod_encryption: values::Switch,

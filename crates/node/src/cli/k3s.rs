@@ -23,7 +23,7 @@ const FLAGS: Table = &[
     ("service-node-port-range", "there is no equivalent: NodePorts are 30000 to 32767"),
     ("cluster-dns", "omit it: the DNS address follows from the Service range"),
     ("resolv-conf", "there is no such flag: cluster DNS forwards to the host's resolvers"),
-    ("flannel-backend", "VXLAN is the default; use --direct-routes for host-gw, --pod-encryption on for wireguard-native, or --cni DIR for none"),
+    ("flannel-backend", "WireGuard is the default; use --pod-encryption off for vxlan, with --direct-routes for host-gw, or --cni DIR for none"),
     ("no-flannel flannel-conf flannel-cni-conf", "use --cni DIR to replace the built-in pod network"),
     ("flannel-iface", "use --node-ip with that interface's address"),
     ("flannel-external-ip node-external-ip node-external-dns node-internal-dns", "there is no exact equivalent; use --advertise for the address that other members connect to, and --tls-san for that of clients"),

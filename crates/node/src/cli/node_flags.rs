@@ -13,7 +13,7 @@ use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
 use engenho_engine::kubelet::{CredentialProvider, KubeletConfig};
 use engenho_host::failure::FailureKind;
 use engenho_host::runtime::Runtime;
-use engenho_pods::NetworkConfig;
+use engenho_pods::{EncryptionSetting, NetworkConfig};
 use ipnet::IpNet;
 
 use super::data_flags::{ImageFlags, StoreFlags};
@@ -44,7 +44,7 @@ pub enum LogFormat {
 /// The value of `--profile`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
-    /// Upstream's defaults
+    /// Tenants stay in their namespaces, and administrators are not limited
     Default,
     /// Restricted pods, an audit log, and the other settings that `engenho compliance scan` asks for
     Hardened,
@@ -178,19 +178,16 @@ pub struct NodeFlags {
     #[arg(long, value_name = "DIR|chained", value_parser = values::cni, help_heading = NETWORK)]
     pub cni: Option<PathBuf>,
 
-    /// Route pod traffic directly to members on the same link instead of through the VXLAN overlay; most clouds drop
-    /// such packets [must match on all members]
+    /// With --pod-encryption off, route pod traffic directly to members on the same link instead of through the VXLAN
+    /// overlay; most clouds drop such packets [must match on all members]
     #[arg(long, help_heading = NETWORK)]
     pub direct_routes: bool,
 
-    /// Encrypt pod traffic between members with WireGuard (UDP 8473) [must match on all members]
-    #[arg(
-        long,
-        value_name = "on|off",
-        value_enum,
-        default_value = "off",
-        hide_possible_values = true, help_heading = NETWORK)]
-    pub pod_encryption: Switch,
+    /// Encrypt pod traffic between members with WireGuard (UDP 8473) [default: on, from format level 7 and without
+    /// --cni DIR] [must match on all members]
+    #[arg(long, value_name = "on|off", value_enum, hide_possible_values = true, help_heading = NETWORK)]
+    pub pod_encryption: Option<Switch>,
+
     /// MTU of pod interfaces, in bytes [default: the host's MTU minus the overlay's overhead]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1280..=65_000), help_heading = NETWORK)]
     pub pod_mtu: Option<u32>,
@@ -379,7 +376,7 @@ impl NodeFlags {
                 "pass one address, or one IPv4 and one IPv6 address",
             ));
         }
-        if self.pod_encryption == Switch::On && self.cni.as_deref().is_some_and(Path::is_absolute) {
+        if self.pod_encryption == Some(Switch::On) && self.cni.as_deref().is_some_and(Path::is_absolute) {
             return Err(CommandError::usage(
                 "--pod-encryption on requires the built-in pod network, but --cni replaces it",
                 "remove one of the two flags; the CNI plugin may offer its own encryption",
@@ -404,7 +401,7 @@ impl NodeFlags {
             .into_config(&cluster_ranges, self.api.ip(), without_gateway)?;
         traffic.contracts = (runtime != Runtime::None).then(|| engenho_member::announce::ContractReport {
             policies: !self.disable.contains(&Component::NetworkPolicy),
-            encrypted: self.pod_encryption == Switch::On,
+            encrypted: self.pod_encryption == Some(Switch::On),
             error: self
                 .disable
                 .contains(&Component::Proxy)
@@ -430,7 +427,11 @@ impl NodeFlags {
             network: NetworkConfig {
                 cni: self.cni,
                 direct_routes: self.direct_routes,
-                is_encrypted: self.pod_encryption == Switch::On,
+                encryption: match self.pod_encryption {
+                    None => EncryptionSetting::Unset,
+                    Some(Switch::On) => EncryptionSetting::On,
+                    Some(Switch::Off) => EncryptionSetting::Off,
+                },
                 mtu: self.pod_mtu,
                 without_proxy: self.disable.contains(&Component::Proxy),
                 without_policies: self.disable.contains(&Component::NetworkPolicy),

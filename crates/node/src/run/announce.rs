@@ -18,6 +18,8 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
         etcd: None,
         settings: None,
         pod_key: None,
+        default_pod_key: None,
+        encryption_obstacle: None,
         ports: None,
         kubernetes: None,
         ips: Vec::new(),

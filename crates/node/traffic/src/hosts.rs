@@ -95,11 +95,13 @@ pub fn nodes(member: &Member) -> Vec<NodeTraffic> {
     let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
     let admitted = view.chain().admitted().iter().filter(|(_, admitted)| !admitted.witness);
     Vec::from_iter(admitted.filter_map(|(id, admitted)| {
-        let report = NodeAnnouncement::of(&peers.get(id)?.announcement).traffic?.contracts?;
+        let extra = NodeAnnouncement::of(&peers.get(id)?.announcement);
+        let is_encrypted = extra.pod_key_at(view.state().level()).is_some();
+        let report = extra.traffic?.contracts?;
         Some(NodeTraffic {
             name: admitted.name.clone(),
             enforces_policies: report.policies,
-            is_encrypted: report.encrypted,
+            is_encrypted,
             proxy_error: report.error,
         })
     }))

@@ -133,6 +133,8 @@ impl Case {
             }
             Fault::Impaired(IoErrors | ReadOnlyDisk | ShutDownDisk) => (&["DiskFailed"], Soon, Soon),
             Fault::Impaired(FullDisk) => (&["DiskFull", "DiskPressure"], Either, Either),
+            // WireGuard's packets take the mesh instead.
+            Fault::Impaired(BlockedOverlay | SizeLimit) if self.encryption == Encryption::On => (&[], Never, Either),
             Fault::Impaired(BlockedOverlay | SizeLimit) => (&["NetworkBlocked", "PathFaulty"], Soon, Either),
             Fault::Impaired(BlockedMesh | OneWay) => (&["NetworkBlocked", "PathFaulty", "dead"], Soon, Either),
             Fault::Impaired(Loss) => (&["NetworkLossy", "PathFaulty"], Soon, Either),

@@ -25,6 +25,22 @@ struct Pod {
     netns: File,
 }
 
+/// Sets `pod-encryption`, and waits until each host routes to its peer through `interface`.
+async fn switch(testbed: &Testbed, value: &str, interface: &str, peers: [&Pod; 2]) -> Result<()> {
+    let set = ["config", "set", "pod-encryption", value];
+    testbed.cluster.members[0].cli(&set).await?.ok()?;
+    eventually_every("both hosts have switched", DEADLINE, POLL_INTERVAL, async || {
+        for (host, peer) in testbed.ground.hosts().iter().zip(peers) {
+            let mut command = host.netns.command("ip");
+            let route = command.args(["route", "get", &peer.address.to_string()]).output()?;
+            let route = String::from_utf8_lossy(&route.stdout);
+            ensure!(route.contains(interface), "{route}");
+        }
+        Ok(())
+    })
+    .await
+}
+
 /// Adds a second host, and measures the same two pods before and after encryption is turned on.
 pub async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
     let mut member = [testbed.cluster.next_member()];
@@ -33,30 +49,10 @@ pub async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
     testbed.cluster.members.extend(member);
     testbed.ready("n2").await?;
     let (client, server) = (start(testbed, "n1").await?, start(testbed, "n2").await?);
+    switch(testbed, "off", "engenho-vx", [&server, &client]).await?;
     progress("measuring VXLAN");
     let plain = traffic(&client, &server).await?;
-
-    for member in &mut testbed.cluster.members {
-        member.stop(DEADLINE).await?;
-        member.flags.push("--pod-encryption=on".to_owned());
-        member.up()?;
-        member.ready(DEADLINE).await?;
-    }
-    eventually_every(
-        "both hosts route pods through WireGuard",
-        DEADLINE,
-        POLL_INTERVAL,
-        async || {
-            for (host, peer) in testbed.ground.hosts().iter().zip([&server, &client]) {
-                let mut command = host.netns.command("ip");
-                let route = command.args(["route", "get", &peer.address.to_string()]).output()?;
-                let route = String::from_utf8_lossy(&route.stdout);
-                ensure!(route.contains("engenho-wg"), "{route}");
-            }
-            Ok(())
-        },
-    )
-    .await?;
+    switch(testbed, "on", "engenho-wg", [&server, &client]).await?;
     progress("measuring WireGuard");
     let encrypted = traffic(&client, &server).await?;
 

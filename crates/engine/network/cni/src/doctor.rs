@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use crate::bandwidth::Limit;
 use crate::error::Error;
 use crate::external::ExternalPlugins;
+use crate::firewall::inspect_firewalls;
 use crate::kernel::{Kernel, VxlanLink, scratch, sysctl};
 use crate::options::Options;
 use crate::{names, wireguard};
@@ -65,7 +66,7 @@ pub fn missing(options: &Options) -> BoxFuture<'_, Vec<MissingPrerequisite>> {
         if let Err(error) = pods(&kernel).await {
             note(error.to_string(), "pods cannot be attached to the network");
         }
-        if let Some(tunnel) = &options.tunnel {
+        if let Some(tunnel) = options.tunnel.as_ref().filter(|_| options.encryption.is_none()) {
             let link = VxlanLink {
                 vni: tunnel.vni,
                 port: tunnel.port,
@@ -84,7 +85,8 @@ pub fn missing(options: &Options) -> BoxFuture<'_, Vec<MissingPrerequisite>> {
         {
             note(
                 error.to_string(),
-                "pods on members with encryption are unreachable: load the kernel module `wireguard` or `tun`",
+                "this member runs no pods once another one does, because it cannot encrypt their traffic: load the \
+                 kernel module `wireguard`, provide /dev/net/tun, or set `pod-encryption` to `off`",
             );
         }
         if let Err(error) = limits(&kernel).await {
@@ -92,6 +94,28 @@ pub fn missing(options: &Options) -> BoxFuture<'_, Vec<MissingPrerequisite>> {
         }
         missing
     })
+}
+
+/// Returns the reason that turning encryption on would break the pod traffic of this host, with the ways out.
+pub(crate) async fn encryption_obstacle(options: &Options) -> Option<String> {
+    if options.direct_routes {
+        return Some(
+            "WireGuard would replace its direct routes; run `engenho config set pod-encryption on` to accept that, or \
+             `engenho config set pod-encryption off`"
+                .to_owned(),
+        );
+    }
+    if let Ok(kernel) = scratch(Kernel::open).await.flatten()
+        && let Err(error) = wireguard::probe(&kernel).await
+    {
+        return Some(wireguard::cannot_encrypt(&error));
+    }
+    let blocking = inspect_firewalls(options).await.blocking.into_iter().next()?;
+    let works_now = inspect_firewalls(&options.without_encryption())
+        .await
+        .blocking
+        .is_empty();
+    works_now.then_some(blocking)
 }
 
 async fn pods(kernel: &Kernel) -> Result<(), Error> {

@@ -3,8 +3,8 @@
 //! Each node has one bridge. A pod is connected to it by a veth pair, with a host address (`/32`, `/128`) and the
 //! bridge's address as its gateway. Pods cannot exchange Ethernet frames directly, so every pod packet passes through
 //! the node's IP stack: Service DNAT, NetworkPolicies and hairpin traffic need no special case for pods on the same
-//! node. Traffic between nodes uses the VXLAN overlay, direct routes (if enabled, between nodes on one link), or
-//! WireGuard (between nodes that both have encryption on).
+//! node. Traffic between nodes uses WireGuard. Without encryption, it uses the VXLAN overlay, or direct routes (if
+//! enabled, between nodes on one link).
 //!
 //! | part | path |
 //! |---|---|
@@ -79,6 +79,6 @@ pub use overlay::{PodRoute, PodRoutes, Transport};
 pub use plugin::{called_as_plugin, cni_main};
 pub use reset::reset;
 pub use wireguard::{
-    EncryptedPeer, INTERFACE as WIREGUARD_INTERFACE, Keyring, MeshTunnel, Peer, WIREGUARD_HELPER, serve_wireguard,
-    wireguard_main,
+    EncryptedPeer, EncryptionMode, INTERFACE as WIREGUARD_INTERFACE, Keyring, MeshTunnel, Peer, WIREGUARD_HELPER,
+    serve_wireguard, wireguard_main,
 };

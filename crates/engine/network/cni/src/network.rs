@@ -9,6 +9,7 @@ use std::time::Duration;
 use engenho_client::{Client, Watch, WatchEvent};
 use foundation::Backoff;
 use futures_util::future::BoxFuture;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -28,8 +29,8 @@ use crate::options::{CNI_CHAINED, Options};
 use crate::overlay::{self, NodeCache, NodeInfo, Plan, PodRoutes};
 use crate::pods::Pods;
 use crate::settings::Settings;
-use crate::wireguard::{self, Keyring, MeshTunnel, WireGuard};
-use crate::{firewall, loopback, managers, masquerade, plugin, requirements};
+use crate::wireguard::{self, Applied, EncryptionMode, Keyring, MeshTunnel, Probes, WireGuard};
+use crate::{doctor, firewall, loopback, managers, masquerade, plugin, requirements};
 
 /// Name of a pod's interface, by Kubernetes convention.
 pub(crate) const POD_INTERFACE: &str = "eth0";
@@ -49,7 +50,7 @@ const SYNC_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::fro
 /// Readiness and problems of the pod network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
-    /// Reason why pods cannot be attached yet. `None` if the network is ready.
+    /// Reason why the node cannot run pods yet. `None` if the network is ready.
     pub waiting: Option<String>,
     /// Problems that do not prevent attaching pods, such as unreachable nodes.
     pub problems: Vec<String>,
@@ -73,6 +74,7 @@ struct Inner {
     tunnels: watch::Sender<BTreeMap<String, MeshTunnel>>,
     routes: watch::Sender<Option<Arc<PodRoutes>>>,
     wireguard: Option<tokio::sync::Mutex<WireGuard>>,
+    probes: Arc<Probes>,
     pods: Pods,
     /// Plugins that replace the built-in network.
     plugins: Option<ExternalPlugins>,
@@ -135,15 +137,17 @@ impl Network {
         pods.remove_earlier_boots()?;
         let before = sysctl::SavedSysctls::new(dir);
         before.restore_bridges()?;
+        let probes = Arc::new(Probes::default());
         let wireguard = options
             .encryption
             .as_ref()
-            .map(|encryption| WireGuard::new(encryption, dir).into());
+            .map(|encryption| WireGuard::new(encryption, dir, Arc::clone(&probes)).into());
         let inner = Inner {
             keyring: watch::Sender::default(),
             tunnels: watch::Sender::default(),
             routes: watch::Sender::default(),
             wireguard,
+            probes,
             pods,
             before,
             loopback: loopback::Loopback::default(),
@@ -274,26 +278,57 @@ impl Network {
         }
     }
 
-    /// Sets the WireGuard private key and the encryption state of the other members.
+    /// Sets the encryption mode, the WireGuard private key, and the encryption state of the other members.
     pub fn set_keyring(&self, keyring: Keyring) {
         if self.inner.keyring.borrow().as_ref() != Some(&keyring) {
             self.inner.keyring.send_replace(Some(keyring));
         }
     }
 
-    /// Sets WireGuard's fallback for members behind NAT, by Node name. Unencrypted traffic never takes it.
+    /// Sets WireGuard's fallback for members that no direct path reaches, by Node name. Unencrypted traffic never takes it.
     pub fn set_mesh_tunnels(&self, tunnels: BTreeMap<String, MeshTunnel>) {
         if *self.inner.tunnels.borrow() != tunnels {
             self.inner.tunnels.send_replace(tunnels);
         }
     }
 
-    /// Watches whether WireGuard reaches any member through the mesh. The channel is closed if encryption is off.
-    pub async fn uses_mesh_tunnels(&self) -> watch::Receiver<bool> {
+    /// Sets the pod CIDRs to which packets are being lost. WireGuard then looks for a path that works.
+    pub fn set_suspects(&self, suspects: BTreeSet<IpNet>) {
+        self.inner.probes.suspects.send_replace(suspects);
+    }
+
+    /// Watches the Nodes that WireGuard reaches through the mesh. The channel is closed if it cannot be used.
+    pub async fn tunnelled_nodes(&self) -> watch::Receiver<BTreeSet<String>> {
         match &self.inner.wireguard {
-            Some(wireguard) => wireguard.lock().await.uses_tunnels.subscribe(),
-            None => watch::channel(false).1,
+            Some(wireguard) => wireguard.lock().await.tunnelled.subscribe(),
+            None => watch::channel(BTreeSet::new()).1,
         }
+    }
+
+    /// If the keyring requires encryption, drops traffic to other nodes' pods until the first sync. Call it before
+    /// anything sends there: after a boot, such packets would take the default route.
+    ///
+    /// # Errors
+    /// The rules cannot be installed.
+    pub fn confine(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let inner = &self.inner;
+            let keyring = inner.keyring.borrow().clone();
+            let keyring = keyring.filter(|keyring| keyring.mode == EncryptionMode::Required);
+            let (Some(wireguard), Some(keyring)) = (&inner.wireguard, keyring) else {
+                return Ok(());
+            };
+            let kernel = Kernel::open()?;
+            let machine = kernel.machine(&inner.options.interfaces()).await?;
+            let protected = overlay::blockable(&inner.options, &machine);
+            let own = BTreeSet::from_iter(inner.settings.borrow().iter().flat_map(|it| &it.ranges).copied());
+            wireguard.lock().await.confine(&kernel, &keyring, protected, own).await
+        })
+    }
+
+    /// Returns the reason that turning encryption on would break this node's pod traffic, with the ways out.
+    pub fn encryption_obstacle(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(doctor::encryption_obstacle(&self.inner.options))
     }
 
     async fn set_service_addresses(&self, addresses: &[IpAddr]) -> Result<(), Error> {
@@ -305,7 +340,7 @@ impl Network {
         // Use a bridge without ports: some kernels lack `dummy` interfaces, and pods need bridge support anyway.
         let link = kernel.ensure_bridge(name, names::port_mac(name), None).await?;
         let placed = |address: &IpAddr| InterfaceAddress {
-            address: ipnet::IpNet::from(*address),
+            address: IpNet::from(*address),
             as_source: false,
         };
         let placed: Vec<InterfaceAddress> = addresses.iter().map(placed).collect();
@@ -323,11 +358,19 @@ impl Network {
             let run = async {
                 match &self.inner.plugins {
                     Some(plugins) => self.follow_plugins(plugins).await,
-                    None => self.follow_nodes(client).await,
+                    None => {
+                        tokio::join!(self.follow_nodes(client), self.probe_endpoints());
+                    }
                 }
             };
             cancel.run_until_cancelled(Box::pin(run)).await;
         })
+    }
+
+    async fn probe_endpoints(&self) {
+        if let Some(encryption) = &self.inner.options.encryption {
+            self.inner.probes.run(encryption.port).await;
+        }
     }
 
     /// Polls the readiness of the external CNI plugins.
@@ -350,8 +393,11 @@ impl Network {
     /// Removes WireGuard state left over from when encryption was on. Returns the problem if that fails.
     async fn remove_encryption(&self) -> Option<String> {
         let dir = &self.inner.options.state_dir;
-        if self.inner.wireguard.is_some() || !wireguard::is_installed(dir) {
+        if !wireguard::is_installed(dir) {
             return None;
+        }
+        if let Some(wireguard) = &self.inner.wireguard {
+            wireguard.lock().await.release(dir);
         }
         let removed = async { wireguard::remove(&Kernel::open()?, dir).await };
         Some(format!("failed to turn encryption off: {}", removed.await.err()?))
@@ -422,6 +468,7 @@ impl Network {
         let mut changes = NetlinkMonitor::follow(&self.inner.options.interfaces());
         let (mut nodes, mut members) = (NodeCache::default(), self.inner.members.subscribe());
         let (mut keyring, mut tunnels) = (self.inner.keyring.subscribe(), self.inner.tunnels.subscribe());
+        let mut chosen = self.inner.probes.chosen.subscribe();
         let (mut next, mut backoff) = (Instant::now() + RESYNC, SYNC_BACKOFF);
         let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -443,11 +490,13 @@ impl Network {
                 },
                 _ = checks.tick() => {
                     let now = Some((firewall::generation().await, sysctl::are_bridges_filtered()));
-                    let has_news = match &self.inner.wireguard {
-                        Some(wireguard) => wireguard.lock().await.check().await,
-                        None => false,
-                    };
+                    let has_news = self.check_wireguard().await;
                     if std::mem::replace(&mut firewall_state, now) != now || has_news {
+                        next = next.min(Instant::now() + DEBOUNCE);
+                    }
+                }
+                _ = chosen.changed() => {
+                    if self.check_wireguard().await {
                         next = next.min(Instant::now() + DEBOUNCE);
                     }
                 }
@@ -472,6 +521,14 @@ impl Network {
         }
     }
 
+    /// Returns whether WireGuard's problems have changed.
+    async fn check_wireguard(&self) -> bool {
+        match &self.inner.wireguard {
+            Some(wireguard) => wireguard.lock().await.check().await,
+            None => false,
+        }
+    }
+
     /// Reconciles the kernel's state with the Nodes and the host's interfaces.
     async fn sync(&self, nodes: &NodeCache) -> Result<(), Error> {
         let inner = &self.inner;
@@ -485,11 +542,17 @@ impl Network {
         let machine = kernel.machine(&inner.options.interfaces()).await?;
         let keyring = inner.keyring.borrow().clone();
         let peers = match (&inner.wireguard, &keyring) {
-            (Some(wireguard), Some(keyring)) => wireguard.lock().await.resolve(&keyring.peers)?,
+            (Some(wireguard), Some(keyring)) if keyring.mode != EncryptionMode::Off => {
+                Some(wireguard.lock().await.resolve(keyring)?)
+            }
             (Some(_), None) => return Ok(()),
-            (None, _) => BTreeMap::new(),
+            _ => None,
         };
-        let Some(mut plan) = overlay::plan(&inner.options, nodes, &peers, &machine) else {
+        let options = match peers {
+            Some(_) => inner.options.clone(),
+            None => inner.options.without_encryption(),
+        };
+        let Some(mut plan) = overlay::plan(&options, nodes, &peers.unwrap_or_default(), &machine) else {
             // Keep a previously assigned pod CIDR, because the Node will be registered again.
             if inner.settings.borrow().is_none() {
                 self.publish(Status {
@@ -500,35 +563,37 @@ impl Network {
             return Ok(());
         };
         // Set up encryption before any pod can send.
-        let mut encrypted = None;
+        let mut encrypted = Applied::default();
         if let (Some(wireguard), Some(keyring), Some(wanted)) = (&inner.wireguard, &keyring, &mut plan.encrypted) {
             for peer in wanted.peers.values_mut() {
                 peer.tunnel = inner.tunnels.borrow().get(&peer.name).copied();
             }
             let mut wireguard = wireguard.lock().await;
-            let (index, found) = wireguard
+            encrypted = wireguard
                 .apply(&kernel, keyring.private_key, &plan.settings, wanted)
                 .await;
-            encrypted = index;
-            problems.extend(found);
+            problems.append(&mut encrypted.problems);
         }
-        problems.extend(self.sync_local_network(&plan, &kernel).await?);
+        problems.extend(self.sync_local_network(&options, &plan, &kernel).await?);
         let tunnel = inner.options.tunnel.as_ref().filter(|_| plan.needs_vxlan());
         let tunnel = tunnel.map(|tunnel| tunnel.interface.as_str());
         problems.extend(self.guard_overlay(&plan, nodes).await);
-        let routed = overlay::apply(&kernel, &plan, tunnel, encrypted).await;
+        let routed = overlay::apply(&kernel, &plan, tunnel, encrypted.index).await;
         inner.routes.send_replace(Some(Arc::new(PodRoutes::of(&plan, nodes))));
         problems.extend(self.route_loopback(&kernel).await?);
         routed?;
         problems.extend(managers::interfering_managers(&inner.options).await);
-        problems.extend(self.remove_encryption().await);
-        for tunnel in tunnel.into_iter().chain(encrypted.map(|_| wireguard::INTERFACE)) {
+        if plan.encrypted.is_none() {
+            problems.extend(self.remove_encryption().await);
+        }
+        for tunnel in tunnel.into_iter().chain(encrypted.index.map(|_| wireguard::INTERFACE)) {
             problems.extend(self.set_sysctls(requirements::of_tunnel(tunnel)).await?);
         }
         inner.pods.collect(&plan.settings).await?;
         problems.extend(plan.problems);
+        problems.extend(encrypted.failure.clone());
         self.publish(Status {
-            waiting: None,
+            waiting: encrypted.failure,
             problems,
         });
         Ok(())
@@ -548,7 +613,7 @@ impl Network {
     }
 
     /// Sets up the bridge, nftables rules and sysctls for local pods, then allows attaching. Returns the problems.
-    async fn sync_local_network(&self, plan: &Plan, kernel: &Kernel) -> Result<Vec<String>, Error> {
+    async fn sync_local_network(&self, options: &Options, plan: &Plan, kernel: &Kernel) -> Result<Vec<String>, Error> {
         let (inner, settings) = (&self.inner, &plan.settings);
         let bridge = inner.pods.repair(kernel, settings).await?;
         self.adapt_bridge(kernel, &bridge).await?;
@@ -577,8 +642,8 @@ impl Network {
                 ));
             }
         }
-        problems.extend(firewall::open(&inner.options, &settings.ranges).await);
-        problems.extend(firewall::foreign_firewalls(&inner.options).await);
+        problems.extend(firewall::open(options, &settings.ranges).await);
+        problems.extend(firewall::foreign_firewalls(options).await);
 
         if inner.settings.borrow().as_ref() != Some(settings) {
             let (stored, dir) = (settings.clone(), inner.options.state_dir.clone());

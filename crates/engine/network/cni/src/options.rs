@@ -40,7 +40,7 @@ pub struct Options {
     /// Use direct routes to nodes on a directly connected subnet. Unsuitable if the underlay drops unknown addresses,
     /// as most cloud networks do.
     pub direct_routes: bool,
-    /// Use WireGuard to nodes that also have it on. The network then waits for [`crate::Network::set_keyring`].
+    /// Use WireGuard as [`crate::Network::set_keyring`] says. The network waits for that call.
     pub encryption: Option<Encryption>,
     /// The cluster's pod CIDRs. With encryption, no packet to them takes the host's default route.
     pub pod_ranges: Vec<ipnet::IpNet>,
@@ -175,6 +175,13 @@ impl Options {
         match self.foreign {
             None => [&self.service_interface, EXTERNAL_SERVICE_INTERFACE],
             Some(_) => [EXTERNAL_SERVICE_INTERFACE, &self.service_interface],
+        }
+    }
+
+    pub(crate) fn without_encryption(&self) -> Self {
+        Self {
+            encryption: None,
+            ..self.clone()
         }
     }
 

@@ -1,4 +1,4 @@
-//! Listing and deletion of conntrack entries.
+//! Listing, deletion and pinning of conntrack entries.
 //!
 //! NAT rules see only the first packet of a flow. UDP has no connection teardown, so a client that keeps sending from
 //! one port keeps its first translation, even if that destination is gone. The conntrack entry must be deleted for new
@@ -31,6 +31,8 @@ pub struct Flow {
     pub reply: FlowTuple,
     /// Encoded attributes that identify the entry to the kernel.
     handle: Vec<u8>,
+    /// Encoded attributes that a copy needs. Only an established TCP connection has them.
+    state: Option<Vec<u8>>,
 }
 
 impl Netlink {
@@ -98,6 +100,79 @@ impl Netlink {
         }
         Ok(())
     }
+
+    /// Replaces the entry of an established TCP connection by one with the same translation, made static. The kernel
+    /// ends a masqueraded connection whose packets leave through another interface. Other flows are left alone.
+    pub fn pin_flow(&mut self, flow: &Flow) -> Result<(), Error> {
+        let Some(state) = &flow.state else { return Ok(()) };
+        let FlowTuple { source, destination } = flow.original;
+        let family = Version::of(source.ip()).family();
+        let mut requests = Vec::new();
+        let start = wire::begin(&mut requests, message::FLOW_DELETE, 0, 1, family, 0);
+        requests.extend_from_slice(&flow.handle);
+        wire::end(&mut requests, start);
+        let start = wire::begin(&mut requests, message::FLOW_NEW, flag::CREATE, 2, family, 0);
+        requests.nest(flow::ORIGINAL, |out| put_tcp_tuple(out, source, destination));
+        requests.nest(flow::REPLY, |out| put_tcp_tuple(out, destination, source));
+        requests.nest(flow::SOURCE_NAT, |out| put_nat(out, flow.reply.destination));
+        requests.nest(flow::DESTINATION_NAT, |out| put_nat(out, flow.reply.source));
+        requests.extend_from_slice(state);
+        wire::end(&mut requests, start);
+        match self.exchange(&requests, |_| {})?.refused.pop() {
+            Some(refused) if refused.source.kind() != std::io::ErrorKind::NotFound => Err(Error::Denied {
+                what: "replace a conntrack entry",
+                source: refused.source,
+            }),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn put_address(out: &mut Vec<u8>, [v4, v6]: [u16; 2], address: SocketAddr) {
+    match address.ip() {
+        IpAddr::V4(address) => out.put(v4, &address.octets()),
+        IpAddr::V6(address) => out.put(v6, &address.octets()),
+    }
+}
+
+fn put_tcp_tuple(out: &mut Vec<u8>, source: SocketAddr, destination: SocketAddr) {
+    out.nest(flow::TUPLE_ADDRESSES, |out| {
+        put_address(out, [flow::SOURCE_V4, flow::SOURCE_V6], source);
+        put_address(out, [flow::DESTINATION_V4, flow::DESTINATION_V6], destination);
+    });
+    out.nest(flow::TUPLE_PROTOCOL, |out| {
+        out.put(flow::PROTOCOL_NUMBER, &[Protocol::Tcp.number()]);
+        out.put(flow::SOURCE_PORT, &source.port().to_be_bytes());
+        out.put(flow::DESTINATION_PORT, &destination.port().to_be_bytes());
+    });
+}
+
+fn put_nat(out: &mut Vec<u8>, to: SocketAddr) {
+    put_address(out, [flow::NAT_ADDRESS_V4, flow::NAT_ADDRESS_V6], to);
+    out.nest(flow::NAT_PORTS, |out| out.put(flow::NAT_PORT, &to.port().to_be_bytes()));
+}
+
+fn read_established(attributes: &[u8]) -> Option<Vec<u8>> {
+    let tcp = find_attr(find_attr(attributes, flow::PROTOCOL_INFO)?, flow::INFO_TCP)?;
+    if find_attr(tcp, flow::TCP_STATE)? != [flow::TCP_ESTABLISHED] {
+        return None;
+    }
+    let mut state = Vec::new();
+    for kind in [flow::STATUS, flow::TIMEOUT, flow::MARK, flow::ZONE] {
+        if let Some(value) = find_attr(attributes, kind) {
+            state.put(kind, value);
+        }
+    }
+    state.nest(flow::PROTOCOL_INFO, |out| {
+        out.nest(flow::INFO_TCP, |out| {
+            out.put(flow::TCP_STATE, &[flow::TCP_ESTABLISHED]);
+            // The copy does not know the windows. Each value is the flags and their mask.
+            for direction in flow::TCP_FLAGS {
+                out.put(direction, &[flow::TCP_LIBERAL; 2]);
+            }
+        });
+    });
+    Some(state)
 }
 
 fn read(attributes: &[u8], protocol: Protocol) -> Option<Flow> {
@@ -113,6 +188,7 @@ fn read(attributes: &[u8], protocol: Protocol) -> Option<Flow> {
         original: read_tuple(original, protocol)?,
         reply: read_tuple(find_attr(attributes, flow::REPLY)?, protocol)?,
         handle,
+        state: read_established(attributes),
     })
 }
 

@@ -135,6 +135,22 @@ pub mod flow {
     pub const STATUS_MASK: u16 = 26;
     /// `IPS_SEEN_REPLY`
     pub const SEEN_REPLY: u32 = 1 << 1;
+    pub const PROTOCOL_INFO: u16 = 4;
+    pub const SOURCE_NAT: u16 = 6;
+    pub const TIMEOUT: u16 = 7;
+    pub const MARK: u16 = 8;
+    pub const DESTINATION_NAT: u16 = 13;
+    pub const NAT_ADDRESS_V4: u16 = 1;
+    pub const NAT_PORTS: u16 = 3;
+    pub const NAT_ADDRESS_V6: u16 = 4;
+    pub const NAT_PORT: u16 = 1;
+    pub const INFO_TCP: u16 = 1;
+    pub const TCP_STATE: u16 = 1;
+    /// `TCP_CONNTRACK_ESTABLISHED`
+    pub const TCP_ESTABLISHED: u8 = 3;
+    pub const TCP_FLAGS: [u16; 2] = [4, 5];
+    /// `IP_CT_TCP_FLAG_BE_LIBERAL`
+    pub const TCP_LIBERAL: u8 = 0x08;
     pub const ID: u16 = 12;
     pub const ZONE: u16 = 18;
     pub const FILTER: u16 = 25;

@@ -73,13 +73,18 @@ pub fn probe_paths(member: Member, slot: Arc<KubeletSlot>) -> BoxFuture<'static,
     })
 }
 
-/// Passes the pod network's routes to the prober.
+/// Passes the pod network's routes to the prober, and the routes that lose packets back. Never returns.
 pub(crate) async fn follow_routes(network: Network, slot: Arc<KubeletSlot>) {
     let mut routes = network.routes();
-    routes.mark_changed();
-    while routes.changed().await.is_ok() {
+    let mut suspects = slot.suspects.subscribe();
+    loop {
         if let Some(routes) = routes.borrow_and_update().clone() {
             slot.set_routes(routes);
+        }
+        network.set_suspects(suspects.borrow_and_update().clone());
+        tokio::select! {
+            _ = routes.changed() => {}
+            _ = suspects.changed() => {}
         }
     }
 }
@@ -110,6 +115,10 @@ impl Prober {
             let verdicts = self.member.health();
             let rounds = self.paths.tick(me, &verdicts);
             self.slot.set_avoided(self.paths.avoided(me, &verdicts));
+            let suspects = self.paths.suspects();
+            if *self.slot.suspects.borrow() != suspects {
+                self.slot.suspects.send_replace(suspects);
+            }
             self.member.report_paths(self.paths.report());
             // Packets that leave together are lost together, for example as one GSO batch. So the small ones go first,
             // where they cannot join a batch of large ones, and a burst is spread over the tick.

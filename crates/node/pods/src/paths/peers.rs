@@ -38,7 +38,8 @@ impl Announced {
         if self.extra != announcement.extra {
             let node = NodeAnnouncement::of(announcement);
             self.extra.clone_from(&announcement.extra);
-            self.incarnation = format!("{} {} {}", node.boot_id, announcement.commit, node.pod_key.is_some());
+            let keys = [&node.pod_key, &node.default_pod_key].map(Option::is_some);
+            self.incarnation = format!("{} {} {keys:?}", node.boot_id, announcement.commit);
             self.is_ready = node.agent.is_some_and(|kubelet| kubelet.not_ready.is_none());
             let addresses = node.ips.into_iter().filter(is_remote);
             self.addresses = addresses.take(ADDRESSES_MAX).collect();

@@ -1,6 +1,6 @@
 //! The paths to all peers: which to probe at each tick, which to report, and which addresses to avoid. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use engenho_engine::proxy::Avoided;
@@ -235,6 +235,16 @@ impl Paths {
             }
         }
         report
+    }
+
+    /// Returns the pod CIDRs for which WireGuard should look for another path. No grace period hides them.
+    pub fn suspects(&self) -> BTreeSet<IpNet> {
+        let encrypted = self
+            .paths
+            .values()
+            .filter(|path| path.target.layer == PathLayer::WireGuard);
+        let failing = encrypted.filter(|path| path.tracker.is_failing());
+        failing.filter_map(|path| path.target.range).collect()
     }
 
     /// Returns the addresses that traffic should avoid.

@@ -316,6 +316,11 @@ impl Tracker {
         self.is_down && (self.has_answered || !self.is_forbidden)
     }
 
+    /// Returns whether the last few probes were lost, or at least the full-size ones.
+    pub fn is_failing(&self) -> bool {
+        self.is_down() || !self.is_filtered && !self.is_forbidden && self.silent.max(self.bad) >= SHORT_OUTAGE_ROUNDS
+    }
+
     /// Returns whether the peer's host is unreachable too. A host that never answered may only ignore echo requests.
     pub fn is_host_down(&self) -> bool {
         let is_silent = self.host_silent >= DOWN_ROUNDS - FALLBACK_ROUNDS;

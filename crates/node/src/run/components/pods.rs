@@ -5,13 +5,15 @@ use std::sync::Arc;
 use engenho_engine::peers::Socket;
 use engenho_host::runtime::Runtime;
 use engenho_images::{ImageService, ImageServiceOptions};
-use engenho_pods::{KubeletDeps, PortDeps};
+use engenho_pods::{EncryptionSetting, KubeletDeps, KubeletSlot, PortDeps};
 use engenho_volume_backup::{BackupSetup, VolumeBackups};
 use revoada_mesh::QuicMesh;
 use rustls::server::ResolvesServerCert;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::{Context, Credentials, Endpoint};
+use crate::settings::overlay::Loaded;
 
 /// The node's side of a member.
 pub struct Pods {
@@ -82,6 +84,9 @@ impl Pods {
             return;
         }
         cx.kubelet.set_container(crate::container::is_main_process());
+        cx.kubelet.set_encryption(config.network.encryption);
+        let following = follow_encryption(cx.settings.loaded.subscribe(), Arc::clone(&cx.kubelet));
+        cx.supervise("pod encryption setting", Box::pin(following));
         let deps = KubeletDeps {
             member: cx.member.clone(),
             router: Arc::clone(&endpoint.router),
@@ -134,5 +139,27 @@ impl Pods {
         let running = Arc::clone(&self.volume_backups).run(node, runtime, cx.ending.clone());
         cx.member.supervise("volume backups", running);
         Ok(())
+    }
+}
+
+/// Applies changes of `pod-encryption` at once. Members that differ cannot reach each other's pods, so they must not
+/// wait for their turns to restart.
+async fn follow_encryption(mut loaded: watch::Receiver<Loaded>, kubelet: Arc<KubeletSlot>) {
+    const KEY: &str = "pod-encryption";
+    loop {
+        let Loaded { overlay, own, .. } = loaded.borrow_and_update().clone();
+        let values = match overlay.get(KEY, &own) {
+            Some(stored) => &stored.values[..],
+            None if overlay.is_complete => &[],
+            None => own.values(KEY),
+        };
+        kubelet.set_encryption(match values.first().map(String::as_str) {
+            None => EncryptionSetting::Unset,
+            Some("off") => EncryptionSetting::Off,
+            Some(_) => EncryptionSetting::On,
+        });
+        if loaded.changed().await.is_err() {
+            return std::future::pending().await;
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `--pod-encryption`: enabling and disabling it with running pods, packet captures on the link, and NAT traversal.
+//! Pod encryption: packet captures on the link, a blocked port, NAT traversal, and switching it with running pods.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -12,13 +12,12 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use super::SOON;
 use super::connectivity::{self, EchoPod};
 use super::objects::questions;
 use super::world::{HostKind, Parts, World, on_hosts};
-use super::{SOON, services};
 use crate::support::binary;
 
-const FLAG: &str = "--pod-encryption=on";
 const WIREGUARD_PORT: u16 = 8473;
 /// Sent in the path of HTTP requests.
 const PAYLOAD: &str = "a-secret-of-the-pods";
@@ -30,46 +29,54 @@ fn pod_traffic_is_encrypted() {
         let echo_pods = connectivity::echo_pods(world).await?;
         let before = containers(world).await?;
         let mut parts = Parts::default();
+        parts.run("encryption: by default", is_on(world, &echo_pods)).await;
+        parts.run("encryption: turned off", turned_off(world, &echo_pods)).await;
         parts.run("encryption: turned on", turned_on(world, &echo_pods)).await;
-        parts.run("encryption: services", connectivity::matrix(world)).await;
         parts
-            .run("encryption: network policies", services::isolated_at_once(world))
+            .run("encryption: port blocked", port_blocked(world, &echo_pods))
             .await;
         parts.run("encryption: behind NAT", behind_nat(world, &echo_pods)).await;
         parts.run("encryption: processes die", crashes(world, &echo_pods)).await;
-        parts.run("encryption: turned off", turned_off(world, &echo_pods)).await;
         ensure!(containers(world).await? == before, "pods were restarted");
         parts.run("encryption: reset", reset(world)).await;
         parts.end()
     });
 }
 
-async fn turned_on(world: &mut World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
-    until_visible(world, &echo_pods[0], &echo_pods[1]).await?;
+async fn turned_on(world: &World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
+    set(world, "on").await?;
+    is_on(world, echo_pods).await
+}
 
-    restart(world, "n1", true).await?;
-    restart(world, "n2", true).await?;
-    until_status(world, json!({"on": ["n1", "n2"], "off": ["n3"]})).await?;
-    for host in ["n1", "n2"] {
-        until_routes(world, host, 1).await?;
-    }
-    never_visible(world, &echo_pods[0], &echo_pods[1]).await?;
-    until_visible(world, &echo_pods[0], &echo_pods[2]).await?;
-    eventually("status warns of clear text", SOON, async || {
-        let status = world.cluster.members[0].cli(&["status"]).await?.ok()?;
-        let warnings = ["pod traffic to n3 is not encrypted", "--pod-encryption differs"];
-        ensure!(warnings.iter().all(|warning| status.contains(warning)), "{status}");
-        Ok(())
-    })
-    .await?;
-
-    restart(world, "n3", true).await?;
+async fn is_on(world: &World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
     until_status(world, json!({"on": ["n1", "n2", "n3"], "off": []})).await?;
     for host in ["n1", "n2", "n3"] {
         until_routes(world, host, 2).await?;
     }
     never_visible(world, &echo_pods[2], &echo_pods[0]).await?;
     until_mtu(world, &echo_pods[2], 1420).await
+}
+
+/// n2's firewall drops WireGuard's port for a while.
+async fn port_blocked(world: &World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
+    if std::process::Command::new("nft").arg("--version").output().is_err() {
+        eprintln!("skipped: there is no nft to block the port");
+        return Ok(());
+    }
+    let nft = |script: &str| {
+        let output = world.ground.host("n2")?.netns.command("nft").arg(script).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    };
+    let capture = Capture::start()?;
+    let seen = capture.seen.clone();
+    nft("table inet test { chain in { type filter hook input priority 0; iifname eth0 udp dport 8473 drop; }; }")?;
+    let talk = async || send(world, &echo_pods[0], &echo_pods[1]).await;
+    eventually("the pods talk through the mesh", SOON, talk).await?;
+    drop(capture);
+    ensure!(!seen.payload.load(Ordering::Relaxed), "the payload is visible");
+    nft("delete table inet test")?;
+    never_visible(world, &echo_pods[0], &echo_pods[1]).await
 }
 
 async fn behind_nat(world: &World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
@@ -119,8 +126,8 @@ async fn crashes(world: &mut World, echo_pods: &[EchoPod]) -> anyhow::Result<()>
     Ok(())
 }
 
-async fn turned_off(world: &mut World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
-    restart(world, "n2", false).await?;
+async fn turned_off(world: &World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
+    set(world, "off").await?;
     until_visible(world, &echo_pods[0], &echo_pods[1]).await?;
     until_mtu(world, &echo_pods[1], 1450).await?;
     until_removed(world, "n2").await
@@ -138,14 +145,9 @@ async fn reset(world: &mut World) -> anyhow::Result<()> {
     until_removed(world, "n3").await
 }
 
-pub async fn restart(world: &mut World, name: &str, is_on: bool) -> anyhow::Result<()> {
-    let member = world.cluster.member_mut(name)?;
-    member.flags.retain(|flag| flag != FLAG);
-    member.flags.extend(is_on.then(|| FLAG.to_owned()));
-    if member.is_running() {
-        member.kill().await?;
-    }
-    world.restart_all().await
+pub async fn set(world: &World, value: &str) -> anyhow::Result<()> {
+    let command = ["config", "set", "pod-encryption", value];
+    world.cluster.members[0].cli(&command).await?.ok().map(drop)
 }
 
 /// Returns the container IDs of the echo pods.

@@ -13,7 +13,6 @@ use super::wasm::has_handlers;
 use super::world::{HostKind, Parts, World, on_hosts};
 use super::{SOON, encryption};
 use crate::attest::{assert_contains, cli, console};
-use crate::support::SETTLED;
 
 const MEMBERS: [&str; 4] = ["web", "catalog", "cart", "payment"];
 const SHOP: &str = "/apis/caixa.engenho.io/v1alpha1/namespaces/default/aplicacoes/shop";
@@ -257,11 +256,8 @@ async fn supervisor(session: &Session<'_>) -> Result<()> {
     until(session, "cart", "GET payment:8080/charge", "200").await
 }
 
-async fn encrypted(world: &mut World) -> Result<()> {
-    for host in ["n1", "n2", "n3"] {
-        encryption::restart(world, host, true).await?;
-    }
-    world.cluster.settled(SETTLED).await?;
+async fn encrypted(world: &World) -> Result<()> {
+    encryption::set(world, "on").await?;
     let session = &world.session();
     let reports = change(
         session,
@@ -280,6 +276,7 @@ fn shop_example_enforces_its_contracts() {
         &[HostKind::RunsPods, HostKind::RunsPods, HostKind::IsNode],
         Some(1),
         async |world: &mut World| {
+            encryption::set(world, "off").await?;
             start(world).await?;
             let (mut parts, session) = (Parts::default(), world.session());
             if console::has_browser() {

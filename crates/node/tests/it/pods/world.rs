@@ -16,9 +16,10 @@ use crate::support::{SETTLED, binary, little_disk, side_by_side, until_node_is_r
 
 /// Timeout of one part, long enough for a five-minute outage.
 const PART: Duration = Duration::from_secs(420);
-const DUAL_STACK: [&str; 4] = [
+const DUAL_STACK: [&str; 5] = [
     "--pod-cidr=10.244.0.0/16,fd00:244::/56",
     "--service-cidr=10.96.0.0/16,fd00:96::/112",
+    "--pod-encryption=off",
     "--direct-routes",
     "--pod-mtu=1400",
 ];

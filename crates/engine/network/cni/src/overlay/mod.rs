@@ -1,5 +1,6 @@
 //! VXLAN overlay and routes to the pods of other nodes. `plan` computes the desired state; this module applies it.
 
+mod forwarded;
 pub(crate) mod guard;
 mod node_source;
 mod nodes;
@@ -12,7 +13,7 @@ use ipnet::IpNet;
 
 pub(crate) use self::nodes::NodeCache;
 use self::plan::changes;
-pub(crate) use self::plan::{NodeInfo, Plan, VxlanPlan, WireGuardPlan, listed, plan};
+pub(crate) use self::plan::{NodeInfo, Plan, VxlanPlan, WireGuardPlan, blockable, listed, plan};
 pub use self::routes::{PodRoute, PodRoutes, Transport};
 use crate::error::Error;
 use crate::kernel::{InterfaceAddress, Kernel, NextHop};
@@ -26,6 +27,9 @@ pub(crate) async fn apply(
     interface: Option<&str>,
     wireguard: Option<u32>,
 ) -> Result<(), Error> {
+    if let Err(error) = forwarded::pin(kernel, plan).await {
+        tracing::warn!(%error, "failed to preserve forwarded connections while switching pod encryption");
+    }
     let mut routes = plan.direct.clone();
     if let (Some(encrypted), Some(index)) = (&plan.encrypted, wireguard) {
         routes.extend(

@@ -197,12 +197,19 @@ pub(crate) fn plan(
     if !unencrypted.is_empty() {
         let names = listed(&unencrypted);
         problems.push(format!(
-            "pod traffic to {names} is not encrypted: set `--pod-encryption on` on all members"
+            "pod traffic to {names} is not encrypted: run `engenho config set pod-encryption on`"
         ));
     }
     planner.plan.problems = problems;
     planner.protect();
     Some(planner.plan)
+}
+
+/// Returns the cluster's pod CIDRs that can be blocked. One that overlaps a network of the host would cut the host off.
+pub(crate) fn blockable(options: &Options, machine: &HostInterfaces) -> BTreeSet<IpNet> {
+    let local = || machine.interfaces.iter().flat_map(|interface| &interface.addresses);
+    let is_apart = |range: &&IpNet| !local().any(|net| net.contains(*range) || range.contains(net));
+    options.pod_ranges.iter().filter(is_apart).copied().collect()
 }
 
 /// Formats the first few names and a count of the rest.
@@ -279,7 +286,7 @@ impl Planner<'_> {
             Some(Peer::Clear) => self.route_to(name, node, range)?,
             Some(Peer::Unknown) => {
                 self.block(range);
-                return Err("the member's encryption setting is not known yet".to_owned());
+                return Err("the member's WireGuard key is not known yet".to_owned());
             }
             None => return Ok(()),
         }
@@ -344,17 +351,7 @@ impl Planner<'_> {
         let Some(encrypted) = &mut self.plan.encrypted else {
             return;
         };
-        // A range that overlaps a network of the host cannot be blocked without cutting the host off.
-        let local = || {
-            self.machine
-                .interfaces
-                .iter()
-                .flat_map(|interface| &interface.addresses)
-        };
-        let is_apart = |range: &&IpNet| !local().any(|net| net.contains(*range) || range.contains(net));
-        encrypted
-            .protected
-            .extend(self.options.pod_ranges.iter().filter(is_apart));
+        encrypted.protected = blockable(self.options, self.machine);
         encrypted.protected.extend(encrypted.routes.keys());
         // An endpoint inside a routed CIDR would send WireGuard's own packets into the tunnel.
         for peer in encrypted.peers.values_mut() {

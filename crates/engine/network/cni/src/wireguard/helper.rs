@@ -145,7 +145,7 @@ fn refused(reason: String) -> Error {
 pub fn wireguard_main() -> ExitCode {
     let run = || serve_wireguard(&UnixListener::from(helper::stdin()?));
     HELPER.main(run, |error| {
-        format!("{WIREGUARD_HELPER}: {error}. A member with `--pod-encryption on` starts this command itself")
+        format!("{WIREGUARD_HELPER}: {error}. A member that encrypts pod traffic starts this command itself")
     })
 }
 

@@ -1,9 +1,10 @@
-//! WireGuard between nodes: one interface, with a peer for each member that has encryption on.
+//! WireGuard between nodes: one interface, with a peer for each member that runs pods.
 //!
 //! | part | file |
 //! |---|---|
 //! | encryption state of each member, and its cache on disk | `peers.rs` |
 //! | changes to the device's peers; choice of endpoints | `plan.rs` |
+//! | probes of the direct endpoints and of the tunnel through the mesh | `probe/` |
 //! | the kernel's implementation | `kernel.rs` |
 //! | boringtun on a TUN device, and the process that runs it | `userspace/`, `helper.rs` |
 //! | nftables rules against clear text | `guard.rs` |
@@ -14,12 +15,15 @@ mod kernel;
 mod os;
 mod peers;
 mod plan;
+mod probe;
 mod userspace;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use boringtun::x25519::{PublicKey, StaticSecret};
+use ipnet::IpNet;
 use netlink_packet_route::link::InfoKind;
 use rustix::io::Errno;
 use tokio::sync::watch;
@@ -28,9 +32,11 @@ use tokio::time::Instant;
 use self::helper::HelperClient;
 pub use self::helper::{WIREGUARD_HELPER, serve_wireguard, wireguard_main};
 use self::peers::PeerCache;
-pub use self::peers::{EncryptedPeer, Keyring, MeshTunnel, Peer};
+pub use self::peers::{EncryptedPeer, EncryptionMode, Keyring, MeshTunnel, Peer};
 pub(crate) use self::plan::DesiredPeer;
-use self::plan::Tracker;
+use self::plan::{ObservedPeer, Tracker};
+pub(crate) use self::probe::Probes;
+use self::probe::{Facts, Targets};
 use self::userspace::{SEGMENTS_MAX, Tun};
 use crate::blocking::blocking;
 use crate::error::Error;
@@ -60,19 +66,53 @@ pub(crate) struct WireGuard {
     started: Instant,
     target: Option<Target>,
     problems: Vec<String>,
-    /// True if a peer was connected through its [`MeshTunnel`] at the last check.
-    pub uses_tunnels: watch::Sender<bool>,
+    probes: Arc<Probes>,
+    /// The peers that were connected through their [`MeshTunnel`] at the last check.
+    pub tunnelled: watch::Sender<BTreeSet<String>>,
+}
+
+/// The outcome of [`WireGuard::apply`].
+#[derive(Default)]
+pub(crate) struct Applied {
+    /// The interface's index, if there is one.
+    pub index: Option<u32>,
+    /// The reason that the node has peers, but no interface.
+    pub failure: Option<String>,
+    pub problems: Vec<String>,
 }
 
 /// The desired state of the device.
 struct Target {
     is_in_kernel: bool,
     private_key: Key,
+    mtu: u32,
     peers: BTreeMap<Key, DesiredPeer>,
 }
 
+impl Target {
+    fn to_probe(&self, observed: &[ObservedPeer]) -> Targets {
+        let observed = BTreeMap::from_iter(observed.iter().map(|peer| (peer.key, peer)));
+        let peers = self.peers.iter().map(|(key, peer)| {
+            let seen = observed.get(key);
+            let facts = Facts {
+                announced: peer.endpoints.clone(),
+                tunnel: peer.tunnel.map(|tunnel| tunnel.endpoint),
+                current: seen.and_then(|seen| seen.endpoint),
+                is_connected: seen.is_some_and(|seen| seen.is_connected),
+                is_alive: peer.is_alive,
+            };
+            (*key, (peer.ranges.clone(), facts))
+        });
+        Targets {
+            private_key: self.private_key,
+            mtu: u16::try_from(self.mtu).unwrap_or(u16::MAX),
+            peers: peers.collect(),
+        }
+    }
+}
+
 impl WireGuard {
-    pub fn new(encryption: &Encryption, dir: &Path) -> Self {
+    pub fn new(encryption: &Encryption, dir: &Path, probes: Arc<Probes>) -> Self {
         Self {
             port: encryption.port,
             helper: HelperClient::new(dir, encryption.helper.clone()),
@@ -81,37 +121,62 @@ impl WireGuard {
             started: Instant::now(),
             target: None,
             problems: Vec::new(),
-            uses_tunnels: watch::Sender::default(),
+            probes,
+            tunnelled: watch::Sender::default(),
         }
     }
 
     /// Returns `peers` with each [`Peer::Unknown`] replaced by its last known state, and stores the result.
-    pub fn resolve(&mut self, peers: &BTreeMap<String, Peer>) -> Result<BTreeMap<String, Peer>, Error> {
-        self.peer_cache.resolve(peers)
+    pub fn resolve(&mut self, keyring: &Keyring) -> Result<BTreeMap<String, Peer>, Error> {
+        self.peer_cache.resolve(&keyring.peers, keyring.mode)
     }
 
-    /// Sets up the device and the rules. Returns the interface's index, unless it could not be created, and the
-    /// problems.
+    /// Stops looking after the device, before it is [removed](remove) from `dir`.
+    pub fn release(&mut self, dir: &Path) {
+        self.target = None;
+        self.tracker = Tracker::default();
+        self.peer_cache = PeerCache::empty(dir);
+        self.probes.targets.send_replace(Targets::default());
+        self.tunnelled.send_replace(BTreeSet::new());
+    }
+
+    /// Drops the traffic of `protected`, except that of `own`, unless an interface exists and so has its rules.
+    pub async fn confine(
+        &mut self,
+        kernel: &Kernel,
+        keyring: &Keyring,
+        protected: BTreeSet<IpNet>,
+        own: BTreeSet<IpNet>,
+    ) -> Result<(), Error> {
+        if kernel.link(INTERFACE).await?.is_some() {
+            return Ok(());
+        }
+        // Its file shows that there are rules to remove.
+        self.resolve(keyring)?;
+        let port = self.port;
+        blocking(move || Ok(guard::apply(None, port, &protected, &own)?)).await
+    }
+
+    /// Sets up the device and the rules. A node that has never had a peer needs no device.
     pub async fn apply(
         &mut self,
         kernel: &Kernel,
         private_key: Key,
         settings: &Settings,
         plan: &WireGuardPlan,
-    ) -> (Option<u32>, Vec<String>) {
+    ) -> Applied {
         let mut problems = Vec::new();
-        let link = match prepare(kernel, settings).await {
-            Ok(link) => Some(link),
-            Err(error) => {
-                problems.push(format!(
-                    "pods on members with encryption are unreachable: failed to create the WireGuard interface: {error}"
-                ));
-                None
-            }
+        let is_needed = !plan.peers.is_empty() || !matches!(kernel.link(INTERFACE).await, Ok(None));
+        let prepared = match is_needed {
+            true => prepare(kernel, settings).await.map(Some),
+            false => Ok(None),
         };
+        let failure = prepared.as_ref().err().map(cannot_encrypt);
+        let link = prepared.ok().flatten();
         let target = link.as_ref().map(|link| Target {
             is_in_kernel: link.kind == Some(InfoKind::Wireguard),
             private_key,
+            mtu: settings.mtu,
             peers: plan.peers.clone(),
         });
         if let (None, Some(target)) = (&self.target, &target) {
@@ -127,10 +192,14 @@ impl WireGuard {
         if let Err(error) = blocking(move || Ok(guard::apply(index, port, &protected, &clear)?)).await {
             problems.push(format!("failed to block unencrypted pod traffic: {error}"));
         }
-        (index, problems)
+        Applied {
+            index,
+            failure,
+            problems,
+        }
     }
 
-    /// Restarts a helper that has died, and tries other endpoints of silent peers. Returns whether the problems
+    /// Restarts a helper that has died, and moves peers to endpoints that work. Returns whether the problems
     /// changed.
     pub async fn check(&mut self) -> bool {
         let problems = match self.reconcile().await {
@@ -149,15 +218,19 @@ impl WireGuard {
             false => self.helper.read().await?,
         };
         let connected = device.peers.iter().filter(|peer| peer.is_connected);
-        let is_used = connected.filter_map(|peer| peer.endpoint).any(plan::is_tunnel);
-        self.uses_tunnels
-            .send_if_modified(|was_used| std::mem::replace(was_used, is_used) != is_used);
+        let in_tunnel = connected.filter(|peer| peer.endpoint.is_some_and(plan::is_tunnel));
+        let names = BTreeSet::from_iter(in_tunnel.filter_map(|peer| Some(target.peers.get(&peer.key)?.name.clone())));
+        if *self.tunnelled.borrow() != names {
+            self.tunnelled.send_replace(names);
+        }
+        self.probes.targets.send_replace(target.to_probe(&device.peers));
         let now = self.started.elapsed();
         if !former.is_empty() {
             // Lets the tracker learn the former helper's endpoints. The update is discarded.
-            self.tracker.step(&target.peers, &former, now);
+            self.tracker.step(&target.peers, &BTreeMap::new(), &former, now);
         }
-        let update = self.tracker.step(&target.peers, &device.peers, now);
+        let chosen = self.probes.chosen.borrow().clone();
+        let update = self.tracker.step(&target.peers, &chosen, &device.peers, now);
         let public_key = PublicKey::from(&StaticSecret::from(target.private_key)).to_bytes();
         if !update.is_empty() || (device.public_key, device.port) != (Some(public_key), self.port) {
             match target.is_in_kernel {
@@ -214,6 +287,14 @@ pub(crate) async fn probe(kernel: &Kernel) -> Result<(), Error> {
         }
         added => added,
     }
+}
+
+/// Describes the failure to get an interface, with the ways out.
+pub(crate) fn cannot_encrypt(error: &Error) -> String {
+    format!(
+        "pod traffic to other members cannot be encrypted: {error}; load the kernel module `wireguard`, provide \
+         /dev/net/tun, or run `engenho config set pod-encryption off`"
+    )
 }
 
 fn no_tun(error: std::io::Error) -> Error {

@@ -12,9 +12,22 @@ use crate::files;
 /// Maximum size of the peer cache file, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
+/// The pod traffic that is encrypted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EncryptionMode {
+    /// None.
+    Off,
+    /// All, except that to a [`Peer::Clear`].
+    Partial,
+    /// All. Pods on a member without a key are unreachable.
+    Required,
+}
+
 /// This node's WireGuard key, and the other members that run pods.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Keyring {
+    /// A change takes effect while pods run.
+    pub mode: EncryptionMode,
     /// The X25519 private key.
     pub private_key: [u8; 32],
     /// Members by Node name. Pods on other Nodes get no traffic.
@@ -27,7 +40,7 @@ pub struct Keyring {
 pub enum Peer {
     /// Pod traffic uses only WireGuard.
     Encrypted(EncryptedPeer),
-    /// Pod traffic is unencrypted: the member is known to have encryption off.
+    /// The member is known to have encryption off. Only [`EncryptionMode::Partial`] believes that.
     Clear,
     /// The current state is unknown. The last known state applies; without one, the member's pods get no traffic.
     Unknown,
@@ -53,11 +66,9 @@ pub struct EncryptedPeer {
 pub struct MeshTunnel {
     /// The loopback address that stands for the member's device.
     pub endpoint: SocketAddr,
-    /// The address at which the mesh reaches the member; `None` if it needs a relay.
-    pub address: Option<IpAddr>,
-    /// True if that address is the member's own, and not its router's.
+    /// True if the mesh reaches the member at an address of its own, and not at its router's or through a relay.
     pub is_routable: bool,
-    /// True if the path to that address has a NAT on either side.
+    /// True if the mesh's path has a NAT on either side.
     pub is_translated: bool,
 }
 
@@ -73,6 +84,12 @@ impl PeerCache {
         dir.join("wireguard.json")
     }
 
+    /// Returns the cache of a node that has no file.
+    pub fn empty(dir: &Path) -> Self {
+        let path = Self::path(dir);
+        Self { path, stored: None }
+    }
+
     /// Reads the file. A corrupt file counts as empty, which blocks traffic and never exposes it.
     pub fn load(dir: &Path) -> Self {
         let path = Self::path(dir);
@@ -82,14 +99,20 @@ impl PeerCache {
     }
 
     /// Returns `peers` with each unknown state replaced by the last known one, and stores the result.
-    pub fn resolve(&mut self, peers: &BTreeMap<String, Peer>) -> Result<BTreeMap<String, Peer>, Error> {
+    pub fn resolve(
+        &mut self,
+        peers: &BTreeMap<String, Peer>,
+        mode: EncryptionMode,
+    ) -> Result<BTreeMap<String, Peer>, Error> {
+        let is_usable = |peer: &&Peer| match peer {
+            Peer::Encrypted(_) => true,
+            Peer::Clear => mode != EncryptionMode::Required,
+            Peer::Unknown => false,
+        };
         let resolve = |(name, peer): (&String, &Peer)| {
             let last = self.stored.as_ref().and_then(|stored| stored.get(name));
-            let known = match (peer, last) {
-                (Peer::Unknown, Some(last)) => last,
-                _ => peer,
-            };
-            (name.clone(), known.clone())
+            let known = [peer].into_iter().chain(last).find(is_usable);
+            (name.clone(), known.cloned().unwrap_or(Peer::Unknown))
         };
         let resolved: BTreeMap<String, Peer> = peers.iter().map(resolve).collect();
         if self.stored.as_ref() != Some(&resolved) {
@@ -120,7 +143,14 @@ mod tests {
             boot_id: "boot".to_owned(),
             is_alive: false,
         });
-        let resolve = |table: &[(&str, &Peer)]| PeerCache::load(dir.path()).resolve(&peers(table)).unwrap();
+        let resolve_in =
+            |mode, table: &[(&str, &Peer)]| PeerCache::load(dir.path()).resolve(&peers(table), mode).unwrap();
+        let resolve = |table: &[(&str, &Peer)]| resolve_in(EncryptionMode::Partial, table);
+        resolve(&[("a", encrypted), ("b", clear)]);
+        assert_eq!(
+            resolve_in(EncryptionMode::Required, &[("a", clear), ("b", unknown), ("c", clear)]),
+            peers(&[("a", encrypted), ("b", unknown), ("c", unknown)])
+        );
         resolve(&[("a", encrypted), ("b", clear), ("expelled", encrypted)]);
         assert_eq!(
             resolve(&[("a", unknown), ("b", unknown), ("new", unknown)]),

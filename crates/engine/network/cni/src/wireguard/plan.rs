@@ -3,10 +3,10 @@
 //! WireGuard moves a peer's endpoint to the source of its last authenticated packet (roaming). That is the only way to
 //! learn the port of a member behind NAT, so the endpoint of a connected peer is left alone.
 //!
-//! A peer with a [`MeshTunnel`] first gets a round of short trials, which ends at the tunnel. Each trial drops the
-//! session: the handshake then starts at once, and the peer's packets on the former path cannot move the endpoint back.
+//! The probes choose a peer's endpoint whenever they get answers. Otherwise a peer without a session is tried at each
+//! endpoint in turn.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -17,10 +17,9 @@ use super::{Key, MeshTunnel};
 
 /// Time for a handshake at one endpoint, before the next is tried. WireGuard retries every 5 s.
 const ATTEMPT: Duration = Duration::from_secs(6);
-/// Time for the handshake of a trial.
-const TRIAL: Duration = Duration::from_secs(1);
-/// Maximum number of a peer's own endpoints in a round of trials.
-const TRIALS_MAX: usize = 3;
+/// Number of attempts to move a connected peer after which its session is dropped. Under load, its packets on the
+/// former path keep moving the endpoint back.
+const MOVES_MAX: usize = 4;
 /// Time without a handshake after which a peer is reported.
 const HANDSHAKE_GRACE: Duration = Duration::from_secs(30);
 
@@ -86,28 +85,29 @@ pub(super) struct Tracker(BTreeMap<Key, PeerAttempts>);
 
 struct PeerAttempts {
     boot_id: String,
-    endpoints: Vec<SocketAddr>,
     /// The endpoint at which the peer was last connected, unless that was the tunnel.
     last_good: Option<SocketAddr>,
     attempts: usize,
     attempted_at: Duration,
     /// Start of the period in which the peer has been alive but not connected.
     silent_since: Option<Duration>,
-    /// The tunnel at the previous step.
-    tunnel: Option<MeshTunnel>,
-    /// The remaining endpoints of the round.
-    trials: VecDeque<SocketAddr>,
-    /// True if a round has begun since the peer was last connected.
-    has_tried: bool,
-    /// True if the peer's own address was tried after the tunnel had shown its device to be up.
-    has_retried: bool,
+    /// The first of the candidates at the previous step.
+    preferred: Option<SocketAddr>,
+    /// Number of consecutive steps that moved the peer to its chosen endpoint.
+    moves: usize,
     /// The last [`PeerUpdate::crosses_nat`].
     crosses_nat: bool,
 }
 
 impl Tracker {
-    /// Returns the changes that the device needs now.
-    pub fn step(&mut self, wanted: &BTreeMap<Key, DesiredPeer>, observed: &[ObservedPeer], now: Duration) -> Update {
+    /// Returns the changes that the device needs now. `chosen` has the endpoints that the probes found to work.
+    pub fn step(
+        &mut self,
+        wanted: &BTreeMap<Key, DesiredPeer>,
+        chosen: &BTreeMap<Key, SocketAddr>,
+        observed: &[ObservedPeer],
+        now: Duration,
+    ) -> Update {
         let observed: BTreeMap<Key, &ObservedPeer> = observed.iter().map(|peer| (peer.key, peer)).collect();
         let mut update = Update::default();
         update
@@ -127,11 +127,19 @@ impl Tracker {
             if std::mem::replace(&mut track.boot_id, peer.boot_id.clone()) != peer.boot_id && seen.take().is_some() {
                 update.remove.push(*key);
             }
-            let trial = track.next_trial(peer, seen, now);
-            if trial.is_some() && seen.take().is_some() {
+            let endpoint = match chosen.get(key).filter(|chosen| !is_closed(**chosen)) {
+                Some(chosen) => {
+                    track.attempted_at = now;
+                    Some(*chosen).filter(|chosen| Some(*chosen) != seen.and_then(|seen| seen.endpoint))
+                }
+                None => track.next_endpoint(peer, seen, now),
+            };
+            track.moves = endpoint.map_or(0, |_| track.moves + 1);
+            // For a new peer, the kernel starts the handshake at once.
+            let starts_anew = |seen: &mut &ObservedPeer| !seen.is_connected || track.moves.is_multiple_of(MOVES_MAX);
+            if endpoint.is_some() && seen.take_if(starts_anew).is_some() {
                 update.remove.push(*key);
             }
-            let endpoint = trial.or(track.next_endpoint(peer, seen, now));
             // The mesh holds its own mapping open.
             let current = endpoint.or(seen.and_then(|seen| seen.endpoint));
             let crosses_nat = peer.tunnel.is_some_and(|tunnel| tunnel.is_translated) && !current.is_some_and(is_tunnel);
@@ -168,15 +176,12 @@ impl PeerAttempts {
     fn new(peer: &DesiredPeer, now: Duration) -> Self {
         Self {
             boot_id: peer.boot_id.clone(),
-            endpoints: peer.endpoints.clone(),
             last_good: None,
             attempts: 0,
             attempted_at: now,
             silent_since: None,
-            tunnel: None,
-            trials: VecDeque::new(),
-            has_tried: false,
-            has_retried: false,
+            preferred: None,
+            moves: 0,
             crosses_nat: false,
         }
     }
@@ -185,65 +190,36 @@ impl PeerAttempts {
         let connected = seen.filter(|seen| seen.is_connected);
         if let Some(seen) = connected {
             self.last_good = seen.endpoint.filter(|endpoint| !is_tunnel(*endpoint));
-            (self.attempts, self.attempted_at, self.has_tried) = (0, now, false);
-            self.has_retried &= self.last_good.is_none();
-            self.trials.clear();
+            (self.attempts, self.attempted_at) = (0, now);
         }
         self.silent_since = (peer.is_alive && connected.is_none()).then(|| self.silent_since.unwrap_or(now));
     }
 
-    /// Returns the peer's own endpoints, in order of preference.
+    /// Returns the peer's endpoints, in order of preference.
     fn candidates(&self, peer: &DesiredPeer) -> Vec<SocketAddr> {
-        let others = peer.endpoints.iter().filter(|other| Some(**other) != self.last_good);
-        self.last_good.iter().chain(others).copied().collect()
-    }
-
-    /// Returns the endpoint at which to start a new session, if a trial is due.
-    fn next_trial(&mut self, peer: &DesiredPeer, seen: Option<&ObservedPeer>, now: Duration) -> Option<SocketAddr> {
-        let before = std::mem::replace(&mut self.tunnel, peer.tunnel);
-        let tunnel = peer.tunnel?;
-        let has_moved = before.map_or(tunnel.address.is_none(), |before| before.address != tunnel.address);
-        self.has_retried &= !has_moved && seen.is_some();
-        self.has_tried &= before == peer.tunnel && seen.is_some();
-        let mut own = self.candidates(peer);
-        match seen.filter(|seen| seen.is_connected).and_then(|seen| seen.endpoint) {
-            Some(endpoint) if is_tunnel(endpoint) => {
-                own.retain(|own| tunnel.is_routable && Some(own.ip()) == tunnel.address);
-                if own.is_empty() || std::mem::replace(&mut self.has_retried, true) {
-                    return None;
-                }
-            }
-            // A session counts as connected for minutes after its path has failed. The mesh notices sooner.
-            Some(_) if !has_moved => return None,
-            None if self.has_tried => return self.trials.pop_front_if(|_| now >= self.attempted_at + TRIAL),
-            _ => own.retain(|own| tunnel.address.is_some() || Some(*own) == self.last_good),
-        }
-        self.has_tried = true;
-        self.trials = own.into_iter().take(TRIALS_MAX).chain([tunnel.endpoint]).collect();
-        self.trials.pop_front()
-    }
-
-    /// Returns the endpoint to set, if it should change.
-    fn next_endpoint(&mut self, peer: &DesiredPeer, seen: Option<&ObservedPeer>, now: Duration) -> Option<SocketAddr> {
-        let before = std::mem::replace(&mut self.endpoints, peer.endpoints.clone());
-        let tunnel = peer.tunnel.map(|tunnel| tunnel.endpoint);
-        let candidates: Vec<SocketAddr> = tunnel.into_iter().chain(self.candidates(peer)).collect();
-        let Some(seen) = seen else {
-            (self.attempts, self.attempted_at) = (0, now);
-            return candidates.first().copied();
+        let tunnel = |is_routable| {
+            peer.tunnel
+                .filter(|it| it.is_routable == is_routable)
+                .map(|it| it.endpoint)
         };
-        let is_listed = |current: SocketAddr| peer.endpoints.iter().any(|listed| listed.ip() == current.ip());
-        let added = peer.endpoints.iter().find(|endpoint| !before.contains(endpoint));
-        if added.is_some() && tunnel.is_none() && !seen.endpoint.is_some_and(is_listed) {
-            // The member's address has changed.
-            self.attempted_at = now;
-            return added.copied();
-        }
-        if now < self.attempted_at + ATTEMPT || candidates.is_empty() {
-            return None;
-        }
-        (self.attempts, self.attempted_at) = (self.attempts + 1, now);
-        Some(candidates[self.attempts % candidates.len()]).filter(|next| Some(*next) != seen.endpoint)
+        let others = peer.endpoints.iter().filter(|other| Some(**other) != self.last_good);
+        let first = self.last_good.into_iter().chain(tunnel(false));
+        first.chain(others.copied()).chain(tunnel(true)).collect()
+    }
+
+    /// Returns the next endpoint to try, if one is due.
+    fn next_endpoint(&mut self, peer: &DesiredPeer, seen: Option<&ObservedPeer>, now: Duration) -> Option<SocketAddr> {
+        let candidates = self.candidates(peer);
+        let preferred = *candidates.first()?;
+        let is_new = self.preferred.replace(preferred) != Some(preferred);
+        self.attempts = match seen {
+            None => 0,
+            Some(seen) if is_new && !seen.is_connected => 0,
+            Some(_) if now < self.attempted_at + ATTEMPT => return None,
+            Some(_) => self.attempts + 1,
+        };
+        self.attempted_at = now;
+        Some(candidates[self.attempts % candidates.len()]).filter(|next| Some(*next) != seen.and_then(|it| it.endpoint))
     }
 }
 
@@ -285,7 +261,10 @@ mod tests {
         observed: &[ObservedPeer],
         seconds: u64,
     ) -> String {
-        let update = tracker.step(wanted, observed, Duration::from_secs(seconds));
+        text(&tracker.step(wanted, &BTreeMap::new(), observed, Duration::from_secs(seconds)))
+    }
+
+    fn text(update: &Update) -> String {
         let removed = update.remove.iter().map(|_| "remove".to_owned());
         let set = update.set.iter().map(|peer| peer.endpoint.unwrap().to_string());
         removed.chain(set).collect::<Vec<_>>().join(" ")
@@ -296,8 +275,8 @@ mod tests {
         let (tracker, mut peers) = (&mut Tracker::default(), wanted(&[PRIVATE, PUBLIC], ""));
         assert_eq!(step(tracker, &peers, &[], 0), PRIVATE);
         assert_eq!(step(tracker, &peers, &observed(PRIVATE, false), 2), "");
-        assert_eq!(step(tracker, &peers, &observed(PRIVATE, false), 6), PUBLIC);
-        assert_eq!(step(tracker, &peers, &observed(PUBLIC, false), 12), PRIVATE);
+        assert_eq!(step(tracker, &peers, &observed(PRIVATE, false), 6), anew(PUBLIC));
+        assert_eq!(step(tracker, &peers, &observed(PUBLIC, false), 12), anew(PRIVATE));
         assert!(tracker.silent(&peers, Duration::from_secs(12)).is_empty());
         assert_eq!(tracker.silent(&peers, HANDSHAKE_GRACE), ["b"].into());
         peers.get_mut(&KEY).unwrap().is_alive = false;
@@ -311,16 +290,6 @@ mod tests {
         assert_eq!(step(tracker, &wanted(&[PRIVATE], ""), &observed(MAPPED, true), 0), "");
         assert_eq!(step(tracker, &peers, &observed(MAPPED, true), 100), "");
         assert_eq!(step(tracker, &peers, &[], 102), MAPPED);
-    }
-
-    #[test]
-    fn moved_member_gets_its_new_address() {
-        let tracker = &mut Tracker::default();
-        assert_eq!(step(tracker, &wanted(&[PRIVATE], ""), &observed(PRIVATE, true), 0), "");
-        assert_eq!(
-            step(tracker, &wanted(&[PUBLIC], ""), &observed(PRIVATE, true), 2),
-            PUBLIC
-        );
     }
 
     #[test]
@@ -339,14 +308,13 @@ mod tests {
         let mut peers = wanted(endpoints, "");
         peers.get_mut(&KEY).unwrap().tunnel = Some(MeshTunnel {
             endpoint: TUNNEL.parse().unwrap(),
-            address: via.map(|via| via.parse::<SocketAddr>().unwrap().ip()),
             is_routable: via == Some(endpoints[0]),
             is_translated: via == Some(MAPPED),
         });
         peers
     }
 
-    fn trial(endpoint: &str) -> String {
+    fn anew(endpoint: &str) -> String {
         format!("remove {endpoint}")
     }
 
@@ -355,7 +323,7 @@ mod tests {
         let mut tracker = Tracker::default();
         let mut changes = |via, endpoint| {
             let peers = tunnelled(&[PRIVATE], Some(via));
-            let update = tracker.step(&peers, &observed(endpoint, true), Duration::ZERO);
+            let update = tracker.step(&peers, &BTreeMap::new(), &observed(endpoint, true), Duration::ZERO);
             assert!(update.remove.is_empty());
             update.set.first().map(|peer| (peer.endpoint, peer.crosses_nat))
         };
@@ -366,38 +334,34 @@ mod tests {
     }
 
     #[test]
-    fn closed_port_is_retried_once_after_the_tunnel_works() {
-        let (tracker, peers) = (&mut Tracker::default(), tunnelled(&[PUBLIC], Some(PUBLIC)));
-        assert_eq!(step(tracker, &peers, &[], 0), PUBLIC);
-        assert_eq!(step(tracker, &peers, &observed(PUBLIC, false), 0), "");
-        assert_eq!(step(tracker, &peers, &observed(PUBLIC, false), 2), trial(TUNNEL));
-        assert_eq!(step(tracker, &peers, &observed(TUNNEL, true), 4), trial(PUBLIC));
-        assert_eq!(step(tracker, &peers, &observed(PUBLIC, false), 6), trial(TUNNEL));
-        assert_eq!(step(tracker, &peers, &observed(TUNNEL, true), 8), "");
-        assert_eq!(step(tracker, &peers, &observed(TUNNEL, true), 9000), "");
+    fn tunnel_is_tried_first_only_for_a_member_that_its_addresses_do_not_reach() {
+        let tracker = &mut Tracker::default();
+        let routed = tunnelled(&[PUBLIC], Some(PUBLIC));
+        assert_eq!(step(tracker, &routed, &[], 0), PUBLIC);
+        assert_eq!(step(tracker, &routed, &observed(PUBLIC, false), 6), anew(TUNNEL));
+        assert_eq!(step(tracker, &routed, &observed(TUNNEL, true), 9000), "");
+
+        let tracker = &mut Tracker::default();
+        let relayed = tunnelled(&[PRIVATE], None);
+        assert_eq!(step(tracker, &wanted(&[PRIVATE], ""), &[], 0), PRIVATE);
+        assert_eq!(step(tracker, &relayed, &observed(PRIVATE, false), 1), anew(TUNNEL));
+        let of_earlier_run = observed("127.0.0.1:1", true);
+        assert_eq!(step(tracker, &relayed, &of_earlier_run, 2), anew(TUNNEL));
     }
 
     #[test]
-    fn relayed_peer_starts_in_the_tunnel_and_stays_after_hole_punching() {
-        let (tracker, punched) = (&mut Tracker::default(), tunnelled(&[PRIVATE, PUBLIC], Some(PUBLIC)));
-        assert_eq!(step(tracker, &tunnelled(&[PRIVATE], None), &[], 0), TUNNEL);
-        assert_eq!(step(tracker, &punched, &observed(TUNNEL, true), 2), "");
-        assert_eq!(
-            step(tracker, &punched, &observed("127.0.0.1:1", true), 4),
-            trial(PRIVATE)
-        );
-    }
-
-    #[test]
-    fn working_endpoint_is_left_only_while_the_mesh_needs_a_relay() {
-        let (tracker, relayed) = (&mut Tracker::default(), tunnelled(&[PUBLIC], None));
-        let (routed, neighbour) = (tunnelled(&[PUBLIC], Some(PUBLIC)), wanted(&[PUBLIC], ""));
-        for (direct, at) in [(&routed, 0), (&neighbour, 10), (&routed, 20)] {
-            assert_eq!(step(tracker, direct, &observed(PUBLIC, true), at), "");
-            assert_eq!(step(tracker, &relayed, &observed(PUBLIC, true), at + 2), trial(PUBLIC));
-            assert_eq!(step(tracker, &relayed, &observed(PUBLIC, false), at + 4), trial(TUNNEL));
-            assert_eq!(step(tracker, &relayed, &observed(TUNNEL, true), at + 6), "");
-            assert_eq!(step(tracker, direct, &observed(TUNNEL, true), at + 8), trial(PUBLIC));
+    fn chosen_endpoint_is_set_and_costs_the_session_only_if_it_does_not_hold() {
+        let mut tracker = Tracker::default();
+        let peers = tunnelled(&[PUBLIC], Some(PUBLIC));
+        let chosen = [(KEY, PUBLIC.parse().unwrap())].into();
+        let mut step = |endpoint, is_connected, seconds| {
+            let now = Duration::from_secs(seconds);
+            text(&tracker.step(&peers, &chosen, &observed(endpoint, is_connected), now))
+        };
+        for _ in 1..MOVES_MAX {
+            assert_eq!(step(TUNNEL, true, 0), PUBLIC);
         }
+        assert_eq!(step(TUNNEL, true, 1), anew(PUBLIC));
+        assert_eq!(step(PUBLIC, false, 60), "");
     }
 }

@@ -1,12 +1,13 @@
 //! WireGuard between nodes. Node `a` always runs it in user space; the others use the kernel's if there is one.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::net::UnixListener;
+use std::process::Command;
 use std::time::Duration;
 
 use boringtun::x25519::{PublicKey, StaticSecret};
-use engenho_cni::{EncryptedPeer, Encryption, Keyring, Network, Peer};
+use engenho_cni::{EncryptedPeer, Encryption, EncryptionMode, Keyring, MeshTunnel, Network, Peer};
 use socket2::{Domain, Socket, Type};
 
 use crate::it::api::Nodes;
@@ -105,8 +106,13 @@ pub fn encrypted(node: &str) -> Peer {
 
 /// Sets the other node's encryption state in `node`'s keyring.
 pub fn set_peer(node: &Node, peer: Peer) {
+    set_keyring(node, EncryptionMode::Partial, peer);
+}
+
+fn set_keyring(node: &Node, mode: EncryptionMode, peer: Peer) {
     let other = if node.options.node == "a" { "b" } else { "a" };
     node.network.set_keyring(Keyring {
+        mode,
         private_key: private_key(&node.options.node),
         peers: [(other.to_owned(), peer)].into(),
     });
@@ -245,10 +251,134 @@ fn pods_of_an_unknown_member_get_nothing_by_the_default_route() {
     pair.a.netns.ip("route add default via 192.168.9.2");
     let inbox = Inbox::of(&pair.b1);
     turn_on(&mut pair.a, &pair.nodes, Peer::Unknown);
-    until_problem(&pair.a, "the member's encryption setting is not known yet");
-    inbox.send(&pair.a1.netns, pair.a1.addresses[0], "leaked");
-    set_peer(&pair.a, Peer::Clear);
-    inbox.is_empty_until_reached_by(&pair.a1);
+    for (mode, peer) in [
+        (EncryptionMode::Partial, Peer::Unknown),
+        (EncryptionMode::Required, Peer::Clear),
+    ] {
+        set_keyring(&pair.a, mode, peer);
+        until_problem(&pair.a, "the member's WireGuard key is not known yet");
+        inbox.send(&pair.a1.netns, pair.a1.addresses[0], "leaked");
+        set_peer(&pair.a, Peer::Clear);
+        until_problem(&pair.a, "is not encrypted");
+        inbox.is_empty_until_reached_by(&pair.a1);
+    }
+}
+
+#[test]
+fn nothing_takes_the_default_route_before_the_first_sync() {
+    let Some(mut pair) = Pair::new(IPV4) else { return };
+    pair.a.stop();
+    pair.a.netns.ip("route del 10.244.2.0/24");
+    pair.a.netns.ip("route add default via 192.168.9.2");
+    let send = |netns: &Netns| netns.inside(|| UdpSocket::bind("0.0.0.0:0")?.send_to(b"x", "10.244.2.2:9"));
+    send(&pair.a.netns).unwrap();
+    pair.a.options.encryption = Some(Encryption::default());
+    pair.a.options.pod_ranges = vec!["10.244.0.0/16".parse().unwrap()];
+    pair.a.network = Network::open(pair.a.options.clone()).unwrap();
+    set_keyring(&pair.a, EncryptionMode::Required, Peer::Unknown);
+    pair.a.netns.block_on(async || pair.a.network.confine().await).unwrap();
+    assert_eq!(send(&pair.a.netns).unwrap_err().kind(), ErrorKind::PermissionDenied);
+    pair.a.netns.ask(&pair.a1.addresses[0].to_string(), 80);
+}
+
+/// Runs `nft`. Returns false if it is not installed.
+fn nft(netns: &Netns, script: &str) -> bool {
+    let Ok(output) = netns.inside(|| Command::new("nft").arg(script).output()) else {
+        println!("skipped: there is no nft");
+        return false;
+    };
+    assert!(output.status.success(), "{output:?}");
+    true
+}
+
+#[test]
+fn forwarded_connections_survive_a_change_of_the_mode() {
+    let Some(mut pair) = Pair::new(IPV4) else { return };
+    let [v4, v6] = [0, 1].map(|family| pair.b1.addresses[family]);
+    let node_port = format!(
+        "table inet test {{
+            chain in {{ type nat hook prerouting priority 0; tcp dport 30080 dnat ip to {v4}:80; tcp dport 30080 dnat ip6 to [{v6}]:80; }};
+            chain out {{ type nat hook postrouting priority 0; ct status dnat masquerade fully-random; }};
+        }}"
+    );
+    if !nft(&pair.a.netns, &node_port) {
+        return;
+    }
+    let streams = [IPV4[0], "fd99::1"].map(|node| {
+        let stream = pair.outsider.inside(|| TcpStream::connect((node, 30080))).unwrap();
+        stream.set_read_timeout(Some(3 * DEADLINE)).unwrap();
+        stream
+    });
+    let mut replies = streams.each_ref().map(|stream| BufReader::new(stream).lines().skip(1));
+    let mut echo = || {
+        for (mut stream, replies) in streams.iter().zip(&mut replies) {
+            let line = "x".repeat(20_000);
+            writeln!(stream, "{line}").unwrap();
+            assert_eq!(replies.next().unwrap().unwrap(), line);
+        }
+    };
+    echo();
+    turn_on(&mut pair.a, &pair.nodes, encrypted("b"));
+    turn_on(&mut pair.b, &pair.nodes, encrypted("a"));
+    pair.until_encrypted();
+    echo();
+    for node in [&pair.a, &pair.b] {
+        set_keyring(node, EncryptionMode::Off, Peer::Unknown);
+        until_shown(&node.netns, "link", "engenho-wg", false);
+    }
+    echo();
+}
+
+/// Stands in for the mesh: carries datagrams between a loopback port of each node.
+fn connect_tunnel(pair: &Pair) {
+    let sockets = [(&pair.a, "b"), (&pair.b, "a")].map(|(node, other)| {
+        let socket = node.netns.inside(|| UdpSocket::bind("127.0.0.1:0")).unwrap();
+        socket.connect(("127.0.0.1", Encryption::default().port)).unwrap();
+        let tunnel = MeshTunnel {
+            endpoint: socket.local_addr().unwrap(),
+            is_routable: true,
+            is_translated: false,
+        };
+        node.network.set_mesh_tunnels([(other.to_owned(), tunnel)].into());
+        socket
+    });
+    for ends in [[0, 1], [1, 0]] {
+        let [from, to] = ends.map(|end| sockets[end].try_clone().unwrap());
+        std::thread::spawn(move || {
+            let mut buffer = [0; 2048];
+            loop {
+                let _ = from.recv(&mut buffer).and_then(|length| to.send(&buffer[..length]));
+            }
+        });
+    }
+}
+
+#[test]
+fn path_that_drops_large_packets_is_left_for_the_tunnel_until_it_works() {
+    let Some(pair) = Pair::encrypted(["fd99::1", "fd99::2"]) else {
+        return;
+    };
+    connect_tunnel(&pair);
+    let narrow = "table inet test { chain in { type filter hook input priority 0; \
+                  iifname eth0 udp dport 8473 meta length > 1400 drop; }; }";
+    if !nft(&pair.b.netns, narrow) {
+        return;
+    }
+    let until_tunnelled = |count: usize| {
+        for node in [&pair.a, &pair.b] {
+            let tunnelled = node.netns.block_on(async || node.network.tunnelled_nodes().await);
+            eventually("the peer moves", || match tunnelled.borrow().len() {
+                found if found == count => Ok(()),
+                found => Err(format!("{found} peers are in the tunnel")),
+            });
+        }
+    };
+    pair.a.network.set_suspects(["10.244.2.0/24".parse().unwrap()].into());
+    until_tunnelled(1);
+    pair.pods_talk();
+    nft(&pair.b.netns, "delete table inet test");
+    until_tunnelled(0);
+    pair.pods_talk();
 }
 
 #[test]
