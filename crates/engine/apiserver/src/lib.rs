@@ -32,6 +32,10 @@ mod registry;
 // Admission plugins, policies and webhooks.
 mod admission;
 
+// Limits on users whose rights end at a namespace, and the grants that lift them.
+pub mod grants;
+pub mod tenants;
+
 // Per-kind behaviour.
 #[deprecated(note = "use `engenho_strategy::Strategy`")]
 pub mod kinds;
@@ -82,6 +86,7 @@ pub use context::{extension, heartbeat};
 pub use engenho_admission::{Plugin as AdmissionPlugin, Plugins as AdmissionPlugins, is_restricted_node_label};
 pub use engenho_audit::{Policy as AuditPolicy, chain as audit_chain};
 pub use engenho_podsecurity as pod_security;
+pub use flowcontrol::shares::{Share, Shares, client_of};
 pub use handlers::proxy::passes_through;
 pub use listener::{
     Anonymous, ClientRoots, Connection, FrontProxy, Listener, ListenerDeps, ListenerOptions, Passthrough,

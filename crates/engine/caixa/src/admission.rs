@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use engenho_apimachinery::json::text;
-use engenho_apiserver::Status;
 use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
+use engenho_apiserver::{Status, tenants};
 use http::Method;
 use serde_json::Value;
 
@@ -14,7 +14,7 @@ use crate::GROUP;
 use crate::controller::store;
 use crate::plan::spec::{Caixa, Kind};
 use crate::plan::validate::validate;
-use crate::plan::{Namespace, Network, OwnedKind, plan};
+use crate::plan::{Namespace, Network, OwnedKind, plan, pod_template};
 
 /// Validates writes of the five kinds.
 pub struct Validation;
@@ -69,6 +69,12 @@ impl Admitter for Validation {
                     &format!("its {kind:?} is refused: {}", text(&status["message"])),
                 ));
             }
+        }
+        // The plan above has no pods while a dependency is missing.
+        if let Some(template) =
+            pod_template(&caixa).filter(|new| old.as_ref().and_then(pod_template).as_ref() != Some(new))
+        {
+            tenants::check_template(write, object, &template).await?;
         }
         Ok(TxnExtras::default())
     }

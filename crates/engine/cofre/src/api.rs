@@ -106,7 +106,10 @@ async fn validate_source(write: &Write<'_>, object: &Value) -> Result<(), Status
     let (verb, target, name) =
         match Source::of(object).map_err(|error| write.invalid(object, "spec", &error.to_string()))? {
             Source::Sops { age_key, .. } => ("get", "secrets", age_key.secret),
-            Source::Vault(vault) => ("create", "serviceaccounts/token", vault.service_account_name),
+            Source::Vault(vault) => {
+                engenho_apiserver::tenants::check_account(write, object, &vault.service_account_name).await?;
+                ("create", "serviceaccounts/token", vault.service_account_name)
+            }
             Source::Generate(_) if object::name(object).len() > 200 => {
                 return Err(write.invalid(object, "metadata.name", "must be at most 200 characters"));
             }

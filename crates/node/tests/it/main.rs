@@ -33,6 +33,7 @@ mod reset;
 mod security;
 mod support;
 mod tasks;
+mod tenants;
 mod three;
 mod tickets;
 mod traffic;

@@ -34,7 +34,7 @@ pub use authn::{CertificateError, TokenFileError, TokenTable, identity_from_cert
 pub use compat::authorize_node;
 pub use graph::NodeGraph;
 pub use node::{NODE_RULES_UNKNOWN, authorize_node_for_version, node_name};
-pub use policy::{Policy, SkippedObject};
+pub use policy::{Policy, SHARED_BY, SkippedObject, administration};
 pub use privilege::{EscalationError, RbacWrite, rbac_escalation_allowed, rbac_escalation_question};
 pub use review::{NonResourceRule, ResourceRule, RuleReview};
 pub use rule::PolicyRule;

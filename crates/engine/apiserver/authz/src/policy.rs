@@ -1,11 +1,14 @@
 //! The RBAC authorizer: roles and bindings, compiled for fast evaluation.
 
+mod tenants;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
+pub use self::tenants::{SHARED_BY, administration};
 use crate::RBAC_GROUP;
 use crate::attributes::{Attributes, Decision, Identity};
 use crate::objects::{self, BindingObject, RoleObject, SubjectRef};
@@ -63,6 +66,8 @@ struct Binding {
     role_kind: Symbol,
     role: Symbol,
     subjects: Box<[Subject]>,
+    /// True for a RoleBinding with the annotation [`SHARED_BY`].
+    is_shared: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -143,7 +148,10 @@ impl Policy {
         for value in role_bindings {
             if let Some(binding) = policy.read::<BindingObject>("RoleBinding", value) {
                 let namespace = policy.symbols.intern(&binding.metadata.namespace);
-                let compiled = policy.binding(&binding, &binding.metadata.namespace);
+                let compiled = Binding {
+                    is_shared: value["metadata"]["annotations"].get(SHARED_BY).is_some(),
+                    ..policy.binding(&binding, &binding.metadata.namespace)
+                };
                 policy.bindings.entry(namespace).or_default().add(compiled);
             }
         }
@@ -216,6 +224,7 @@ impl Policy {
                 .iter()
                 .filter_map(|s| self.subject(s, namespace))
                 .collect(),
+            is_shared: false,
         }
     }
 
@@ -405,13 +414,7 @@ impl Policy {
         visitor: &mut dyn FnMut(Visit<'p>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         for (binding, subject) in set.of(caller) {
-            let rules = match self.symbols.text(binding.role_kind) {
-                "ClusterRole" => self.cluster_roles.get(&binding.role),
-                // A ClusterRoleBinding cannot refer to a Role.
-                "Role" if namespace != EMPTY => self.roles.get(&(namespace, binding.role)),
-                _ => None,
-            };
-            let Some(rules) = rules else {
+            let Some(rules) = self.bound_rules(binding, namespace) else {
                 visitor(Visit::Unresolved(self.unresolved(binding)))?;
                 continue;
             };

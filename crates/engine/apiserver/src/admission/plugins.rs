@@ -1,7 +1,7 @@
 //! Mutating and validating admission of one write: built-in plugins, policies, webhooks and ResourceQuota.
 
 use engenho_admission::{AdmissionError, FeatureGates, Lookup, Operation, Plugin, Plugins, Request, quota};
-use engenho_authz::Attributes;
+use engenho_authz::{Attributes, RBAC_GROUP};
 use engenho_catalog::resource::api_version;
 use engenho_catalog::{SchemaType, Subresource};
 use serde_json::{Value, json};
@@ -16,6 +16,7 @@ use crate::context::extension::{Admitter, Write};
 use crate::protocol::status::{Cause, GroupResource, Status};
 use crate::storage::TxnExtras;
 use crate::strategy::fields;
+use crate::{grants, tenants};
 
 /// Field manager of the objects that plugins write.
 const MANAGER: &str = "kube-apiserver";
@@ -269,6 +270,14 @@ impl<'a> Admission<'a> {
         for admitter in self.admitters() {
             admitter.mutate(&self.write(old), object).await?;
         }
+        if let Some(old) =
+            old.filter(|_| self.context.resource.group.is_empty() && *self.context.resource.plural == *"namespaces")
+        {
+            grants::keep_state(object, old);
+        }
+        if self.context.resource.group == RBAC_GROUP && self.context.resource.plural == "rolebindings" {
+            Box::pin(tenants::mutate(self.context, object)).await?;
+        }
         Ok(())
     }
 
@@ -368,9 +377,15 @@ impl<'a> Admission<'a> {
                 return Err(self.refused(AdmissionError::Forbidden { message }, object));
             }
         }
+        let mut extras = TxnExtras::default();
+        if tenants::concerns(self.context) {
+            Box::pin(tenants::validate(self.context, self.subresource, object, old)).await?;
+            if old.is_some() {
+                extras = tenants::remember_tenants(self.context)?;
+            }
+        }
         let options = self.options();
         self.validate_dynamic(object, old, &options).await?;
-        let mut extras = TxnExtras::default();
         for admitter in self.admitters() {
             extras.and(admitter.validate(&self.write(old), object).await?);
         }
@@ -484,7 +499,8 @@ impl<'a> Admission<'a> {
     /// Admits a deletion, and returns the writes to commit with it. Policies, webhooks and extensions run only if
     /// `with_dynamic`.
     pub async fn deletion(&self, old: &Value, options: &Value, with_dynamic: bool) -> Result<TxnExtras, Status> {
-        let (mut nothing, mut extras) = (Value::Null, TxnExtras::default());
+        let mut nothing = Value::Null;
+        let mut extras = tenants::remember_tenants(self.context)?;
         self.plugins(&mut nothing, Some(old))?;
         if !with_dynamic {
             return Ok(extras);

@@ -8,8 +8,11 @@ mod store;
 pub(crate) mod users;
 mod webhook;
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 pub use chain::{AuthorizerChain, ConfigurationFiles};
+use engenho_authz::Policy;
 pub use engenho_authz::{Attributes, Decision, EscalationError, Identity, RbacWrite, RuleReview, Verdict};
 use prometheus::proto::MetricFamily;
 pub(crate) use review::{read_attributes, selector_errors, spec};
@@ -29,6 +32,9 @@ pub trait Authorizer: Send + Sync + 'static {
 
     /// Returns the rules that apply to `identity` in `namespace`, for a SelfSubjectRulesReview.
     fn rules(&self, identity: &Identity, namespace: &str) -> RuleReview;
+
+    /// Returns the roles and bindings of the cluster.
+    fn rbac(&self) -> Arc<Policy>;
 
     /// Checks that writing a role or binding does not escalate the user's privileges.
     async fn check_escalation(&self, write: &RbacWrite<'_>) -> Result<(), EscalationError>;

@@ -253,6 +253,10 @@ impl Authorizer for StoreAuthorizer {
         union.finish()
     }
 
+    fn rbac(&self) -> Arc<Policy> {
+        self.policy()
+    }
+
     async fn check_escalation(&self, write: &RbacWrite<'_>) -> Result<(), EscalationError> {
         let Some(question) = rbac_escalation_question(write)? else {
             return Ok(());

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::base::object::{self, Encoded};
 use crate::base::{random, times};
+use crate::grants;
 use crate::protocol::status::Status;
 use crate::server::ApiServer;
 use crate::storage::{TxnExtras, parse_stored};
@@ -81,6 +82,7 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
         if object["kind"] == "Namespace" && object::name(&object) == "kube-system" && !api.inner.flags.is_standalone {
             object["metadata"]["annotations"][POD_FAILOVER] = "true".into();
             object["metadata"]["annotations"][KEEP_DELETED_CLAIMS] = "24h".into();
+            object["metadata"]["annotations"][grants::STATE] = grants::RECORDED.into();
         }
         complete(api, &mut object);
         let object = with_managed_fields(api, resource, object);

@@ -13,6 +13,7 @@ use crate::context::ServerState;
 use crate::protocol::forbidden;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::status::Status;
+use crate::tenants;
 
 const USER: HeaderName = HeaderName::from_static("impersonate-user");
 const GROUP: HeaderName = HeaderName::from_static("impersonate-group");
@@ -88,6 +89,9 @@ pub(crate) async fn apply(
         plan::add_implied_groups(&mut target, namespace);
         None
     };
+    if constraint.is_none() {
+        Box::pin(tenants::impersonate(server, &identity, &target)).await?;
+    }
     if let Some(audited) = audited.filter(|_| is_constrained || target != identity) {
         audited.impersonated(&target, constraint);
     }

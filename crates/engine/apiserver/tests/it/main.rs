@@ -33,6 +33,7 @@ mod resource_limits;
 mod resource_metrics;
 mod retry;
 mod services;
+mod tenants;
 mod tls_server;
 mod tokens;
 mod versions;

@@ -30,6 +30,11 @@ pub const REVISION: &str = "caixa.engenho.io/revision";
 /// The name of the container and of its port.
 const MAIN: &str = "main";
 
+/// Returns the pod template of a Servico or Binario, if it has a valid one.
+pub fn pod_template(caixa: &Caixa) -> Option<Value> {
+    matches!(caixa.kind, Kind::Servico | Kind::Binario).then(|| workload::template(caixa).ok())?
+}
+
 /// The plan for one object.
 pub struct Plan {
     /// The objects that it should own.

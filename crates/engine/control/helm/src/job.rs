@@ -74,6 +74,21 @@ pub fn sample_pod(chart: Chart<'_>, job: &Value) -> (String, Value) {
     (format!("/api/v1/namespaces/{}/pods", chart.job_namespace()), pod)
 }
 
+/// Returns the pod of a chart that runs as a ServiceAccount of its namespace, as far as its spec decides on privileges.
+pub fn template(chart: Chart<'_>) -> Option<Value> {
+    let run = Run {
+        chart,
+        image: DEFAULT_IMAGE,
+        proxy_env: &[],
+        action: Action::Uninstall,
+        retry: 0,
+        digest: "",
+        serial: 0,
+        api: None,
+    };
+    Some(json!({"spec": run.pod(chart.service_account()?, "inputs", &[], &[])}))
+}
+
 pub struct Run<'a> {
     pub chart: Chart<'a>,
     pub image: &'a str,

@@ -11,6 +11,7 @@ mod device_taints;
 mod event_ttl;
 mod fake;
 mod flowcontrol;
+mod grants;
 mod leases;
 mod namespaces;
 mod nodes;
@@ -33,6 +34,7 @@ use device_taints::DeviceTaintEviction;
 use event_ttl::EventTtl;
 pub use fake::FakeNodes;
 use flowcontrol::FlowControl;
+use grants::Grants;
 use leases::Leases;
 use namespaces::Namespaces;
 use nodes::Nodes;
@@ -141,6 +143,7 @@ impl Controllers {
     pub fn add_held(manager: &mut Manager, settings: &Settings) {
         let deps = &manager.context().deps.clone();
         manager.add_reconciler(Bootstrap::new(deps));
+        manager.add_reconciler(Grants::new(deps));
         if !settings.without_core_controllers {
             manager.add_reconciler(Nodes::new(deps));
         }
@@ -194,6 +197,7 @@ impl Controllers {
     pub fn add(manager: &mut Manager, settings: &Settings) -> Option<Arc<Scheduler>> {
         let context = manager.context().clone();
         manager.add_reconciler(Bootstrap::new(&context.deps));
+        manager.add_reconciler(Grants::new(&context.deps));
         Self::add_after_bootstrap(manager, settings, ClusterAuthenticationTrust::new(&context))
     }
 

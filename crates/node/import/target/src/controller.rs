@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
-use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
+use engenho_apiserver::{Status, grants};
 use engenho_controller_runtime::{ControlError, Key, Manager, Reconciler, Requeue, Watches, times};
 use engenho_store::Store;
 use serde_json::Value;
@@ -46,7 +46,8 @@ pub fn warning(store: Option<&Store>, controllers: &[&str]) -> Option<String> {
         Phase::Finishing => "is finishing, and workloads are about to start".to_owned(),
         Phase::Starting => format!(
             "is finished, but writes that need the admission webhooks behind {} fail until those Services have a ready \
-             pod: check their pods if this lasts",
+             pod: if this lasts, check their pods, and start the workloads that they need with `engenho import finish \
+             --without-webhooks NAMESPACE/NAME`",
             progress.webhooks.join(", ")
         ),
         Phase::Finished => return None,
@@ -68,13 +69,16 @@ impl Import {
             Phase::Stopping => state.progress.phase = Phase::Copying,
             Phase::Finishing if !state.is_completed => {
                 self.for_each_mark(&mut txn, complete).await?;
+                txn.commit().await?;
+                request_grants(server, &mut txn)?;
                 state.is_completed = true;
             }
+            Phase::Finishing if !grants::are_recorded(server)? => return Ok(()),
             Phase::Finishing => {
                 self.for_each_mark(&mut txn, unmark).await?;
+                state.progress.grants = grants::warnings(&grants::listed(&server.storage().client().store));
                 state.finished_unix_ms = server.now_unix_ms();
                 let services = webhooks::services(server, 0)?;
-                state.dependencies = webhooks::dependencies::find(server, &services)?;
                 webhooks::set_awaited(&mut state, services);
             }
             _ => return Ok(()),
@@ -131,6 +135,15 @@ fn complete(server: &Loopback, txn: &mut Transaction<'_>, key: &str, mark: &Mark
     Ok(())
 }
 
+/// Makes the grants controller allow what the imported objects use. The hold lasts until it has done so.
+fn request_grants(server: &Loopback, txn: &mut Transaction<'_>) -> Result<(), Status> {
+    let Some(mut namespace) = server.get(storage_key::KUBE_SYSTEM)? else {
+        return Ok(());
+    };
+    namespace["metadata"]["annotations"][grants::STATE] = grants::PENDING.into();
+    txn.update(storage_key::KUBE_SYSTEM, &namespace)
+}
+
 fn unmark(_: &Loopback, txn: &mut Transaction<'_>, key: &str, mark: &Mark) -> Result<(), Status> {
     txn.delete(&marks::key_of(key), mark.revision);
     Ok(())
@@ -140,7 +153,7 @@ impl Reconciler for Import {
     const NAME: &'static str = "import";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.singleton().key(state::KEY);
+        on.singleton().key(state::KEY).key(storage_key::KUBE_SYSTEM);
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {

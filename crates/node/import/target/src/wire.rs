@@ -74,6 +74,9 @@ pub(crate) struct EndPass {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Finish {
     pub force: bool,
+    /// The workloads that start without the awaited admission webhooks, as `NAMESPACE/NAME`.
+    #[serde(default, rename = "withoutWebhooks")]
+    pub without_webhooks: Vec<String>,
 }
 
 /// The phases of an import, in order.
@@ -117,6 +120,9 @@ pub struct Progress {
     pub orphans: Sample,
     /// The Services of the awaited admission webhooks, as `NAMESPACE/NAME`.
     pub webhooks: Vec<String>,
+    /// The summary of the grants that the finish wrote.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub grants: Vec<String>,
 }
 
 /// A number of objects, with the names of the first few.

@@ -8,13 +8,13 @@ use engenho_features::Feature;
 use http::{Request, Response, StatusCode};
 use serde_json::Value;
 
-use crate::admission;
 use crate::context::Context;
 use crate::handlers::proxy;
 use crate::outbound::reverse_proxy::{ProxyError, ProxyRequest};
 use crate::protocol::body::{self, Body};
 use crate::protocol::status::Status;
 use crate::storage::parse_stored;
+use crate::{admission, tenants};
 
 /// Maximum size of a kubelet's error response that is relayed.
 const ERROR_BYTES_MAX: usize = 50_000;
@@ -41,6 +41,7 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
     };
     let pod: Value = parse_stored(&stored.bytes)?;
     if subresource.connect {
+        Box::pin(tenants::connect(context, &pod)).await?;
         admission::connect(context, subresource, "").await?;
     }
     let path = plan::location(&pod, &info.subresource, &info.query)?;
@@ -58,8 +59,7 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
         let labels = [info.subresource.as_str(), "proxied_to_kubelet"];
         server.metrics.streams.with_label_values(&labels).inc();
     }
-    let permit = server.watches.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| Status::too_many_requests())?;
+    let permit = server.open_stream(&context.identity)?;
     let mut request = context.take_request();
     let mut handshake = None;
     if is_log {

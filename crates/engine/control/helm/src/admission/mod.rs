@@ -5,13 +5,14 @@ mod releases;
 use async_trait::async_trait;
 use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
-use engenho_apiserver::{Attributes, Status, object};
+use engenho_apiserver::{Attributes, Status, object, tenants};
 use revoada_core::format;
 use serde_json::Value;
 
 use crate::api::{self, APPROVE, CHARTS, CONFIGS, Chart, GROUP, MANAGED_BY, RERUN, SERVICE_ACCOUNT, SYSTEM, UNMANAGED};
 use crate::approval::{self, Approval};
 use crate::inputs::{self, Reference};
+use crate::job;
 
 /// User of the leader's controllers. They write Secrets for tenants, so they approve nothing.
 const CONTROLLERS: &str = "system:engenho:control";
@@ -57,6 +58,7 @@ impl Admitter for Admission {
         }
         if write.resource().group.is_empty() {
             releases::check_record(write, new).await?;
+            check_input(write, new).await?;
             return approve_data(write, new).await;
         }
         if self.0() < format::APPLICATION {
@@ -182,6 +184,9 @@ async fn admit(write: &Write<'_>, new: &Value) -> Result<TxnExtras, Status> {
     if !by_admin {
         check_tenant(write, new, chart).await?;
     }
+    if let Some(template) = job::template(Chart(chart)).filter(|_| is_edited || differs(APPROVE)) {
+        tenants::check_template(write, new, &template).await?;
+    }
     if is_edited && is_chart {
         check_chart(write, Chart(new))?;
     } else if is_edited && key.name.len() > api::NAME_BYTES_MAX {
@@ -252,6 +257,28 @@ async fn admit_deletion(write: &Write<'_>, old: &Value) -> Result<TxnExtras, Sta
         ..Approval::decode(&secret)
     };
     approval.write(&server, &key, secret)
+}
+
+/// Refuses a tenant's change of a Secret or ConfigMap that a chart reads, if she could not have written that chart.
+async fn check_input(write: &Write<'_>, new: &Value) -> Result<(), Status> {
+    if write.old.is_some_and(|old| old["data"] == new["data"]) {
+        return Ok(());
+    }
+    let server = write.server();
+    let input = (&*write.resource().plural, object::name(new));
+    let is_in = |object: &Value| inputs::references(&object["spec"]).any(|it| (it.plural, it.name) == input);
+    let mut templates = Vec::new();
+    for chart in server.list(&format!("{CHARTS}{}/", object::namespace(new)))? {
+        let chart = chart?;
+        if let Some(template) = job::template(Chart(&chart)) {
+            let config = server.get(&format!("{CONFIGS}{}", api::key_of(&chart)))?;
+            templates.extend((is_in(&chart) || config.as_ref().is_some_and(is_in)).then_some(template));
+        }
+    }
+    for template in &templates {
+        tenants::check_template(write, new, template).await?;
+    }
+    Ok(())
 }
 
 /// Approves the keys that an administrator changes in a Secret or ConfigMap.

@@ -169,6 +169,55 @@ async fn tenant_runs_helm_as_a_service_account_of_the_namespace() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tenant_cannot_steer_a_job_that_leaves_the_namespace() {
+    let cluster = Cluster::new().await;
+    let recorded = annotated(engenho_apiserver::grants::STATE, engenho_apiserver::grants::RECORDED);
+    cluster.send("PATCH", "/api/v1/namespaces/kube-system", recorded).await;
+    let tenant = cluster.tenant("ann", &["*"]).await;
+    let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);
+    let role = json!({"metadata": {"name": "reader"}, "rules": rules});
+    let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
+    cluster.send("POST", roles, role).await;
+    let binding = json!({
+        "metadata": {"name": "reader"},
+        "roleRef": {"kind": "ClusterRole", "name": "reader"},
+        "subjects": [{"kind": "ServiceAccount", "namespace": "shop", "name": "reader"}],
+    });
+    cluster.send("POST", job::BINDINGS, binding).await;
+    let run_as = |account: &str, spec: Value| {
+        let mut chart = chart(spec);
+        chart["metadata"]["annotations"] = json!({api::SERVICE_ACCOUNT: account});
+        chart
+    };
+    let sysctl = json!({"sysctls": [{"name": "kernel.msgmax", "value": "1"}]});
+    for (account, spec, reason) in [
+        ("own", json!({"bootstrap": true}), "hostNetwork=true"),
+        (
+            "own",
+            json!({"securityContext": {"privileged": true}}),
+            "privileged=true",
+        ),
+        ("own", json!({"podSecurityContext": sysctl}), "kernel.msgmax"),
+        ("reader", json!({}), "the ServiceAccount reader"),
+    ] {
+        let error = tenant.create(CHARTS, &run_as(account, spec)).await.unwrap_err();
+        assert!(error.is_forbidden() && error.to_string().contains(reason), "{error}");
+    }
+
+    let values = json!({"valuesSecrets": [{"name": "values", "keys": ["a"]}]});
+    cluster.send("POST", CHARTS, run_as("reader", values)).await;
+    let secret = |name: &str| json!({"metadata": {"name": name}, "stringData": {"a": "b: c"}});
+    for (path, object) in [
+        (CONFIGS, manifest("HelmChartConfig", json!({}))),
+        (SECRETS, secret("values")),
+    ] {
+        let error = tenant.create(path, &object).await.unwrap_err();
+        assert!(error.to_string().contains("the ServiceAccount reader"), "{error}");
+    }
+    tenant.create(SECRETS, &secret("other")).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn imported_chart_runs_nothing_before_its_approval() {
     for is_approved in [false, true] {
         let cluster = Cluster::new().await;

@@ -61,7 +61,7 @@ fn volume(phase: &str) -> Value {
 async fn objects_keep_their_identity_and_a_repeated_batch_writes_nothing() {
     let target = Target::begun().await;
     let own = json!({"engenho.io/first-storage-class": "x", "engenho.io/pod-failover": "true",
-                     "storage.engenho.io/keep-deleted-claims": "7d"});
+                     "storage.engenho.io/keep-deleted-claims": "7d", "engenho.io/grants": "recorded"});
     let note = json!({"metadata": {"annotations": own}});
     target
         .world
@@ -304,7 +304,7 @@ async fn finish_starts_pods_and_loses_nothing_to_an_unreadable_or_missing_owner(
     assert_eq!(target.stored("core/pods/default/bare")["spec"]["nodeName"], Value::Null);
     assert_contains(&target.warning(), "an import from https://old.test is waiting");
 
-    target.client.finish(false).await.unwrap();
+    target.client.finish(false, &[]).await.unwrap();
     assert_eq!(target.stored("core/pods/default/bare")["spec"]["nodeName"], "n7");
     target.restart_controllers().await;
     assert_eq!(
@@ -370,4 +370,32 @@ async fn local_volume_is_pending_until_the_finish() {
         assert_eq!(volume["metadata"]["annotations"]["engenho.io/import-pending"], expected);
         target.finish().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn finish_grants_what_tenants_use_before_it_releases_the_controllers() {
+    let mut target = Target::begun().await;
+    let rbac = "rbac.authorization.k8s.io";
+    let binding = json!({
+        "roleRef": {"apiGroup": rbac, "kind": "ClusterRole", "name": "edit"},
+        "subjects": [{"apiGroup": rbac, "kind": "User", "name": "ann"}],
+    });
+    let mut spec = pod_spec();
+    spec["hostPID"] = true.into();
+    let mut objects = Vec::new();
+    for name in ["team", "system"] {
+        objects.push(core("Namespace", name));
+        objects.push(object("v1", "Pod", &format!("{name}/agent"), json!({"spec": spec})));
+    }
+    objects.push(object(&format!("{rbac}/v1"), "RoleBinding", "team/ann", binding));
+    target.copy(&objects).await;
+    target.finish().await;
+    let progress = state::State::require(&target.world.store.store).unwrap().progress;
+    let label = "pod-security.kubernetes.io/enforce";
+    let line = format!("granted to namespace team: {label}=privileged, for pods/agent");
+    assert_eq!(progress.grants[0], line);
+    assert_contains(&progress.grants[1], "(1 in all)");
+    let labels = |name: &str| target.stored(&format!("core/namespaces/{name}"))["metadata"]["labels"].take();
+    assert_eq!(labels("team")[label], "privileged");
+    assert_eq!(labels("system")[label], Value::Null);
 }

@@ -1,0 +1,185 @@
+//! The ways in which an object leads out of its namespace, and the refusals that name their grants.
+
+use engenho_apimachinery::json::{fields, items, text};
+use engenho_authz::{Identity, Policy};
+use engenho_features::KubernetesVersion;
+use engenho_podsecurity::{Config, Level, LevelVersion, evaluate_at};
+use serde_json::Value;
+
+use crate::base::object;
+
+/// The label of a Namespace that lifts all limits with the value `privileged`.
+pub const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+/// The annotation of a Namespace that lists the privileged ServiceAccounts that its tenants may use.
+pub const ACCOUNTS: &str = "engenho.io/tenant-service-accounts";
+/// The annotation of a Namespace that had tenants. They may still hold tokens of its ServiceAccounts.
+pub const HAD_TENANTS: &str = "engenho.io/had-tenants";
+/// The labels and annotations of a Namespace that its tenants must not change, by a part of their keys.
+const GRANTS: [&str; 3] = [ENFORCE, "engenho.io/", "resource.kubernetes.io/admin-access"];
+/// The annotation of a pod template that `kubectl rollout restart` sets.
+const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+
+/// The built-in kinds that are or become pods: the group, the plural, and the JSON pointer of the pod or its template.
+pub const POD_KINDS: [(&str, &str, &str); 10] = [
+    ("", "pods", ""),
+    ("", "podtemplates", "/template"),
+    ("", "replicationcontrollers", "/spec/template"),
+    ("apps", "controllerrevisions", "/data/spec/template"),
+    ("apps", "daemonsets", "/spec/template"),
+    ("apps", "deployments", "/spec/template"),
+    ("apps", "replicasets", "/spec/template"),
+    ("apps", "statefulsets", "/spec/template"),
+    ("batch", "cronjobs", "/spec/jobTemplate/spec/template"),
+    ("batch", "jobs", "/spec/template"),
+];
+
+/// A way out of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reach {
+    /// A pod that exceeds this level, with its violations.
+    Host(LevelVersion, String),
+    /// A ServiceAccount, with a binding that gives it more than the user has outside the namespace.
+    Account(String, String),
+}
+
+/// The limits on one user in one namespace.
+pub struct Limits<'a> {
+    pub version: KubernetesVersion,
+    pub config: &'a Config,
+    pub rbac: &'a Policy,
+    pub namespace: &'a Value,
+    pub user: &'a Identity,
+}
+
+impl Limits<'_> {
+    /// Returns whether an administrator has lifted the limits.
+    pub fn are_lifted(&self) -> bool {
+        let exemptions = &self.config.exemptions;
+        object::label(self.namespace, ENFORCE) == Some("privileged")
+            || exemptions
+                .namespaces
+                .iter()
+                .any(|it| it == object::name(self.namespace))
+            || exemptions.usernames.contains(&self.user.user)
+    }
+
+    /// Returns the level that Pod Security enforces on all users.
+    pub fn enforced(&self) -> LevelVersion {
+        let labels = &self.namespace["metadata"]["labels"];
+        let (policy, _) = engenho_podsecurity::Policy::from_labels_over(labels, &self.config.defaults);
+        policy.enforce
+    }
+
+    /// Returns the way out through a pod or pod template.
+    pub fn of_pod(&self, pod: &Value) -> Option<Reach> {
+        self.of_host(pod).or_else(|| self.of_account(account_of(pod)))
+    }
+
+    pub fn of_host(&self, pod: &Value) -> Option<Reach> {
+        let class = text(&pod["spec"]["runtimeClassName"]);
+        if self.config.exemptions.runtime_classes.iter().any(|it| it == class) {
+            return None;
+        }
+        let baseline = LevelVersion {
+            level: Level::Baseline,
+            ..self.enforced()
+        };
+        let violations = evaluate_at(self.version, baseline, &pod["metadata"], &pod["spec"]);
+        (!violations.is_empty()).then(|| Reach::Host(baseline, violations.details()))
+    }
+
+    pub fn of_account(&self, account: &str) -> Option<Reach> {
+        if granted_accounts(self.namespace).any(|granted| granted == account) {
+            return None;
+        }
+        let binding = self
+            .rbac
+            .right_beyond(object::name(self.namespace), account, self.user)?;
+        Some(Reach::Account(account.to_owned(), binding))
+    }
+
+    /// Returns the text that follows `is forbidden: `.
+    pub fn refusal(&self, reach: &Reach) -> String {
+        let namespace = object::name(self.namespace);
+        let limit = format!("the rights of {} end at the namespace {namespace}", self.user.user);
+        let label = format!("`kubectl label --overwrite namespace {namespace} {ENFORCE}=privileged`");
+        match reach {
+            Reach::Host(level, violations) => format!(
+                "violates PodSecurity \"{level}\": {violations}; {limit}; ask an administrator to allow more with {label}"
+            ),
+            Reach::Account(account, binding) => {
+                let list = Vec::from_iter(granted_accounts(self.namespace).chain([account.as_str()])).join(",");
+                format!(
+                    "the ServiceAccount {account} has rights in other namespaces through {binding}; {limit}; ask an \
+                     administrator to allow it with `kubectl annotate --overwrite namespace {namespace} {ACCOUNTS}={list}`, \
+                     or everything with {label}"
+                )
+            }
+        }
+    }
+}
+
+pub fn granted_accounts(namespace: &Value) -> impl Iterator<Item = &str> {
+    let list = object::annotation(namespace, ACCOUNTS).unwrap_or_default();
+    list.split(',').map(str::trim).filter(|name| !name.is_empty())
+}
+
+/// Returns whether an object only keeps an earlier revision of a workload.
+pub fn is_history(plural: &str, stored: &Value) -> bool {
+    let is_owned = !object::owner_references(stored).is_empty();
+    plural == "controllerrevisions" || (plural == "replicasets" && is_owned && stored["spec"]["replicas"] == 0)
+}
+
+/// Returns the ServiceAccount of a pod or pod template.
+pub fn account_of(pod: &Value) -> &str {
+    let names = ["serviceAccountName", "serviceAccount"].map(|field| text(&pod["spec"][field]));
+    names.into_iter().find(|name| !name.is_empty()).unwrap_or("default")
+}
+
+/// Returns the ServiceAccount whose token the token controller puts into this Secret.
+pub fn token_account(secret: &Value) -> Option<&str> {
+    object::annotation(secret, "kubernetes.io/service-account.name")
+        .filter(|_| secret["type"] == "kubernetes.io/service-account-token")
+}
+
+/// Returns whether two pods or pod templates run the same. Annotations count, because a backup hook is one.
+pub fn runs_the_same(new: &Value, old: &Value) -> bool {
+    let is_in = |one: &Value, other: &Value| {
+        fields(&one["metadata"]["annotations"])
+            .all(|(key, value)| key == RESTARTED_AT || other["metadata"]["annotations"][key] == *value)
+    };
+    new["spec"] == old["spec"] && is_in(new, old) && is_in(old, new)
+}
+
+/// Returns whether a pod's spec, or a part of it, mounts this ConfigMap or Secret or has it in an environment.
+pub fn reads(part: &Value, plural: &str, name: &str) -> bool {
+    let references: [&str; 3] = match plural {
+        "secrets" => ["secret", "secretRef", "secretKeyRef"],
+        _ => ["configMap", "configMapRef", "configMapKeyRef"],
+    };
+    items(part).iter().any(|item| reads(item, plural, name))
+        || fields(part).any(|(field, value)| {
+            let is_named = value["name"] == name || value["secretName"] == name;
+            (is_named && references.contains(&field.as_str())) || reads(value, plural, name)
+        })
+}
+
+/// Returns a label or annotation of a Namespace that is a grant, and differs.
+pub fn changed_grant<'a>(new: &'a Value, old: &'a Value) -> Option<&'a str> {
+    ["labels", "annotations"].into_iter().find_map(|field| {
+        let new = &new["metadata"][field];
+        let old = &old["metadata"][field];
+        let mut keys = fields(new).chain(fields(old)).map(|(key, _)| key.as_str());
+        keys.find(|&key| new[key] != old[key] && GRANTS.iter().any(|grant| key.contains(grant)))
+    })
+}
+
+/// Returns whether a RoleBinding may name a ServiceAccount of another namespace.
+pub fn names_other_accounts(binding: &Value, namespace: &str) -> bool {
+    items(&binding["subjects"])
+        .iter()
+        .any(|subject| match text(&subject["kind"]) {
+            "ServiceAccount" => !["", namespace].contains(&text(&subject["namespace"])),
+            _ => text(&subject["name"]).starts_with("system:serviceaccount"),
+        })
+}

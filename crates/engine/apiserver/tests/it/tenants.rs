@@ -1,0 +1,271 @@
+//! Who is a tenant, which ServiceAccounts are privileged, and the grants of an upgrade.
+
+use engenho_apiserver::{Identity, grants, tenants};
+use engenho_authz::service_account_identity;
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+
+use crate::it::harness::{World, admin, request};
+
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+const LABEL: &str = "pod-security.kubernetes.io/enforce";
+const ACCOUNTS: &str = "engenho.io/tenant-service-accounts";
+const SYSTEM: &str = "/api/v1/namespaces/kube-system";
+
+fn user(name: &str) -> Identity {
+    Identity {
+        user: name.into(),
+        groups: vec!["system:authenticated".into()],
+        ..Identity::default()
+    }
+}
+
+fn account(namespace: &str, name: &str) -> Identity {
+    service_account_identity(namespace, name, "")
+}
+
+fn template(mut spec: Value) -> Value {
+    spec["containers"] = json!([{"name": "c", "image": "x"}]);
+    json!({"metadata": {"labels": {"app": "a"}}, "spec": spec})
+}
+
+fn on_host() -> Value {
+    json!({"volumes": [{"name": "host", "hostPath": {"path": "/"}}]})
+}
+
+impl World {
+    /// Returns a cluster with these namespaces. The user `ann` has `admin` in the first.
+    async fn with_tenant(namespaces: &[&str]) -> Self {
+        let world = Self::new().await;
+        let root = admin();
+        for name in namespaces {
+            let namespace = json!({"metadata": {"name": name}});
+            world.must(&root, "POST", "/api/v1/namespaces", namespace).await;
+            for account in ["default", "bot"] {
+                let path = format!("/api/v1/namespaces/{name}/serviceaccounts");
+                world
+                    .must(&root, "POST", &path, json!({"metadata": {"name": account}}))
+                    .await;
+            }
+        }
+        let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["create"]}]);
+        let role = json!({"metadata": {"name": "spawn"}, "rules": rules});
+        world.must(&root, "POST", &format!("{RBAC}/clusterroles"), role).await;
+        world.bind(&root, namespaces[0], "admin", &user("ann")).await;
+        world
+    }
+
+    async fn ask(&self, user: &Identity, method: &str, path: &str, body: Value) -> (u16, Value) {
+        let kind = match method {
+            "PATCH" => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let mut request = request(method, path, kind, Some(body).filter(|body| !body.is_null()));
+        request.extensions_mut().insert(user.clone());
+        let response = self.send(request).await;
+        let code = response.status().as_u16();
+        let bytes = response.into_body().collect().await.unwrap().to_bytes();
+        (code, serde_json::from_slice(&bytes).unwrap())
+    }
+
+    async fn must(&self, user: &Identity, method: &str, path: &str, body: Value) -> Value {
+        let (code, response) = self.ask(user, method, path, body).await;
+        assert!(code < 300, "{response}");
+        response
+    }
+
+    /// Binds a ClusterRole in a namespace, or in all if that is empty. Returns the binding's path.
+    async fn bind(&self, writer: &Identity, namespace: &str, role: &str, subject: &Identity) -> String {
+        let path = match namespace {
+            "" => format!("{RBAC}/clusterrolebindings"),
+            _ => format!("{RBAC}/namespaces/{namespace}/rolebindings"),
+        };
+        let subject = match engenho_authz::authn::service_account_of(&subject.user) {
+            Some((namespace, name)) => json!({"kind": "ServiceAccount", "namespace": namespace, "name": name}),
+            None => json!({"kind": "User", "name": subject.user}),
+        };
+        let role = json!({"kind": "ClusterRole", "name": role});
+        let binding = json!({"metadata": {"generateName": "b-"}, "roleRef": role, "subjects": [subject]});
+        let created = self.must(writer, "POST", &path, binding).await;
+        format!("{path}/{}", created["metadata"]["name"].as_str().unwrap())
+    }
+
+    /// Returns whether a user can create a pod. A refusal must name the label.
+    async fn admits(&self, user: &Identity, namespace: &str, spec: Value) -> bool {
+        let mut pod = template(spec);
+        pod["metadata"]["generateName"] = "p-".into();
+        let path = format!("/api/v1/namespaces/{namespace}/pods");
+        let (code, response) = self.ask(user, "POST", &path, pod).await;
+        assert!(
+            code == 201 || (code == 403 && response.to_string().contains(LABEL)),
+            "{response}"
+        );
+        code == 201
+    }
+
+    async fn set(&self, namespace: &str, field: &str, key: &str, value: &str) {
+        let patch = json!({"metadata": {field: {key: value}}});
+        self.must(&admin(), "PATCH", &format!("/api/v1/namespaces/{namespace}"), patch)
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn administrators_and_controllers_are_not_limited() {
+    let world = World::with_tenant(&["team"]).await;
+    world.bind(&admin(), "", "view", &user("ann")).await;
+    assert!(!world.admits(&user("ann"), "team", on_host()).await);
+    assert!(world.admits(&user("ann"), "team", json!({})).await);
+
+    world.bind(&admin(), "", "edit", &user("bob")).await;
+    world.bind(&admin(), "", "spawn", &account("team", "bot")).await;
+    let controller = account("kube-system", "replicaset-controller");
+    for trusted in [admin(), user("bob"), account("team", "bot"), controller] {
+        assert!(world.admits(&trusted, "team", on_host()).await, "{trusted:?}");
+    }
+}
+
+#[tokio::test]
+async fn operator_with_only_a_role_is_limited_once_a_tenant_can_use_it() {
+    let world = World::with_tenant(&["team", "hub", "jobs"]).await;
+    let operator = account("hub", "bot");
+    for namespace in ["team", "hub", "jobs"] {
+        world.bind(&admin(), namespace, "spawn", &operator).await;
+    }
+    world.bind(&admin(), "hub", "view", &user("reader")).await;
+    world.bind(&admin(), "hub", "edit", &user("root")).await;
+    world.bind(&admin(), "", "cluster-admin", &user("root")).await;
+    assert!(world.admits(&operator, "hub", on_host()).await);
+    assert!(world.admits(&operator, "jobs", on_host()).await);
+    assert!(!world.admits(&operator, "team", on_host()).await);
+
+    world.bind(&admin(), "hub", "spawn", &user("bob")).await;
+    assert!(!world.admits(&operator, "hub", on_host()).await);
+    assert!(!world.admits(&operator, "jobs", on_host()).await);
+}
+
+#[tokio::test]
+async fn service_account_with_edit_is_a_tenant() {
+    let world = World::with_tenant(&["team", "ci"]).await;
+    for deployer in [account("ci", "bot"), account("kube-system", "deployer")] {
+        world.bind(&admin(), "ci", "edit", &deployer).await;
+        assert!(!world.admits(&deployer, "ci", on_host()).await);
+    }
+}
+
+#[tokio::test]
+async fn tenant_who_gives_up_her_role_leaves_no_operator() {
+    for method in ["DELETE", "PATCH"] {
+        let world = World::with_tenant(&["team", "shop"]).await;
+        let own = world.bind(&admin(), "shop", "admin", &user("ann")).await;
+        world.bind(&user("ann"), "shop", "spawn", &account("shop", "bot")).await;
+        let body = (method == "PATCH").then(|| json!({"subjects": []}));
+        world.must(&user("ann"), method, &own, body.unwrap_or_default()).await;
+        assert!(!world.admits(&account("shop", "bot"), "shop", on_host()).await);
+    }
+}
+
+#[tokio::test]
+async fn service_account_is_privileged_by_rights_that_the_tenant_lacks_elsewhere() {
+    let world = World::with_tenant(&["team", "shop"]).await;
+    let ann = user("ann");
+    let bot = account("team", "bot");
+    let as_bot = || json!({"serviceAccountName": "bot"});
+    world.bind(&admin(), "team", "admin", &bot).await;
+    assert!(world.admits(&ann, "team", as_bot()).await);
+
+    world.bind(&admin(), "", "view", &bot).await;
+    assert!(!world.admits(&ann, "team", as_bot()).await);
+    world.bind(&admin(), "", "view", &ann).await;
+    assert!(world.admits(&ann, "team", as_bot()).await);
+
+    // Another tenant shares his namespace with it, which locks nobody out.
+    world.bind(&admin(), "shop", "admin", &user("bob")).await;
+    world.bind(&user("bob"), "shop", "edit", &bot).await;
+    assert!(world.admits(&ann, "team", as_bot()).await);
+    world.bind(&admin(), "shop", "edit", &bot).await;
+    assert!(!world.admits(&ann, "team", as_bot()).await);
+
+    world.set("team", "annotations", ACCOUNTS, "other, bot").await;
+    assert!(world.admits(&ann, "team", as_bot()).await);
+    assert!(!world.admits(&ann, "team", on_host()).await);
+}
+
+#[tokio::test]
+async fn tenant_may_scale_restart_and_delete_a_privileged_workload() {
+    let world = World::with_tenant(&["team"]).await;
+    let ann = user("ann");
+    let deployments = "/apis/apps/v1/namespaces/team/deployments";
+    let spec = json!({"selector": {"matchLabels": {"app": "a"}}, "template": template(on_host())});
+    let deployment = json!({"metadata": {"name": "d"}, "spec": spec});
+    world.must(&admin(), "POST", deployments, deployment).await;
+    let path = format!("{deployments}/d");
+    let annotated = |key: &str| json!({"spec": {"template": {"metadata": {"annotations": {key: "now"}}}}});
+    assert_eq!(world.ask(&ann, "PATCH", &path, annotated("other")).await.0, 403);
+    world
+        .must(&ann, "PATCH", &path, annotated("kubectl.kubernetes.io/restartedAt"))
+        .await;
+    world.must(&ann, "PATCH", &path, json!({"spec": {"replicas": 2}})).await;
+    // The workload has this name in other fields only.
+    let unread = json!({"metadata": {"name": "host"}, "data": {"a": "b"}});
+    world
+        .must(&ann, "POST", "/api/v1/namespaces/team/configmaps", unread)
+        .await;
+    world.must(&ann, "DELETE", &path, Value::Null).await;
+}
+
+#[tokio::test]
+async fn upgrade_grants_what_tenants_use_and_nothing_else() {
+    let world = World::with_tenant(&["team", "shop", "idle", "strict", "system"]).await;
+    let ann = user("ann");
+    world
+        .set("kube-system", "annotations", grants::STATE, grants::PENDING)
+        .await;
+    for namespace in ["shop", "idle", "strict"] {
+        world.bind(&admin(), namespace, "edit", &ann).await;
+    }
+    world.bind(&admin(), "", "view", &account("shop", "bot")).await;
+    let as_bot = || json!({"serviceAccountName": "bot"});
+    assert!(world.admits(&ann, "team", on_host()).await);
+    assert!(world.admits(&ann, "shop", as_bot()).await);
+    assert!(world.admits(&ann, "strict", on_host()).await);
+    world.set("strict", "labels", LABEL, "baseline").await;
+    assert!(world.admits(&admin(), "system", on_host()).await);
+
+    let server = world.api.loopback();
+    let missing = tenants::missing_grants(&server).unwrap();
+    assert_eq!(missing.len(), 2, "{missing:?}");
+    // The first leader gets only as far as one grant.
+    grants::record(&server, &missing[..1], 1).await.unwrap();
+    let rest = tenants::missing_grants(&server).unwrap();
+    assert_eq!(rest, missing[1..]);
+    grants::record(&server, &rest, 1).await.unwrap();
+
+    let lines = grants::listed(&world.store);
+    assert!(
+        lines[0].starts_with(&format!("namespace shop: {ACCOUNTS}=bot, for pods/p-")),
+        "{lines:?}"
+    );
+    assert!(
+        lines[1].starts_with(&format!("namespace team: {LABEL}=privileged, for pods/p-")),
+        "{lines:?}"
+    );
+    assert_eq!(grants::warnings(&lines).len(), 3);
+    assert!(world.admits(&ann, "team", on_host()).await);
+    assert!(world.admits(&ann, "shop", as_bot()).await);
+    for namespace in ["shop", "idle"] {
+        assert!(!world.admits(&ann, namespace, on_host()).await);
+    }
+    let list = format!("{SYSTEM}/configmaps/engenho-grants");
+    world.must(&admin(), "DELETE", &list, Value::Null).await;
+    assert_eq!(grants::listed(&world.store), [""; 0]);
+}
+
+#[tokio::test]
+async fn replacing_kube_system_keeps_the_limits() {
+    let world = World::with_tenant(&["team"]).await;
+    world
+        .must(&admin(), "PUT", SYSTEM, json!({"metadata": {"name": "kube-system"}}))
+        .await;
+    assert!(!world.admits(&user("ann"), "team", on_host()).await);
+}
