@@ -22,6 +22,7 @@ use crate::proxy::route::Presented;
 use crate::proxy::{self, Client, Worker};
 use crate::proxy_protocol;
 use crate::tables::Tables;
+use crate::tables::owners::OwnedHost;
 use crate::tables::route::Route;
 use crate::tcp::{allow_stall, configure, connect};
 
@@ -180,7 +181,9 @@ pub async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(By
 /// Returns the route of a TLS, TCP or UDP listener, and the key of one of its backends.
 pub fn select(tables: &Tables, listener: &Key, server_name: &str) -> Option<(Arc<Route>, Option<Key>)> {
     let mut hosts = tables.routes.get(listener)?.lookup(server_name, false);
-    let route = hosts.find_map(|paths| paths.oldest.as_ref())?;
+    let owned = OwnedHost::find(tables, server_name);
+    let is_admitted = |route: &&Arc<Route>| owned.as_ref().is_none_or(|owned| owned.admits(route));
+    let route = hosts.find_map(|paths| paths.oldest.as_ref().filter(is_admitted))?;
     let key = route.rules.first().and_then(|rule| rule.pick()?.key.as_ref());
     route.stats.connection();
     Some((Arc::clone(route), key.cloned()))

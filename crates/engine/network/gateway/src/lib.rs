@@ -16,6 +16,7 @@
 //! | the choice of endpoints, by the ranks that the member sends | `attempts.rs`, `avoided.rs` |
 //! | detection of dead endpoints | `liveness.rs` |
 //! | the hashes of htpasswd files | `password/` |
+//! | per-client queues for logins | `fairness.rs` |
 //! | UDP routes | `udp.rs` |
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -25,6 +26,7 @@ mod compat;
 mod connection;
 mod control;
 mod draining;
+mod fairness;
 mod hash;
 #[cfg(test)]
 mod ingress_tests;

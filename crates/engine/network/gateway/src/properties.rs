@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_gateway_config::{Delta, KeyPair, OWNED_LISTENER, VALIDATION_LISTENER, owner_listener};
+use engenho_gateway_config::{Delta, KeyPair, OWNED_LISTENER, VALIDATION_LISTENER, guest_listener, owner_listener};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -88,6 +88,38 @@ fn on_a_gateway_only_routes_with_the_owners_rights_answer_validation_paths() {
             expected.map(|namespace| format!("HTTPRoute/{namespace}/r")),
             "{host} {path}"
         );
+    }
+}
+
+#[test]
+fn wider_route_gets_an_owned_host_only_if_that_is_shared_with_it() {
+    let owned = json!([
+        {"listener": OWNED_LISTENER, "hostnames": ["bank.example", "*.bank.test", "team.test", "all.test"]},
+        {"listener": guest_listener("team"), "hostnames": ["team.test"]},
+        {"listener": guest_listener("*"), "hostnames": ["all.test"]},
+    ]);
+    let hosts = ["bank.example", "www.bank.test", "team.test", "all.test", "free.test"];
+    for (namespace, owners, expected) in [
+        ("bank", "owned/bank", [true; 5]),
+        ("team", "owned/bank", [false, false, true, true, true]),
+        ("other", "owned/bank", [false, false, false, true, true]),
+        // A leader of 0.4.0 names no owner.
+        ("other", "owned", [true; 5]),
+    ] {
+        let name = format!("HTTPRoute/{namespace}/r");
+        let changes = json!({
+            "r": {"route": {"name": name, "attachments": [{"listener": "l"}], "rules": [prefix("/")]}},
+            "owners": {"route": {"name": owners, "attachments": owned}},
+        });
+        let delta: Delta = serde_json::from_value(json!({"changes": changes})).unwrap();
+        let tables = crate::tables::Compiler::default().apply(delta.clone());
+        let relayed = hosts.map(|host| crate::connection::select(&tables, &"l".into(), host).is_some());
+        assert_eq!(relayed, expected, "TLS of {namespace}");
+        let router = Router::new(delta);
+        for is_ingress in [false, true] {
+            let served = hosts.map(|host| router.route("l", is_ingress, host, "/").is_ok());
+            assert_eq!(served, expected, "{namespace}");
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
+use crate::fairness::LoginQueues;
 use crate::limits::Connections;
 use crate::stats::RouteCounters;
 use crate::tables::Tables;
@@ -18,6 +19,7 @@ pub struct Shared {
     pub avoided: Arc<Avoided>,
     pub access_log: ArcSwapOption<AccessLog>,
     pub connections: Arc<Connections>,
+    pub logins: LoginQueues,
     /// The counters of requests that matched no route.
     pub unrouted: RouteCounters,
     /// Cancelled when connections should close after their current requests.

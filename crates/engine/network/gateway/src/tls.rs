@@ -19,6 +19,7 @@ use rustls::{
     SignatureScheme,
 };
 use x509_parser::extensions::GeneralName;
+use x509_parser::time::ASN1Time;
 
 use crate::unverified::{AnyServer, ListedP521};
 
@@ -253,6 +254,24 @@ impl ClientCertVerifier for AnyClient {
     }
 }
 
+/// Returns whether a handshake has failed because of the server's certificate.
+pub fn is_untrusted(error: &std::io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
+    matches!(cause, Some(Error::InvalidCertificate(_)))
+}
+
+/// Returns whether a certificate is itself among the trusted ones, and has not expired. webpki refuses a server's
+/// certificate that is marked as a CA, as most self-signed ones are.
+fn is_pinned(leaf: &CertificateDer<'_>, ca_pem: &str, now: UnixTime) -> bool {
+    let is_current = || {
+        let (_, parsed) = x509_parser::parse_x509_certificate(leaf).ok()?;
+        let now = ASN1Time::from_timestamp(now.as_secs().try_into().ok()?).ok()?;
+        Some(parsed.validity().is_valid_at(now))
+    };
+    let mut trusted = CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten();
+    trusted.any(|trusted| *trusted == **leaf) && is_current() == Some(true)
+}
+
 /// The verification of a backend.
 #[derive(Debug)]
 pub struct BackendVerifier {
@@ -354,7 +373,11 @@ impl ServerCertVerifier for BackendVerifier {
             ParsedCertificate::try_from(leaf)?,
             PROVIDER.signature_verification_algorithms.all,
         );
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
+        if let Err(error) = verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
+            && !is_pinned(leaf, &policy.ca_pem, now)
+        {
+            return Err(error);
+        }
         let has_name = |name: &String| {
             ServerName::try_from(name.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
         };

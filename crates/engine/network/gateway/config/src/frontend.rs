@@ -15,12 +15,22 @@ pub const SELF_SIGNED_KEY: &str = "self-signed";
 pub const VALIDATION_LISTENER: &str = "ingress/validation";
 
 /// The id to which routes without rules attach the host names that have an owner. A wildcard stands for one label.
+/// Such a route's name is the [`owner_listener`] of the owner.
 pub const OWNED_LISTENER: &str = "owned";
 
 /// Returns the id to which a route without rules attaches the owned host names whose [validation
 /// paths](is_validation_path) the routes of a namespace may serve on a Gateway.
 pub fn owner_listener(namespace: &str) -> Key {
     format!("{OWNED_LISTENER}/{namespace}").into()
+}
+
+/// The namespace in the [`guest_listener`] of the host names that are shared with all.
+pub const EVERY_NAMESPACE: &str = "*";
+
+/// Returns the id to which a route without rules attaches the host names of other namespaces that a namespace may serve
+/// by a wildcard, or without a host name.
+pub fn guest_listener(namespace: &str) -> Key {
+    format!("guest/{namespace}").into()
 }
 
 /// Returns whether a CA takes the response for this normalised path as proof of control over the host.

@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 pub use self::contract::{CONTRACT_PREFIX, Interception, TrafficPolicy};
 pub use self::delta::{Delta, Entries, Key};
 pub use self::frontend::{
-    CertificateRef, ClientValidation, Frontend, KeyPair, Listener, Mode, OWNED_LISTENER, SELF_SIGNED_KEY, Socket,
-    Transport, VALIDATION_LISTENER, is_validation_path, owner_listener,
+    CertificateRef, ClientValidation, EVERY_NAMESPACE, Frontend, KeyPair, Listener, Mode, OWNED_LISTENER,
+    SELF_SIGNED_KEY, Socket, Transport, VALIDATION_LISTENER, guest_listener, is_validation_path, owner_listener,
 };
 pub use self::guard::{BasicAuth, ClientCertificate, ClientLimits, ForwardAuth, Guards};
 pub use self::options::{Edge, ErrorPages, External, NextUpstream, ProxyOptions};

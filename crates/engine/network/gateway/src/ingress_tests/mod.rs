@@ -1,6 +1,7 @@
 //! Tests of guards, proxy options and trusted proxies, on a running [`Server`].
 
 mod failover;
+mod logins;
 mod namespaces;
 mod nginx;
 mod os;

@@ -39,14 +39,14 @@ impl Site {
         site
     }
 
-    async fn resolve_to(&self, outside: &[SocketAddr], own: &[SocketAddr]) {
+    pub(super) async fn resolve_to(&self, outside: &[SocketAddr], own: &[SocketAddr]) {
         let tables = self.server.worker().shared.tables.load_full();
         let external = tables.backends["external"].external.as_ref().unwrap();
         external.set_answer(outside, own).await;
     }
 
     #[track_caller]
-    fn expect_fault(&self, fault: Option<Fault>) {
+    pub(super) fn expect_fault(&self, fault: Option<Fault>) {
         assert_eq!(
             self.server.faults().get("external").map(String::as_str),
             fault.map(Fault::message)

@@ -25,6 +25,7 @@ use crate::attempts::Attempts;
 use crate::liveness::CHECK_INTERVAL;
 use crate::tables::backend::Backend;
 use crate::tables::external::{External, Fault, Resolved};
+use crate::tls;
 
 /// Default time to wait for a response while no part of the request moves.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -233,6 +234,11 @@ impl Call<'_> {
             let leasing = pin!(self.lease(attempts, attempt.endpoint, is_direct, attempt.is_fresh));
             let (endpoint, leased) = self.wait(leasing, attempt.end, progress.as_deref(), None).await?;
             attempt.endpoint = endpoint;
+            if let (Err(error), Some(external)) = (&leased, &self.backend.external)
+                && tls::is_untrusted(error)
+            {
+                external.set_fault(Some(Fault::Untrusted));
+            }
             leased.map_err(|error| Failure::of_connection(&error, Ending::Unsent, false))?
         };
         lease.upload.clone_from(progress);

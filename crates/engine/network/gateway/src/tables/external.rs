@@ -36,6 +36,7 @@ pub enum Fault {
     Refused,
     Returned,
     NoLoginRoute,
+    Untrusted,
 }
 
 impl Fault {
@@ -49,6 +50,10 @@ impl Fault {
             }
             Self::Returned => {
                 "leads back to the gateway, which refuses the requests: name the Service as NAME.NAMESPACE.svc"
+            }
+            Self::Untrusted => {
+                "has a certificate that is not trusted or not valid for that name, and gets no requests: name its CA in \
+                 the annotation proxy-ssl-secret, or in the setting trusted-ca"
             }
             Self::NoLoginRoute => {
                 "leads to the gateway, where no route may answer the auth-url: create the login server's Ingress, or \

@@ -49,6 +49,11 @@ impl<T: Default> ByHost<T> {
         self.named.contains_key(key)
     }
 
+    /// Returns the value of a name, or of the suffix of a wildcard.
+    pub fn get(&self, key: &str) -> Option<&T> {
+        self.named.get(key)
+    }
+
     /// Returns the values that apply to `host`, most specific first. With `one_label`, a wildcard stands for one label.
     pub fn lookup<'a>(&'a self, host: &str, one_label: bool) -> impl Iterator<Item = &'a T> {
         let wildcards = wildcard_suffixes(host).take(if one_label { 1 } else { usize::MAX });

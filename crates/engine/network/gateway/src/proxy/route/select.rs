@@ -90,10 +90,13 @@ pub fn among<'a>(
     let Some(hosts) = of_owners.flatten().or_else(|| tables.routes.get(listener)) else {
         return Ok(None);
     };
-    let owned = (!is_ingress && is_validation)
-        .then(|| OwnedHost::find(tables, host))
-        .flatten();
-    let is_allowed = |route: &Route| is_eligible(route) && owned.as_ref().is_none_or(|owned| owned.allows(route));
+    let owned = OwnedHost::find(tables, host);
+    let has_rights = |route: &Route| match &owned {
+        None => true,
+        Some(owned) if is_validation && !is_ingress => owned.allows(route),
+        Some(owned) => owned.admits(route),
+    };
+    let is_allowed = |route: &Route| is_eligible(route) && has_rights(route);
     let found = lookup(hosts, is_ingress, host, &is_allowed, head, path)?;
     // `/admin%2Fusers` must not reach the backend of `/` past the guard of `/admin`.
     if let (Some(found), Some(lenient)) = (found, path::lenient_form(path))

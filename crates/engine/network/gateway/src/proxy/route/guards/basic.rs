@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 
 use crate::password;
 use crate::proxy::reply::Refusal;
+use crate::proxy::route::Subject;
 use crate::tables::guards::Realm;
 use crate::usage::Usage;
 
@@ -31,14 +32,20 @@ fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
 }
 
 /// Returns whether a request has the password of one of the realm's users.
-pub async fn is_valid(realm: &Realm, usage: &Usage, headers: &HeaderMap) -> Result<bool, Refusal> {
+pub async fn is_valid(
+    realm: &Realm,
+    usage: &Usage,
+    subject: &Subject<'_>,
+    headers: &HeaderMap,
+) -> Result<bool, Refusal> {
     let Some((name, sent)) = credentials(headers) else {
         return Ok(false);
     };
     let Some(user) = realm.users.get(&name) else {
         return Ok(false);
     };
-    let digest = blake3::keyed_hash(blake3::hash(user.hash.as_bytes()).as_bytes(), &sent);
+    let user_key = blake3::hash(user.hash.as_bytes());
+    let digest = blake3::keyed_hash(user_key.as_bytes(), &sent);
     let is_known = move || *user.accepted.lock() == Some(digest);
     if is_known() {
         return Ok(true);
@@ -60,7 +67,12 @@ pub async fn is_valid(realm: &Realm, usage: &Usage, headers: &HeaderMap) -> Resu
         }
         Some(is_right)
     };
-    let checked = tokio::time::timeout(CHECK_TIMEOUT, checking).await.ok().flatten();
+    let queues = &subject.client.worker.shared.logins;
+    let queued = queues.check_password(subject.origin.ip, user_key, checking);
+    let checked = tokio::time::timeout(CHECK_TIMEOUT, Box::pin(queued))
+        .await
+        .ok()
+        .flatten();
     checked.ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "too many passwords are being checked"))
 }
 

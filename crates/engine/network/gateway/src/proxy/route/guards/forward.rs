@@ -11,15 +11,18 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body_util::BodyExt;
 
 use super::login_route;
+use crate::fairness::Asking;
 use crate::proxy::headers::{FORWARDED_FOR, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP};
 use crate::proxy::reply::Refusal;
 use crate::proxy::route::backend::{Backends, Destination};
 use crate::proxy::route::variables::{Variables, invalid};
-use crate::proxy::route::{modify_headers, reentry, subrequest};
+use crate::proxy::route::{Subject, modify_headers, reentry, subrequest};
 use crate::proxy::{Client, claims, upstream};
 use crate::tables::Frontend;
 use crate::tables::external::Fault;
 
+/// Time for which a request may wait for its client's earlier ones.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limits for reading the response's body, which only serves to keep the connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 const DRAIN_FRAMES_MAX: usize = 8;
@@ -37,6 +40,19 @@ const HEADERS: [(&str, &str); 6] = [
 
 /// The status and the headers of the server's response.
 type Answer = (StatusCode, HeaderMap);
+
+/// Waits until the client may ask the server about another request.
+pub async fn queue(auth: &ForwardAuth, subject: &Subject<'_>) -> Result<Asking, Refusal> {
+    let server = auth.backend.clone().unwrap_or_else(|| subject.route.namespace().into());
+    let waiting = subject.client.worker.shared.logins.ask(subject.origin.ip, server);
+    let asking = tokio::time::timeout(QUEUE_TIMEOUT, waiting).await.ok().flatten();
+    asking.ok_or_else(|| {
+        Refusal::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "this client has sent too many requests",
+        )
+    })
+}
 
 /// Asks the server about a request.
 ///

@@ -80,7 +80,7 @@ impl Visit {
             return Ok(None);
         }
         if let Some(realm) = &guards.basic {
-            if !basic::is_valid(realm, usage, &head.headers).await? {
+            if !basic::is_valid(realm, usage, variables.subject, &head.headers).await? {
                 self.challenges.push(realm.challenge.clone());
                 denial = Some(StatusCode::UNAUTHORIZED);
             }
@@ -92,9 +92,10 @@ impl Visit {
         let Some(auth) = &guards.forward else {
             return Ok(denial);
         };
-        let (status, answer) = forward::ask(auth, backends, variables, head)
-            .await
-            .map_err(forward::failure)?;
+        let asking = forward::queue(auth, variables.subject).await?;
+        let asked = forward::ask(auth, backends, variables, head).await;
+        asking.answered(asked.as_ref().is_ok_and(|(status, _)| status.is_success()));
+        let (status, answer) = asked.map_err(forward::failure)?;
         self.answer = answer;
         self.challenges
             .extend(self.answer.get_all(WWW_AUTHENTICATE).iter().cloned());
