@@ -142,6 +142,14 @@ impl Cluster for CachedCluster {
         )
     }
 
+    fn namespaces(&self) -> Vec<Arc<Namespace>> {
+        self.cache.all()
+    }
+
+    fn has_namespace(&self, name: &str) -> bool {
+        self.cache.get::<Namespace>(&Key::new("", name)).is_some()
+    }
+
     fn service(&self, key: &Key) -> Option<Arc<Service>> {
         self.get(key)
     }

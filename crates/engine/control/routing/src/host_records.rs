@@ -1,6 +1,7 @@
 //! The controller that stores the owners of host names, so that the next leader knows who had a name first.
 //!
-//! Each namespace's names are in a ConfigMap in kube-system, where its users cannot write.
+//! Each namespace's names are in a ConfigMap in kube-system, where its users cannot write. An administrator releases
+//! a name by removing it from there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +15,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::names::SYSTEM;
-use crate::translate::owners::Records;
+use crate::translate::records::{Records, Stored};
 use crate::trigger::Trigger;
 
 /// The start of a ConfigMap's name. The namespace follows.
 const PREFIX: &str = "engenho-hosts.";
-/// The key of the names, one a line.
-const FIELD: &str = "hosts";
+/// The keys of the fields of [`Stored`].
+const HOSTS: &str = "hosts";
+const SHARES: &str = "shares";
 /// Pause after a write for each 100 kB of it, so that a burst of changes becomes few writes.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -37,11 +39,25 @@ fn namespace_of(map: &ConfigMap) -> Option<&str> {
         .filter(|_| map.metadata.namespace.as_deref() == Some(SYSTEM))
 }
 
-fn names(map: &ConfigMap) -> &str {
-    map.data
-        .as_ref()
-        .and_then(|data| data.get(FIELD))
-        .map_or("", String::as_str)
+fn stored_in(map: &ConfigMap) -> Stored {
+    let field = |key: &str| map.data.as_ref().and_then(|data| data.get(key)).cloned();
+    Stored {
+        hosts: field(HOSTS).unwrap_or_default(),
+        shares: field(SHARES).unwrap_or_default(),
+    }
+}
+
+fn records_in(map: &ConfigMap) -> Records {
+    let records = namespace_of(map).map(|namespace| stored_in(map).records(namespace));
+    records.unwrap_or_default()
+}
+
+/// Returns the owners that a change of a ConfigMap has removed.
+pub fn removed(before: Option<&ConfigMap>, after: Option<&ConfigMap>) -> Records {
+    let mut records = before.map(records_in).unwrap_or_default();
+    let kept = after.map(records_in).unwrap_or_default();
+    records.retain(|host, _| !kept.contains_key(host));
+    records
 }
 
 /// Returns the stored owners.
@@ -51,13 +67,7 @@ pub fn read(cache: &Cache) -> Records {
 
 /// Returns the owners that the ConfigMaps of kube-system record.
 pub fn parse(maps: Vec<Arc<ConfigMap>>) -> Records {
-    let mut records = Records::new();
-    for map in maps {
-        if let Some(namespace) = namespace_of(&map).map(Arc::<str>::from) {
-            records.extend(names(&map).lines().map(|host| (host.into(), Arc::clone(&namespace))));
-        }
-    }
-    records
+    maps.iter().flat_map(|map| records_in(map)).collect()
 }
 
 impl Recorder {
@@ -79,9 +89,9 @@ impl Recorder {
             .follow(self.wanted.clone(), self.wanted.clone(), stop)
     }
 
-    async fn store(&self, namespace: &str, hosts: String, before: Option<&ConfigMap>) -> Result<(), ControlError> {
+    async fn store(&self, namespace: &str, stored: Stored, before: Option<&ConfigMap>) -> Result<(), ControlError> {
         let name = format!("{PREFIX}{namespace}");
-        if hosts.is_empty() {
+        if stored.hosts.is_empty() {
             return self
                 .objects
                 .delete::<ConfigMap>(&Key::new(SYSTEM, &name), &Delete::default())
@@ -89,7 +99,8 @@ impl Recorder {
         }
         let mut map = before.cloned().unwrap_or_default();
         (map.metadata.namespace, map.metadata.name) = (Some(SYSTEM.to_owned()), Some(name));
-        map.data = Some([(FIELD.to_owned(), hosts)].into());
+        let fields = [(HOSTS.to_owned(), stored.hosts), (SHARES.to_owned(), stored.shares)];
+        map.data = Some(fields.into_iter().filter(|(_, text)| !text.is_empty()).collect());
         match before {
             Some(_) => self.objects.replace(&map).await.map(drop),
             None => self.objects.create(&map).await.map(drop),
@@ -114,16 +125,17 @@ impl Reconciler for Recorder {
             .iter()
             .filter_map(|map| Some((namespace_of(map)?, &**map)))
             .collect();
-        let mut wanted: BTreeMap<&str, String> = stored.keys().map(|namespace| (*namespace, String::new())).collect();
-        for (host, namespace) in records.iter() {
-            wanted.entry(namespace).or_default().extend([host, "\n"]);
+        let mut wanted: BTreeMap<&str, Stored> =
+            stored.keys().map(|namespace| (*namespace, Stored::default())).collect();
+        for (host, record) in records.iter() {
+            wanted.entry(&record.namespace).or_default().add(host, record);
         }
         let (mut result, mut written) = (Ok(Requeue::OnChange), 0);
-        for (namespace, hosts) in wanted {
+        for (namespace, names) in wanted {
             let before = stored.get(namespace).copied();
-            if before.is_none_or(|before| names(before) != hosts) {
-                written += hosts.len();
-                result = self.store(namespace, hosts, before).await.and(result);
+            if before.is_none_or(|before| stored_in(before) != names) {
+                written += names.hosts.len() + names.shares.len();
+                result = self.store(namespace, names, before).await.and(result);
             }
         }
         tokio::time::sleep(PAUSE.mul_f64(written as f64 / 1e5)).await;

@@ -11,8 +11,10 @@
 //! | the loop around that, and its view of the cluster | `planner.rs`, `cluster.rs` |
 //! | the same configuration from a replica, without a leader | `stored.rs` |
 //! | the stored owners of host names | `host_records.rs` |
+//! | the grants of an upgrade or an import | `missing_grants.rs` |
 //! | status updates | `status.rs` |
 //! | addresses from the pool, and their holders | `addresses/` |
+//! | the addresses that a tenant's Service may have | `addresses/admission/` |
 //! | ACME certificates | `acme/` |
 
 mod acme;
@@ -27,6 +29,7 @@ mod host;
 mod host_records;
 mod install;
 mod member_report;
+mod missing_grants;
 mod names;
 mod order;
 mod planner;
@@ -42,10 +45,12 @@ mod trigger;
 pub use engenho_endpoints::{ADDRESS_SETTINGS, POOL_KEY};
 
 pub use self::addresses::API_VIP_KEY;
+pub use self::addresses::admission::{ServiceAddresses, missing_address_grants};
 pub use self::addresses::pool::{Pool, PoolError};
 pub use self::controllers::{Options, add, add_for_profile};
 pub use self::feed::{Feed, Poll, Reply};
 pub use self::host::{Health, Host};
 pub use self::member_report::{MemberReport, MemberReports};
+pub use self::missing_grants::missing_grants;
 pub use self::stored::{StoredRoutes, StoredSetup};
 pub use self::translate::annotations::check_annotations;

@@ -24,8 +24,9 @@ use crate::feed::Feed;
 use crate::host::Host;
 use crate::member_report::MemberReports;
 use crate::order::Order;
+use crate::translate::grants::NamespaceGrants;
 use crate::translate::inside::{self, Listed};
-use crate::translate::owners::Records;
+use crate::translate::records::Records;
 use crate::translate::{Cluster, Layout, Network, Translator};
 use crate::trigger::{Trigger, publish};
 use crate::{host_records, status};
@@ -51,7 +52,9 @@ struct Pending {
     endpoints: BTreeSet<Key>,
     /// True if another object has changed that was read.
     is_stale: bool,
-    /// True if the members, the allocations or a LoadBalancer Service have changed.
+    /// The owners of host names that were removed from their ConfigMaps.
+    released: Records,
+    /// True if the members, the allocations or a LoadBalancer Service have changed, or a Namespace is gone.
     has_moved: bool,
     /// True if the listed addresses or the members' reports have changed, which concerns only outside servers.
     concerns_outside: bool,
@@ -115,6 +118,25 @@ impl Shared {
         });
     }
 
+    fn follow_owners(self: &Arc<Self>, cache: &Cache) {
+        let shared = Arc::downgrade(self);
+        cache.subscribe::<Namespace>(move |change, _| {
+            let Some(shared) = shared.upgrade() else { return };
+            if NamespaceGrants::read(&change.before) != NamespaceGrants::read(&change.after) {
+                shared.note(|pending| pending.is_stale = true);
+            } else if change.after.is_none() {
+                shared.note(|pending| pending.has_moved = true);
+            }
+        });
+        let shared = Arc::downgrade(self);
+        cache.subscribe::<ConfigMap>(move |change, _| {
+            let removed = host_records::removed(change.before.as_deref(), change.after.as_deref());
+            if let Some(shared) = shared.upgrade().filter(|_| !removed.is_empty()) {
+                shared.note(|pending| pending.released.extend(removed));
+            }
+        });
+    }
+
     fn follow(self: &Arc<Self>, cache: &Cache) {
         self.follow_addresses::<Node>(cache, |node, _| inside::of_node(node));
         self.follow_addresses::<Service>(cache, inside::of_service);
@@ -123,6 +145,7 @@ impl Shared {
         self.follow_reads::<Secret>(cache);
         self.follow_reads::<ConfigMap>(cache);
         self.follow_reads::<Namespace>(cache);
+        self.follow_owners(cache);
         let shared = Arc::downgrade(self);
         cache.subscribe::<EndpointSlice>(move |change, _| {
             let Some(shared) = shared.upgrade() else { return };
@@ -160,7 +183,8 @@ impl Shared {
 
     fn plan(&self, cache: &Cache) {
         let (pending, mut translator) = (std::mem::take(&mut *self.pending.lock()), self.translator.lock());
-        let mut is_changed = pending.has_moved || !pending.endpoints.is_empty();
+        let mut is_changed = pending.has_moved || !pending.endpoints.is_empty() || !pending.released.is_empty();
+        translator.release(pending.released);
         is_changed |= pending.concerns_outside && self.has_outside.load(Ordering::Relaxed);
         for (id, json) in &pending.objects {
             is_changed |= translator.apply(id, json.as_deref());

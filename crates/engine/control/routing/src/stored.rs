@@ -21,8 +21,9 @@ use crate::api::{self, Id};
 use crate::endpoint_slices::service_of;
 use crate::host::Host;
 use crate::names::SYSTEM;
+use crate::translate::grants::{Lists, NamespaceGrants};
 use crate::translate::inside::{self, Listed};
-use crate::translate::{Certificate, Cluster, Layout, Network, Translator};
+use crate::translate::{Certificate, Cluster, Layout, Missing, Network, Translator};
 use crate::{addresses, cluster, host_records};
 
 /// The inputs of [`StoredRoutes::read`].
@@ -72,11 +73,7 @@ pub struct StoredRoutes {
 impl StoredRoutes {
     /// Translates the replica's objects as a new leader would. Blocking.
     pub fn read(setup: &StoredSetup) -> Self {
-        let mut stored = Stored {
-            setup,
-            layout: cluster::layout(&setup.api, &setup.pod_cidr),
-            slices: BTreeMap::new(),
-        };
+        let mut stored = Stored::new(setup);
         let mut slices = BTreeMap::<Key, Vec<_>>::new();
         for mut slice in stored.all::<EndpointSlice>(storage_key::ENDPOINT_SLICES) {
             if let Some(amend) = &setup.slice_amendment {
@@ -91,6 +88,24 @@ impl StoredRoutes {
     }
 }
 
+/// Returns the grants that the stored Namespaces have, and those that the stored routes lack. Blocking.
+pub(crate) fn survey(setup: &StoredSetup) -> (Lists, Missing) {
+    let stored = Stored::new(setup);
+    let allocations = Allocations {
+        has_pool: stored.has_pool(),
+        by_owner: BTreeMap::new(),
+    };
+    let network = Network {
+        hosts: &[],
+        allocations: &allocations,
+        balancers: &[],
+        listed: &Listed::new(),
+        reports: &BTreeMap::new(),
+    };
+    let missing = stored.translator().plan(&stored, &network).missing;
+    (NamespaceGrants::read(&stored.namespaces()).lists, missing)
+}
+
 /// The objects in a replica's store. One that cannot be read counts as missing, as it does on the leader.
 struct Stored<'a> {
     setup: &'a StoredSetup,
@@ -98,8 +113,18 @@ struct Stored<'a> {
     slices: BTreeMap<Key, Vec<Arc<EndpointSlice>>>,
 }
 
+impl<'a> Stored<'a> {
+    fn new(setup: &'a StoredSetup) -> Self {
+        Self {
+            setup,
+            layout: cluster::layout(&setup.api, &setup.pod_cidr),
+            slices: BTreeMap::new(),
+        }
+    }
+}
+
 impl Stored<'_> {
-    fn routes(&self) -> StoredRoutes {
+    fn translator(&self) -> Translator {
         let mut translator = Translator::default();
         for kind in api::kinds() {
             for (key, json) in self.list(&storage_key::resource(kind.group(), kind.plural())) {
@@ -109,14 +134,22 @@ impl Stored<'_> {
             }
         }
         translator.restore(|| host_records::parse(self.of_system(storage_key::CONFIG_MAPS)));
+        translator
+    }
+
+    fn has_pool(&self) -> bool {
+        let settings = self.config_map(&Key::new(SYSTEM, ADDRESS_SETTINGS));
+        settings.is_some_and(|map| map.data.as_ref().is_some_and(|data| data.contains_key(POOL_KEY)))
+    }
+
+    fn routes(&self) -> StoredRoutes {
         let assigned = addresses::assignments(&self.of_system(storage_key::LEASES));
         let mut by_owner = BTreeMap::<String, Vec<IpAddr>>::new();
         for (address, assignment) in &assigned {
             by_owner.entry(assignment.owner.clone()).or_default().push(*address);
         }
-        let settings = self.config_map(&Key::new(SYSTEM, ADDRESS_SETTINGS));
         let allocations = Allocations {
-            has_pool: settings.is_some_and(|map| map.data.as_ref().is_some_and(|data| data.contains_key(POOL_KEY))),
+            has_pool: self.has_pool(),
             by_owner: by_owner.into_iter().map(|(owner, own)| (owner, Ok(own))).collect(),
         };
         let balancers = self.all::<Service>(storage_key::SERVICES).filter(is_balancer);
@@ -132,7 +165,7 @@ impl Stored<'_> {
             reports: &BTreeMap::new(),
         };
         StoredRoutes {
-            entries: translator.plan(self, &network).entries,
+            entries: self.translator().plan(self, &network).entries,
             virtual_ips: assigned.into_keys().collect(),
             has_applications: self.has_any(&storage_key::resource("caixa.engenho.io", "aplicacoes")),
         }
@@ -184,6 +217,15 @@ impl Cluster for Stored<'_> {
     fn namespace_labels(&self, namespace: &str) -> Value {
         let found = self.get::<Namespace>(&Key::new("", namespace));
         json!(found.and_then(|found| found.metadata.labels.clone()))
+    }
+
+    fn namespaces(&self) -> Vec<Arc<Namespace>> {
+        self.all(storage_key::NAMESPACES).map(Arc::new).collect()
+    }
+
+    fn has_namespace(&self, name: &str) -> bool {
+        let key = storage_key::cluster_scoped(storage_key::NAMESPACES, name);
+        self.setup.api.storage().revision_of(&key).is_some()
     }
 
     fn service(&self, key: &Key) -> Option<Arc<Service>> {

@@ -3,10 +3,12 @@
 mod acme;
 mod addresses;
 mod outside;
+mod service_addresses;
 mod stored;
 
 use std::time::Duration;
 
+use engenho_apiserver::grants;
 use engenho_controller_runtime::testing::{Term, World, until};
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -14,6 +16,8 @@ use tokio::sync::watch;
 
 use crate::controllers::Options;
 use crate::host::Host;
+use crate::missing_grants::missing_grants;
+use crate::stored::{StoredRoutes, StoredSetup};
 use crate::testing::{ACME_RESPONSES, acme_order};
 
 pub fn ingresses(namespace: &str) -> String {
@@ -65,7 +69,7 @@ async fn recorded(world: &World, namespace: &str, hosts: &str) {
 }
 
 #[tokio::test]
-async fn next_leader_knows_who_had_a_name_first() {
+async fn name_outlives_its_ingress_and_the_leader_until_it_is_released_or_moved() {
     let (world, hosts) = (world(&["a", "bank"]).await, one_member());
     let first = lead(&world, &hosts, 1);
     world.create(&ingresses("a"), ingress("older", "a.example")).await;
@@ -80,7 +84,7 @@ async fn next_leader_knows_who_had_a_name_first() {
         200
     );
     let second = lead(&world, &hosts, 1);
-    recorded(&world, "a", "new.example\n").await;
+    recorded(&world, "a", "a.example\nnew.example\n").await;
 
     assert_eq!(
         world
@@ -89,8 +93,59 @@ async fn next_leader_knows_who_had_a_name_first() {
             .0,
         200
     );
-    recorded(&world, "a", "bank.example\nnew.example\n").await;
     second.stop().await;
+
+    let third = lead(&world, &hosts, 1);
+    world.create(&ingresses("a"), ingress("other", "other.example")).await;
+    recorded(&world, "a", "a.example\nnew.example\nother.example\n").await;
+    let record = "/api/v1/namespaces/kube-system/configmaps/engenho-hosts.bank";
+    assert_eq!(world.send("DELETE", record, Value::Null).await.0, 200);
+    recorded(&world, "a", "a.example\nbank.example\nnew.example\nother.example\n").await;
+
+    let mut bank = world.get("/api/v1/namespaces/bank").await.unwrap();
+    bank["metadata"]["annotations"] = json!({"engenho.io/hosts": "bank.example"});
+    assert_eq!(world.send("PUT", "/api/v1/namespaces/bank", bank).await.0, 200);
+    recorded(&world, "bank", "bank.example\n").await;
+    recorded(&world, "a", "a.example\nnew.example\nother.example\n").await;
+    third.stop().await;
+}
+
+#[tokio::test]
+async fn grants_of_an_upgrade_are_complete_and_keep_the_configuration() {
+    let (world, hosts) = (world(&["api", "web"]).await, one_member());
+    let class = json!({"metadata": {"name": "engenho"}, "spec": {"controller": crate::names::CONTROLLER}});
+    world.create("/apis/networking.k8s.io/v1/ingressclasses", class).await;
+    let maps = "/api/v1/namespaces/kube-system/configmaps";
+    for (name, data) in [
+        ("engenho-hosts.web", json!({"hosts": "www.example\n"})),
+        ("engenho-gateway", json!({"use-forwarded-headers": "true"})),
+    ] {
+        let map = json!({"metadata": {"name": name}, "data": data});
+        world.create(maps, map).await;
+    }
+    let mut guest = ingress("api", "www.example");
+    guest["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-url": "https://sso.example/"});
+    guest["spec"]["defaultBackend"] = json!({"service": {"name": "api", "port": {"number": 80}}});
+    world.create(&ingresses("api"), guest).await;
+    world.create(&ingresses("web"), ingress("web", "www.example")).await;
+    let pod_cidr = world.deps(1).pod_cidr.to_string();
+    let mut setup = StoredSetup::new(world.api.clone(), pod_cidr.clone(), u32::MAX);
+    setup.hosts = hosts.borrow().clone();
+    let before = StoredRoutes::read(&setup);
+    assert!(before.entries.contains_key("Ingress/api/api/www.example"));
+
+    let missing = missing_grants(&world.api, &pod_cidr);
+    let lines = Vec::from_iter(missing.iter().map(|grant| grant.line.split(", ").next().unwrap()));
+    let expected = [
+        "namespace api: engenho.io/guest-hosts=www.example",
+        "namespace api: engenho.io/unverified-servers=sso.example",
+        "ConfigMap kube-system/engenho-gateway: proxy-real-ip-cidr=0.0.0.0/0,::/0",
+    ];
+    assert_eq!(lines, expected);
+    let server = world.api.loopback();
+    grants::record(&server, &missing, 1).await.unwrap();
+    assert!(grants::are_recorded(&server).unwrap());
+    assert_eq!(StoredRoutes::read(&setup), before);
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use engenho_gateway_config::{self as config, Entry, Frontend, Mode, Transport};
 use foundation::ordered::Order as _;
 
 use super::admission::Slot;
+use super::attachments::Restriction;
 use super::context::{Context, Gateway};
 use super::globals::{Globals, PROXY_PROTOCOL};
 use super::ingress::{self, IngressPlan};
@@ -48,6 +49,7 @@ pub fn plan(
     objects: &Objects,
     context: &Context,
     routes: &BTreeMap<Id, Slot<RoutePlan>>,
+    restrictions: BTreeMap<&Id, Restriction>,
     ingresses: &BTreeMap<Id, Slot<IngressPlan>>,
     mut sites: Sites,
     owners: &Owners,
@@ -77,8 +79,15 @@ pub fn plan(
             .insert(id.clone(), Report::new(&objects.classes[id], status));
     }
     let mut attached: BTreeMap<&str, usize> = BTreeMap::new();
-    for listener in routes.values().flat_map(|route| &route.plan.listeners) {
-        *attached.entry(listener).or_default() += 1;
+    for (id, route) in routes {
+        let kept = restrictions.get(id).map(|restriction| &restriction.kept);
+        for listener in &route.plan.listeners {
+            let is_kept = kept.is_none_or(|kept| kept.iter().any(|at| at.listener == *listener));
+            *attached.entry(listener).or_default() += usize::from(is_kept);
+        }
+    }
+    for (id, restriction) in restrictions {
+        restriction.apply(id, &mut assembly.plan);
     }
     let mut ours: Vec<_> = ingresses
         .iter()

@@ -29,24 +29,30 @@ pub struct BackendId {
     /// The host and port of a server outside the cluster. The Service has no name if a URL names that server.
     pub external: Option<(String, u16)>,
     pub verification: Option<Verification>,
+    /// The namespace for which an outside server goes unverified only because the grants are not recorded yet.
+    pub lacks_grant: Option<Arc<str>>,
 }
 
-/// The check of a backend's certificate that an Ingress asks for.
+/// The check of a backend's certificate for an Ingress.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Verification {
     digest: String,
     hostname: Arc<str>,
     ca_pem: Arc<str>,
+    system_roots: bool,
 }
 
 impl Verification {
-    pub fn new(hostname: &str, ca_pem: &str) -> Self {
+    pub fn new(hostname: &str, ca_pem: &str, system_roots: bool) -> Self {
         Self {
-            digest: blake3::hash(format!("{hostname}\n{ca_pem}").as_bytes())
-                .to_hex()
-                .to_string(),
+            digest: blake3::hash(
+                format!("{hostname}\n{ca_pem}{}", if system_roots { "\nsystem" } else { "" }).as_bytes(),
+            )
+            .to_hex()
+            .to_string(),
             hostname: hostname.into(),
             ca_pem: ca_pem.into(),
+            system_roots,
         }
     }
 
@@ -54,6 +60,7 @@ impl Verification {
         BackendTls {
             hostname: self.hostname.to_string(),
             ca_pem: self.ca_pem.to_string(),
+            system_roots: self.system_roots,
             ..BackendTls::default()
         }
     }
@@ -66,6 +73,7 @@ impl BackendId {
             port_name,
             external: None,
             verification: None,
+            lacks_grant: None,
         }
     }
 

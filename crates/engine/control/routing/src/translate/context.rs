@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use super::backends::BackendId;
 use super::budget::{Budget, Meter, weight};
 use super::globals::Globals;
+use super::grants::NamespaceGrants;
 use super::listeners::{self, Listener};
-use super::owners::Claim;
+use super::owners::{Claim, wildcard_of};
 use super::report::{Condition, Problem};
 use super::{Cluster, guards};
 use crate::api::gateway::{self as api, BackendTlsPolicy, Namespaces};
@@ -53,10 +54,13 @@ pub struct Context {
     backend_tls: Applied,
     pub certificates: Entries,
     pub grants: Grants,
+    pub granted: NamespaceGrants,
     pub globals: Globals,
     pub selections: Selections,
     /// The hostnames of the listeners of each Gateway and ListenerSet, and the namespace of its Gateway.
     pub claims: BTreeMap<Id, (Vec<Claim>, [Arc<str>; 1])>,
+    /// The wildcard of each listener that has one, with the listener's namespace.
+    pub wildcards: BTreeMap<config::Key, (String, Arc<str>)>,
     /// The budget that these objects leave for routes and Ingresses.
     pub budget: Budget,
 }
@@ -266,9 +270,11 @@ fn no_parameters() -> Problem {
 
 impl Context {
     pub fn new(objects: &Objects, cluster: &dyn Cluster, budget: Budget) -> Self {
+        let granted = NamespaceGrants::read(&cluster.namespaces());
         let mut context = Self {
             grants: Grants::new(objects),
-            globals: Globals::read(cluster),
+            globals: Globals::read(cluster, granted.are_recorded),
+            granted,
             budget,
             ..Self::default()
         };
@@ -323,15 +329,25 @@ impl Context {
                 .push(policy(object, &mut admitter, &mut context.backend_tls));
         }
         for (id, gateway) in context.gateways.iter().filter(|(_, gateway)| gateway.refusal.is_none()) {
-            for listener in gateway.listeners.iter().filter(|listener| listener.refusal.is_none()) {
+            // Also those in a conflict, whose outcome depends on the owners.
+            for listener in gateway.listeners.iter().filter(|listener| listener.invalid.is_none()) {
+                let hostname = listener.spec.hostname.as_deref();
+                if let Some(wildcard) = hostname.filter(|host| host.starts_with('*')) {
+                    let value = (wildcard.to_owned(), Arc::clone(&listener.owner.key.namespace));
+                    context.wildcards.insert(Arc::clone(&listener.id), value);
+                }
+                let above = hostname.and_then(wildcard_of);
+                let own = &gateway.object.spec.listeners;
+                let is_sponsored = above.is_some() && own.iter().any(|other| other.hostname == above);
                 let (claims, _) = context
                     .claims
                     .entry(listener.owner.clone())
                     .or_insert_with(|| (Vec::new(), [Arc::clone(&id.key.namespace)]));
-                claims.extend(listener.spec.hostname.as_deref().map(|host| Claim {
+                claims.extend(hostname.map(|host| Claim {
                     host: host.into(),
                     is_served: true,
                     wants_certificate: !listener.spec.tls.certificate_refs.is_empty(),
+                    sponsor: is_sponsored.then(|| Arc::clone(&id.key.namespace)),
                 }));
             }
         }

@@ -15,6 +15,11 @@ use super::report::Problem;
 use crate::names::SYSTEM;
 
 pub const CONFIG_MAP: &str = "engenho-gateway";
+/// The key that lists the trusted proxies, and its value for all clients.
+pub const PROXIES: &str = "proxy-real-ip-cidr";
+pub const EVERYBODY: &str = "0.0.0.0/0,::/0";
+/// The keys that make the gateway believe those proxies.
+const PROXY_METHODS: [&str; 3] = ["use-proxy-protocol", "use-forwarded-headers", "enable-real-ip"];
 /// The annotation with which a Gateway asks for the PROXY protocol.
 pub const PROXY_PROTOCOL: &str = "engenho.io/proxy-protocol";
 /// The text before a key in messages, and before the name of an annotation in [`Globals::auth`].
@@ -58,6 +63,10 @@ pub struct Globals {
     pub retries_non_idempotent: bool,
     pub allows_cross_namespace: bool,
     pub refuses_external: bool,
+    /// The CAs of outside servers, besides the host's.
+    pub trusted_ca: Option<Arc<str>>,
+    /// True if every client is a trusted proxy only because the grants are not recorded yet.
+    pub lacks_proxies: bool,
     /// The routers and proxies that forward to the cluster.
     pub forwarders: Vec<IpAddr>,
     /// The reason that no Ingress is served.
@@ -69,7 +78,7 @@ pub struct Globals {
 }
 
 impl Globals {
-    pub fn read(cluster: &dyn Cluster) -> Self {
+    pub fn read(cluster: &dyn Cluster, are_grants_recorded: bool) -> Self {
         let found = cluster.config_map(&Key::new(SYSTEM, CONFIG_MAP));
         let data = found.as_ref().and_then(|found| found.data.as_ref());
         let mut reader = Reader::new(
@@ -77,10 +86,8 @@ impl Globals {
             "InvalidSetting",
             SOURCE,
         );
-        let mut globals = Self {
-            edge: proxies(&mut reader),
-            ..Self::default()
-        };
+        let mut globals = Self::default();
+        globals.read_proxies(&mut reader, are_grants_recorded);
         globals.proxy_fault = reader.refusals.first().cloned();
         globals.warnings.append(&mut reader.refusals);
         globals.read_access(&mut reader, cluster);
@@ -104,6 +111,30 @@ impl Globals {
             globals.warnings.push(Problem::new("UnsupportedSetting", message));
         }
         globals
+    }
+
+    fn read_proxies(&mut self, reader: &mut Reader<'_>, are_grants_recorded: bool) {
+        let [proxy_protocol, forwarded_headers, real_ip] = PROXY_METHODS.map(|name| reader.flag(name) == Some(true));
+        let is_full = reader.flag("compute-full-forwarded-for") == Some(true);
+        if (proxy_protocol || forwarded_headers || real_ip) && !reader.has(PROXIES) {
+            self.lacks_proxies = !are_grants_recorded;
+            match are_grants_recorded {
+                true => reader.warn(PROXIES, "without it, no proxy is trusted: list the addresses of yours"),
+                false => _ = reader.left.insert(PROXIES, EVERYBODY),
+            }
+        }
+        let header = reader
+            .token("forwarded-for-header")
+            .unwrap_or_else(|| "X-Forwarded-For".to_owned());
+        self.edge = Edge {
+            trusted_proxies: reader.ranges(PROXIES).unwrap_or_default(),
+            proxy_protocol,
+            // As in ingress-nginx, the PROXY header alone names the client.
+            client_header: ((forwarded_headers || real_ip) && !proxy_protocol).then_some(header),
+            forwarded_headers,
+            full_forwarded_for: forwarded_headers && is_full,
+            ..Edge::default()
+        };
     }
 
     fn read_access(&mut self, reader: &mut Reader<'_>, cluster: &dyn Cluster) {
@@ -143,6 +174,7 @@ impl Globals {
             true => reader.flag("disable-svc-external-name") != Some(false),
             false => cluster.is_hardened(),
         };
+        self.trusted_ca = reader.read("trusted-ca", |name| cluster.ca_bundle(&key_of(name, SYSTEM)));
         self.limit_status = reader.read("limit-req-status-code", |text| {
             let status = text.parse::<u16>().ok().filter(|status| (400..600).contains(status));
             status.ok_or_else(|| format!("{text:?} is not a status from 400 to 599"))
@@ -190,35 +222,6 @@ impl Globals {
 
 fn boxed(edge: Edge) -> Option<Box<Edge>> {
     (edge != Edge::default()).then(|| Box::new(edge))
-}
-
-fn proxies(reader: &mut Reader<'_>) -> Edge {
-    let names = [
-        "use-proxy-protocol",
-        "use-forwarded-headers",
-        "enable-real-ip",
-        "compute-full-forwarded-for",
-    ];
-    let [proxy_protocol, forwarded_headers, real_ip, is_full] = names.map(|name| reader.flag(name) == Some(true));
-    if (proxy_protocol || forwarded_headers || real_ip) && !reader.has("proxy-real-ip-cidr") {
-        reader.warn(
-            "proxy-real-ip-cidr",
-            "without it, every client can claim any address: list your proxies",
-        );
-        reader.left.insert("proxy-real-ip-cidr", "0.0.0.0/0,::/0");
-    }
-    let header = reader
-        .token("forwarded-for-header")
-        .unwrap_or_else(|| "X-Forwarded-For".to_owned());
-    Edge {
-        trusted_proxies: reader.ranges("proxy-real-ip-cidr").unwrap_or_default(),
-        proxy_protocol,
-        // As in ingress-nginx, the PROXY header alone names the client.
-        client_header: ((forwarded_headers || real_ip) && !proxy_protocol).then_some(header),
-        forwarded_headers,
-        full_forwarded_for: forwarded_headers && is_full,
-        ..Edge::default()
-    }
 }
 
 fn hsts(reader: &mut Reader<'_>) -> Option<(String, String)> {

@@ -334,6 +334,7 @@ impl<'a> Translation<'a> {
             host: host.into(),
             is_served,
             wants_certificate: self.lists(host),
+            sponsor: None,
         };
         self.plan.claims = names.into_iter().map(claim).collect();
         for (
@@ -628,9 +629,8 @@ impl<'a> Translation<'a> {
     fn set_backend(&mut self, rule: &mut Rule, settings: &Settings, backend: &IngressBackend) {
         let key = match self.backend(backend) {
             Ok(mut id) => {
-                id.verification.clone_from(&settings.verification);
-                if let Some(check) = &id.verification {
-                    self.meter.work(weight(&check.tls()));
+                if rule.unverified_tls {
+                    settings.tls.apply(&mut id, &self.references);
                 }
                 let key = id.key();
                 self.plan.uses.backends.insert(id);

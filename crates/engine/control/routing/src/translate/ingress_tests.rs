@@ -293,7 +293,10 @@ fn forward_auth_finds_its_server() {
             ("auth-url", url),
             ("auth-signin", "https://sso.example?rm=$request_method"),
         ];
-        let plan = serve(&mut world_with(&[]), "/", &annotations);
+        let mut world = world_with(&[]);
+        // The key of a verified server ends in a digest.
+        world.annotate("a", grants::UNVERIFIED_SERVERS, "sso.example");
+        let plan = serve(&mut world, "/", &annotations);
         let auth = guards_of(&plan, SITE).forward.unwrap();
         assert_eq!((auth.backend.as_deref(), auth.target.0.as_str()), (key, target));
         assert!(key.is_none_or(|key| plan.entries.contains_key(key)));
@@ -417,6 +420,96 @@ fn verified_backend_has_an_entry_of_its_own() {
     assert_eq!(backend(&plan, Some("backend/a/web-1/p80")).tls, None);
 }
 
+/// Returns the name, the CAs and the use of the host's CAs with which the outside server of a plan is verified.
+fn outside_check(plan: &Plan) -> Option<(&str, &str, bool)> {
+    let outside = plan.entries.values().find_map(|entry| match &**entry {
+        Entry::Backend(backend) if backend.external.is_some() => Some(backend),
+        _ => None,
+    });
+    let tls = outside.unwrap().tls.as_ref()?;
+    Some((&tls.hostname, &tls.ca_pem, tls.system_roots))
+}
+
+#[test]
+fn outside_login_server_is_verified_unless_the_namespace_has_a_grant() {
+    let url = ("auth-url", "https://SSO.example./v");
+    let global = ("global-auth-url", url.1);
+    let secret = ("proxy-ssl-secret", "login");
+    let public = Some(("sso.example", "", true));
+    let cases: [(Pairs<'_>, Pairs<'_>, &str, _); 9] = [
+        (&[], &[url], "b", public),
+        (&[], &[url, ("proxy-ssl-verify", "off")], "b", public),
+        (&[], &[url, secret], "b", Some(("sso.example", CA, true))),
+        (
+            &[("trusted-ca", "ca-2")],
+            &[url],
+            "b",
+            Some(("sso.example", "aa", true)),
+        ),
+        (
+            &[],
+            &[("auth-url", "https://[2001:db8::1]/")],
+            "b",
+            Some(("2001:db8::1", "", true)),
+        ),
+        (&[], &[("auth-url", "http://sso.example/")], "b", None),
+        (&[], &[url], "a", None),
+        (&[global], &[secret], "a", public),
+        (&[global], &[], "kube-system", None),
+    ];
+    for (settings, annotations, granted, expected) in cases {
+        let mut world = world_with(settings);
+        world.annotate(granted, grants::UNVERIFIED_SERVERS, "sso.example");
+        let plan = serve(&mut world, "/", annotations);
+        assert_eq!(outside_check(&plan), expected, "{settings:?} {annotations:?} {granted}");
+    }
+}
+
+#[test]
+fn outside_backend_is_verified_unless_the_ingress_turns_that_off() {
+    let https = ("backend-protocol", "HTTPS");
+    let cases: [(Pairs<'_>, _); 5] = [
+        (&[], None),
+        (&[https], Some(("nas.example", "", true))),
+        (
+            &[("backend-protocol", "GRPCS"), ("proxy-ssl-name", "nas")],
+            Some(("nas", "", true)),
+        ),
+        (&[https, ("proxy-ssl-secret", "login")], Some(("nas.example", CA, true))),
+        (&[https, ("proxy-ssl-verify", "off")], None),
+    ];
+    for (annotations, expected) in cases {
+        let mut world = world_with(&[]);
+        let service = json!({"metadata": {}, "spec": {"type": "ExternalName", "externalName": "nas.example"}});
+        let service = Arc::new(serde_json::from_value::<Service>(service).unwrap());
+        world.offline.cluster.services.insert(Key::new("a", "nas"), service);
+        let mut spec = spec("a.example", ["/".to_owned()]);
+        spec["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"] = json!("nas");
+        world.put("ingresses", "a/s", nginx(annotations), spec);
+        assert_eq!(outside_check(&world.offline.plan()), expected, "{annotations:?}");
+    }
+}
+
+#[test]
+fn no_proxy_is_trusted_until_it_is_named() {
+    for method in ["use-forwarded-headers", "enable-real-ip", "use-proxy-protocol"] {
+        let mut world = world_with(&[(method, "true")]);
+        let plan = serve(&mut world, "/", &[]);
+        assert!(edge(&plan).trusted_proxies.is_empty(), "{method}");
+        let warnings = plan.reports[&Id::new(Kind::IngressClass, "", "engenho")].warnings();
+        assert!(warnings[0].message.contains(globals::PROXIES));
+    }
+}
+
+#[test]
+fn upgrade_keeps_proxies_and_unverified_servers_and_asks_for_their_grants() {
+    let mut world = world_with(&[("use-forwarded-headers", "true")]);
+    world.offline.cluster.awaits_grants = true;
+    let plan = serve(&mut world, "/", &[("auth-url", "https://sso.example/")]);
+    assert_eq!((edge(&plan).trusted_proxies.len(), outside_check(&plan)), (2, None));
+    assert!(plan.missing.proxies && plan.missing.lists.has(grants::UNVERIFIED_SERVERS, "a", "sso.example"));
+}
+
 #[test]
 fn aliases_and_client_certificates_concern_the_whole_host() {
     let mut world = world_with(&[]);
@@ -532,7 +625,9 @@ fn host_without_paths_redirects() {
 fn details_of_hsts_turn_it_on() {
     for (switch, expected) in [("", Some("max-age=60; includeSubDomains")), ("false", None)] {
         let world = world_with(&[("hsts", switch), ("hsts-max-age", "60")]);
-        let headers = globals::Globals::read(&world.offline.cluster).response_headers.set;
+        let headers = globals::Globals::read(&world.offline.cluster, true)
+            .response_headers
+            .set;
         assert_eq!(headers.first().map(|(_, value)| value.as_str()), expected);
     }
 }

@@ -7,6 +7,7 @@ use engenho_gateway_config::{self as config, CertificateRef, ClientValidation, M
 
 use super::budget::host_bytes;
 use super::context::Resolver;
+use super::owners::{Access, Owners};
 use super::report::Problem;
 use crate::api::gateway::{self as api, Gateway};
 use crate::api::{GROUP, Id, Kind, Object};
@@ -29,6 +30,10 @@ pub struct Listener {
     pub kinds: Vec<Kind>,
     pub certificates: Vec<CertificateRef>,
     pub client_validation: Option<Arc<ClientValidation>>,
+    /// The reason that it is not accepted, whatever the other listeners and the owner of its hostname.
+    pub invalid: Option<Problem>,
+    /// The reason that its namespace may not have its hostname.
+    foreign: Option<Problem>,
     /// The reason that it is not accepted.
     pub refusal: Option<Problem>,
     /// The first reference that could not be resolved.
@@ -54,8 +59,7 @@ impl Listener {
     }
 }
 
-/// Resolves the listeners of `owner`. They lose any conflict with the `earlier` ones of the same Gateway. Among
-/// the rest, all that conflict lose.
+/// Resolves the listeners of `owner`, which follow the `earlier` ones of the same Gateway.
 pub fn resolve(
     gateway: &Object<Gateway>,
     owner: &Id,
@@ -75,11 +79,37 @@ pub fn resolve(
         .iter()
         .map(|spec| listener(gateway, owner, spec, &mut validations, resolver))
         .collect();
-    for listener in &mut own {
+    settle(&mut own, earlier);
+    own
+}
+
+/// Refuses the listeners of a Gateway whose hostname belongs to another namespace. They then conflict with no other.
+pub fn refuse_foreign(all: &mut [Listener], owners: &Owners) {
+    let mut has_changed = false;
+    for listener in all.iter_mut() {
+        let namespace = &*listener.owner.key.namespace;
+        let hostname = listener.spec.hostname.as_deref();
+        let denied = hostname.filter(|host| owners.access(host, namespace) == Access::Denied);
+        let foreign = denied.map(|host| Problem::new("HostNotShared", owners.denial(host, namespace)));
+        has_changed |= foreign != listener.foreign;
+        listener.foreign = foreign;
+    }
+    let mut start = 0;
+    while has_changed && start < all.len() {
+        let (earlier, rest) = all.split_at_mut(start);
+        let count = rest.iter().take_while(|other| other.owner == rest[0].owner).count();
+        settle(&mut rest[..count], earlier);
+        start += count;
+    }
+}
+
+/// Sets the refusals of one object's listeners. They lose any conflict with the `earlier` ones. Among the rest, all that
+/// conflict lose.
+fn settle(own: &mut [Listener], earlier: &[Listener]) {
+    for listener in own.iter_mut() {
         let mut rivals = earlier.iter().filter(|other| !other.is_conflicted());
-        listener.refusal = rivals
-            .find_map(|other| conflict(listener, other))
-            .or(listener.refusal.take());
+        let lost = rivals.find_map(|other| conflict(listener, other));
+        listener.refusal = listener.foreign.clone().or(lost).or(listener.invalid.clone());
     }
     let standing = || own.iter().filter(|listener| !listener.is_conflicted());
     let conflict_of = |listener: &Listener| {
@@ -90,12 +120,12 @@ pub fn resolve(
     for (listener, conflict) in own.iter_mut().zip(conflicts) {
         listener.refusal = conflict.or(listener.refusal.take());
     }
-    own
 }
 
 fn conflict(one: &Listener, other: &Listener) -> Option<Problem> {
     let (mode, other_mode, port) = (one.mode?, other.mode?, one.spec.port);
-    if port != other.spec.port || mode.transport() != other_mode.transport() {
+    let is_foreign = one.foreign.is_some() || other.foreign.is_some();
+    if is_foreign || port != other.spec.port || mode.transport() != other_mode.transport() {
         return None;
     }
     if mode != other_mode && !(mode.is_tls() && other_mode.is_tls()) {
@@ -148,7 +178,9 @@ fn listener(
         },
         certificates: Vec::new(),
         client_validation: None,
-        refusal: mode.is_none().then(unsupported),
+        invalid: mode.is_none().then(unsupported),
+        foreign: None,
+        refusal: None,
         unresolved: None,
     };
     let mut problems = Vec::new();
@@ -188,7 +220,7 @@ fn listener(
         // Each listener of the data plane parses the CAs.
         resolver.meter.charge(resolved.ca_pem.len() / 2);
         if resolved.ca_pem.is_empty() {
-            listener.refusal = Some(Problem::new(
+            listener.invalid = Some(Problem::new(
                 "NoValidCACertificate",
                 "none of the CAs for client certificates is usable",
             ));

@@ -7,13 +7,15 @@
 mod admission;
 pub mod annotations;
 mod assemble;
+mod attachments;
 mod backends;
 pub mod budget;
 mod closure;
 mod context;
-mod globals;
+pub mod globals;
+pub mod grants;
 mod guards;
-mod hazards;
+mod in_use;
 mod ingress;
 #[cfg(test)]
 mod ingress_tests;
@@ -26,16 +28,22 @@ mod logins;
 pub mod offline;
 pub mod owners;
 mod paths;
+#[cfg(test)]
+mod reach_tests;
 mod reader;
+pub mod records;
 mod references;
 pub mod report;
 mod routes;
 mod rules;
+#[cfg(test)]
+mod sharing_tests;
 mod sites;
 #[cfg(test)]
 mod tenant_tests;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +52,7 @@ use std::sync::Arc;
 use engenho_controller_runtime::Key;
 use engenho_gateway_config::{Entries, Entry, KeyPair};
 use foundation::ordered::Order as _;
-use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::Value;
 
@@ -53,11 +61,14 @@ use self::backends::BackendId;
 use self::budget::Budget;
 use self::closure::Closed;
 use self::context::Context;
+use self::grants::{GUEST_HOSTS, Lists};
+use self::in_use::Survey;
 use self::ingress::{IngressPlan, Mains};
 use self::inside::{Inside, Listed};
-use self::logins::{Logins, Unowned};
-use self::owners::{Claimant, LOGIN_NAMESPACES, Owners, Records, SHARE};
-use self::report::{Problem, Report};
+use self::logins::Logins;
+use self::owners::{Claimant, Demand, LOGIN_NAMESPACES, Owners, SHARE};
+use self::records::Records;
+use self::report::Report;
 use self::routes::RoutePlan;
 use self::sites::Sites;
 use crate::addresses::plan::{Allocations, Request};
@@ -70,6 +81,8 @@ use crate::order::Order;
 /// The built-in objects that routes refer to.
 pub trait Cluster {
     fn namespace_labels(&self, namespace: &str) -> Value;
+    fn namespaces(&self) -> Vec<Arc<Namespace>>;
+    fn has_namespace(&self, name: &str) -> bool;
     fn service(&self, key: &Key) -> Option<Arc<Service>>;
     fn endpoint_slices(&self, service: &Key) -> Vec<Arc<EndpointSlice>>;
     /// Returns the content of a TLS Secret, or the reason that it is unusable.
@@ -143,6 +156,15 @@ pub struct Plan {
     pub requests: Vec<Request>,
     pub orders: Vec<Order>,
     pub owners: Arc<Records>,
+    pub missing: Missing,
+}
+
+/// The grants that a plan has assumed, because they are not recorded yet.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Missing {
+    pub lists: Lists,
+    /// True if every client is a trusted proxy.
+    pub proxies: bool,
 }
 
 /// The objects, and the results that are still valid.
@@ -161,7 +183,8 @@ pub struct Translator {
     endpoints: BTreeMap<Key, usize>,
     /// `None` until the first plan, unless records were restored.
     records: Option<Arc<Records>>,
-    unowned: Unowned,
+    /// The records that an administrator has removed since the last plan.
+    released: Records,
 }
 
 impl Translator {
@@ -189,12 +212,17 @@ impl Translator {
         }
     }
 
+    /// Makes the next plan forget these owners, unless they have an object with the name.
+    pub fn release(&mut self, records: Records) {
+        self.released.extend(records);
+    }
+
     /// Forgets all results. Call it when an object changes that was read through [`Cluster`].
     pub fn invalidate(&mut self) {
         *self = Self {
             objects: std::mem::take(&mut self.objects),
             records: self.records.take(),
-            unowned: std::mem::take(&mut self.unowned),
+            released: std::mem::take(&mut self.released),
             ..Self::default()
         };
     }
@@ -218,10 +246,15 @@ impl Translator {
             self.parts = parts;
         }
         let context = self.context.take();
-        let context =
+        let mut context =
             context.unwrap_or_else(|| Context::new(&self.objects, cluster, Budget::new(budget::SERVED, parts)));
         self.admit(&context, cluster);
-        let (owners, warnings) = self.decide_owners(&context);
+        let has_pool = network.allocations.has_pool;
+        let (owners, missing) = self.decide_owners(&context, cluster, has_pool);
+        for gateway in context.gateways.values_mut() {
+            listeners::refuse_foreign(&mut gateway.listeners, &owners);
+        }
+        let restrictions = attachments::restrictions(&self.routes, &context, &owners, &missing, has_pool);
         let mut ours = Vec::from_iter(
             self.ingresses
                 .iter_mut()
@@ -247,19 +280,16 @@ impl Translator {
             &self.objects,
             &context,
             &self.routes,
+            restrictions,
             &self.ingresses,
             sites,
             &owners,
             network,
         );
-        for (id, problem) in warnings.into_iter().chain(hazards::open_listeners(&context.gateways)) {
-            if let Some(report) = plan.reports.get_mut(&id) {
-                Arc::make_mut(report).warnings_mut().push(problem);
-            }
-        }
         plan.entries.extend(inside.map(Inside::into_entry));
         self.close_hosts(&mut plan.entries);
-        plan.entries.extend(validation::entries(&self.routes, &owners));
+        plan.entries
+            .extend(validation::entries(&self.routes, &self.ingresses, &context, &owners));
         let mut known = std::mem::take(&mut self.backends);
         let of_routes = self.routes.values().map(|route| &route.plan.uses);
         for id in of_routes
@@ -275,6 +305,10 @@ impl Translator {
         }
         plan.entries.extend(self.backends.values().cloned());
         plan.owners = self.records.clone().unwrap_or_default();
+        plan.missing = Missing {
+            lists: missing,
+            proxies: context.globals.lacks_proxies,
+        };
         self.context = Some(context);
         plan
     }
@@ -305,8 +339,8 @@ impl Translator {
         }
     }
 
-    /// Returns the owners, and the warnings about contested hosts and those of logins.
-    fn decide_owners(&mut self, context: &Context) -> (Owners, Vec<(Id, Problem)>) {
+    /// Returns the owners, and the grants that are assumed.
+    fn decide_owners(&mut self, context: &Context, cluster: &dyn Cluster, has_pool: bool) -> (Owners, Lists) {
         fn claimant<'a, T>(
             object: &'a Object<T>,
             claims: &'a [owners::Claim],
@@ -316,7 +350,6 @@ impl Translator {
             (
                 object.created,
                 Claimant {
-                    id: &object.id,
                     namespace,
                     claims,
                     share,
@@ -355,25 +388,43 @@ impl Translator {
         let mut logins = Logins(with_login.collect());
         logins.0.sort_by_cached_key(|(id, ..)| objects.ingresses[*id].created);
         let names = logins.names(of_class(LOGIN_NAMESPACES));
-        let is_adopting = self.records.is_none();
         let implied = self.ingresses.iter().flat_map(|(id, slot)| {
             slot.plan
                 .implied_hosts
                 .iter()
                 .map(move |host| (host.as_str(), &*id.key.namespace))
         });
-        let mut owners = Owners::decide(
-            self.records.get_or_insert_default(),
-            named_hosts(objects).chain(implied),
-            &claimants,
-            &names,
-            of_class(SHARE),
-            is_adopting,
-        );
-        logins.close_hosts(&mut owners);
-        let mut warnings = logins.warnings(&owners, &names, &mut self.unowned);
-        warnings.extend(hazards::contested_hosts(&claimants, &owners, &names));
-        (owners, warnings)
+        let granted = &context.granted;
+        let released = std::mem::take(&mut self.released);
+        let demand = Demand {
+            named: named_hosts(objects).chain(implied).collect(),
+            claimants: &claimants,
+            logins: &names,
+            grants: &granted.lists,
+            default_share: of_class(SHARE),
+            released: &released,
+            has_namespace: &|name| cluster.has_namespace(name),
+            is_adopting: self.records.is_none(),
+        };
+        let mut owners = Owners::decide(self.records.get_or_insert_default(), &demand);
+        logins.invite_servers(&mut owners);
+        let mut missing = Lists::default();
+        if !granted.are_recorded {
+            let survey = Survey {
+                context,
+                routes: &self.routes,
+                ingresses: &self.ingresses,
+                logins: &logins,
+                names: &names,
+                owners: &owners,
+                has_pool,
+            };
+            missing = survey.missing();
+        }
+        for (namespace, host) in missing.items(GUEST_HOSTS) {
+            owners.invite(host, namespace);
+        }
+        (owners, missing)
     }
 
     /// Blocks the routes that would get the requests of an object for which not even blocking rules fit.

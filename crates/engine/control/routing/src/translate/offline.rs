@@ -1,12 +1,13 @@
 //! The translator without a cluster, for tests and fuzz targets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
+use engenho_apiserver::grants::{RECORDED, STATE};
 use engenho_controller_runtime::Key;
 use engenho_gateway_config::{Entries, KeyPair};
-use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -15,7 +16,7 @@ use super::{Certificate, Cluster, Layout, Network, Plan, Translator};
 use crate::addresses::plan::Allocations;
 use crate::api::{Id, Kind};
 use crate::host::Host;
-use crate::names::{CLASS, CONTROLLER};
+use crate::names::{CLASS, CONTROLLER, SYSTEM};
 
 /// A cluster in which names say what the objects are.
 ///
@@ -28,6 +29,11 @@ pub(crate) struct Named {
     pub services: BTreeMap<Key, Arc<Service>>,
     pub secrets: BTreeMap<Key, Arc<Secret>>,
     pub config_maps: BTreeMap<Key, Arc<ConfigMap>>,
+    /// The annotations of Namespaces.
+    pub annotations: BTreeMap<String, BTreeMap<String, String>>,
+    pub deleted_namespaces: BTreeSet<String>,
+    /// True until the grants of an upgrade are recorded.
+    pub awaits_grants: bool,
     pub has_old_members: bool,
     pub is_hardened: bool,
 }
@@ -43,6 +49,25 @@ fn number(key: &Key, prefix: &str) -> Option<usize> {
 impl Cluster for Named {
     fn namespace_labels(&self, namespace: &str) -> Value {
         json!({"name": namespace})
+    }
+
+    fn namespaces(&self) -> Vec<Arc<Namespace>> {
+        let mut annotations = self.annotations.clone();
+        if !self.awaits_grants {
+            let system = annotations.entry(SYSTEM.to_owned()).or_default();
+            system.insert(STATE.to_owned(), RECORDED.to_owned());
+        }
+        let namespace = |(name, annotations)| {
+            let mut namespace = Namespace::default();
+            namespace.metadata.name = Some(name);
+            namespace.metadata.annotations = Some(annotations);
+            Arc::new(namespace)
+        };
+        annotations.into_iter().map(namespace).collect()
+    }
+
+    fn has_namespace(&self, name: &str) -> bool {
+        !self.deleted_namespaces.contains(name)
     }
 
     fn service(&self, key: &Key) -> Option<Arc<Service>> {

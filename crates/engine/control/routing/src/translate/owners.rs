@@ -1,33 +1,26 @@
 //! Ownership of host names.
 //!
-//! A name belongs to the namespace that first served it, for as long as one of its objects names it. A wildcard also
-//! holds the free names one label below it, unless another namespace was in that domain first. The time of an object's
-//! creation says nothing about when a name was added to it, so the owners are recorded.
+//! A name belongs to the namespace that first served it, until that is deleted or an administrator moves or releases
+//! the name. A wildcard also holds the free names one label below it, unless another namespace was in that domain first.
+//! The time of an object's creation says nothing about when a name was added to it, so the owners are recorded.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use foundation::ordered::Order;
 
+use super::grants::{GUEST_HOSTS, HOSTS, Lists};
 use super::reader::items;
-use crate::api::Id;
+use super::records::{NAMES_BYTES_MAX, Record, Records};
 use crate::names::SYSTEM;
 
-/// On the owner's object, the namespaces that may use its hosts as if they owned them, or `*`. No other may then add
-/// paths. On an IngressClass, the default.
+/// On the owner's object, the namespaces that may use its hosts as if they owned them, or `*`. On an IngressClass, the
+/// default.
 pub const SHARE: &str = "engenho.io/share-hosts";
 /// On an IngressClass, the namespaces that may claim the name of another namespace's login server.
 pub const LOGIN_NAMESPACES: &str = "engenho.io/login-namespaces";
 /// A longer list shares with nobody.
 const SHARE_BYTES_MAX: usize = 2_048;
-/// The names of one namespace must fit into a ConfigMap. Further ones have no owner.
-const RECORD_BYTES_MAX: usize = 900 * 1024;
-
-/// Follows a wildcard in the records if it holds no names below it.
-const OPEN: &str = " open";
-
-/// The namespace of each name.
-pub type Records = BTreeMap<Arc<str>, Arc<str>>;
 
 /// An object's use of a name.
 pub struct Claim {
@@ -35,11 +28,12 @@ pub struct Claim {
     /// False if the object only lists it under `tls`. That yields to a namespace that serves it.
     pub is_served: bool,
     pub wants_certificate: bool,
+    /// The namespace of a listener that has the wildcard above the name, and admits the object.
+    pub sponsor: Option<Arc<str>>,
 }
 
 /// An object that is served.
 pub struct Claimant<'a> {
-    pub id: &'a Id,
     pub namespace: &'a Arc<str>,
     pub claims: &'a [Claim],
     /// The value of [`SHARE`].
@@ -48,18 +42,51 @@ pub struct Claimant<'a> {
     pub parents: &'a [Arc<str>],
 }
 
+/// The logins that use one name.
+pub struct LoginUsers<'a> {
+    /// Their namespaces, the oldest login's first.
+    pub namespaces: Vec<&'a str>,
+    /// The namespaces that all of them rely on anyway: their own, and that of their Service.
+    pub trusted: Vec<&'a str>,
+}
+
 /// The names of login servers.
 pub struct LoginNames<'a> {
-    /// Each name with the namespace whose logins use it, or `None` for several.
-    pub users: BTreeMap<&'a str, Option<&'a str>>,
+    pub users: BTreeMap<&'a str, LoginUsers<'a>>,
     /// The value of [`LOGIN_NAMESPACES`].
     pub listed: Option<&'a str>,
 }
 
-impl LoginNames<'_> {
-    pub fn lists(&self, namespace: &str) -> bool {
+impl<'a> LoginNames<'a> {
+    fn lists(&self, namespace: &str) -> bool {
         items(self.listed.unwrap_or_default()).any(|listed| listed == namespace)
     }
+
+    /// Returns the namespaces that need no grant for a name that nobody serves. There are none while the namespace that
+    /// has reserved it is without its login.
+    fn trusted(&self, name: &str, holder: Option<&Record>) -> &[&'a str] {
+        let has_holder = |users: &&LoginUsers<'_>| holder.is_none_or(|it| users.namespaces.contains(&&*it.namespace));
+        match self.users.get(name).filter(has_holder) {
+            Some(users) => &users.trusted,
+            None => &[],
+        }
+    }
+}
+
+/// The inputs of [`Owners::decide`].
+pub struct Demand<'a> {
+    /// Every name in any object, with its namespace.
+    pub named: HashSet<(&'a str, &'a str)>,
+    /// Sorted by age.
+    pub claimants: &'a [Claimant<'a>],
+    pub logins: &'a LoginNames<'a>,
+    pub grants: &'a Lists,
+    pub default_share: Option<&'a str>,
+    /// The records that an administrator has removed.
+    pub released: &'a Records,
+    pub has_namespace: &'a dyn Fn(&str) -> bool,
+    /// True in a cluster without records, where a shared name goes to the namespace that supplies its certificate.
+    pub is_adopting: bool,
 }
 
 /// The rights of a namespace on a host.
@@ -72,24 +99,19 @@ pub enum Access {
     Denied,
 }
 
-struct Owner {
-    namespace: Arc<str>,
-    share: Option<Arc<str>>,
-    /// True for a wildcard that holds no names below it.
-    is_open: bool,
-}
-
 /// The owners in one plan.
 #[derive(Default)]
 pub struct Owners {
-    by_host: HashMap<Arc<str>, Owner>,
+    by_host: HashMap<Arc<str>, Record>,
+    /// The names among them that are only held for this plan.
+    unrecorded: HashSet<Arc<str>>,
+    /// The size of each namespace's records.
+    bytes: HashMap<Arc<str>, usize>,
     default_share: Option<Arc<str>>,
     /// The namespaces to whose listeners the owner of a host has attached it.
     entrusted: HashSet<(Arc<str>, Arc<str>)>,
-    /// The hosts that a login depends on, with the only namespaces that may be guests there.
-    closed: HashMap<Arc<str>, HashSet<Arc<str>>>,
-    /// The names of login servers that no object of their owner has.
-    reserved: HashSet<Arc<str>>,
+    /// The hosts on which each namespace may add paths.
+    guests: HashMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
 
 /// Returns the wildcard that covers a name, which is the name itself for a wildcard.
@@ -120,193 +142,190 @@ impl Domains {
     }
 }
 
+/// Returns a list without white space.
 fn share_list(text: &str) -> Arc<str> {
-    if text.len() <= SHARE_BYTES_MAX { text } else { "" }.into()
+    let is_name = |item: &&str| text.len() <= SHARE_BYTES_MAX && !item.contains(char::is_whitespace);
+    Vec::from_iter(items(text).filter(is_name)).join(",").into()
+}
+
+fn claims<'a>(claimants: &'a [Claimant<'a>]) -> impl Iterator<Item = (&'a Claimant<'a>, &'a Claim)> {
+    claimants
+        .iter()
+        .flat_map(|claimant| claimant.claims.iter().map(move |claim| (claimant, claim)))
 }
 
 impl Owners {
     /// Updates `records`, and returns the owners.
-    ///
-    /// `named` has every name in any object with its namespace, and `claimants` are sorted by age. `is_adopting` is for
-    /// a cluster without records, where a shared name goes to the namespace that supplies its certificate.
-    pub fn decide<'a>(
-        records: &mut Arc<Records>,
-        named: impl Iterator<Item = (&'a str, &'a str)>,
-        claimants: &[Claimant<'_>],
-        logins: &LoginNames<'_>,
-        default_share: Option<&str>,
-        is_adopting: bool,
-    ) -> Self {
+    pub fn decide(records: &mut Arc<Records>, demand: &Demand<'_>) -> Self {
         let mut owners = Self {
-            default_share: default_share.map(share_list),
+            default_share: demand.default_share.map(share_list),
             ..Self::default()
         };
-        let mut bytes: HashMap<Arc<str>, usize> = HashMap::new();
-        for (host, namespace) in named {
-            let open = || records.get_key_value(format!("{host}{OPEN}").as_str());
-            let record = records
-                .get_key_value(host)
-                .or_else(|| host.starts_with('*').then(open)?);
-            if let Some((record, namespace)) = record.filter(|(_, owner)| ***owner == *namespace)
-                && owners.insert(record, namespace)
-            {
-                *bytes.entry(Arc::clone(namespace)).or_default() += record.len() + 1;
+        owners.keep(records, demand);
+        owners.assign(demand.grants);
+        for (namespace, host) in demand.grants.items(GUEST_HOSTS) {
+            owners.invite(host, namespace);
+        }
+        owners.give_login_names(demand);
+        // Without a list, a server that arrives together with its first login may as well have come before it.
+        if demand.logins.listed.is_some() {
+            owners.reserve(demand.logins);
+        }
+        owners.apply_terms(demand.claimants);
+        let mut has_new = owners.claim_free_names(demand);
+        owners.reserve(demand.logins);
+        for (claimant, claim) in claims(demand.claimants).filter(|(_, claim)| !claim.is_served) {
+            if owners.owner(&claim.host).is_none() {
+                let record = Record::new(claimant.namespace);
+                owners.by_host.insert(Arc::clone(&claim.host), record);
+                owners.unrecorded.insert(Arc::clone(&claim.host));
+                has_new = true;
             }
-        }
-        let holders = owners.reserve(records, claimants, logins);
-        if owners.by_host.len() < records.len() {
-            Arc::make_mut(records).retain(|record, _| owners.by_host.contains_key(record.trim_end_matches(OPEN)));
-        }
-        for (name, holder) in holders {
-            owners.insert(&name, &holder.clone().unwrap_or_else(|| SYSTEM.into()));
-            let Some(holder) = holder else { continue };
-            let used = bytes.entry(Arc::clone(&holder)).or_default();
-            if *used < RECORD_BYTES_MAX {
-                *used += name.len() + 1;
-                Arc::make_mut(records).insert(name, holder);
-            }
-        }
-        let all = || {
-            claimants
-                .iter()
-                .flat_map(|claimant| claimant.claims.iter().map(move |claim| (claimant, claim)))
-        };
-        owners.apply_terms(claimants);
-        let mut new: Vec<_> = all()
-            .filter(|(_, claim)| claim.is_served && !owners.by_host.contains_key(&claim.host))
-            .collect();
-        if is_adopting {
-            new.order_by_key(|(_, claim)| (!claim.wants_certificate, claim.host.starts_with('*')));
-        }
-        let mut domains = new
-            .iter()
-            .any(|(_, claim)| claim.host.starts_with('*'))
-            .then(Domains::default);
-        if let Some(domains) = &mut domains {
-            owners
-                .by_host
-                .iter()
-                .for_each(|(host, owner)| domains.add(host, &owner.namespace));
-        }
-        let mut has_new = false;
-        for (claimant, claim) in new {
-            let is_free = owners.owner(&claim.host).is_none_or(|above| {
-                above.namespace == *claimant.namespace
-                    || claimant.parents.contains(&above.namespace)
-                    || claim.wants_certificate && owners.is_shared(above, claimant.namespace) == Some(true)
-            });
-            let used = bytes.entry(Arc::clone(claimant.namespace)).or_default();
-            let record = match (&domains, claim.host.strip_prefix("*.")) {
-                (Some(domains), Some(domain)) if domains.is_public(domain, claimant.namespace) => {
-                    format!("{}{OPEN}", claim.host).into()
-                }
-                _ => Arc::clone(&claim.host),
-            };
-            if is_free && *used < RECORD_BYTES_MAX && owners.insert(&record, claimant.namespace) {
-                (*used, has_new) = (*used + record.len() + 1, true);
-                Arc::make_mut(records).insert(record, Arc::clone(claimant.namespace));
-                if let Some(domains) = &mut domains {
-                    domains.add(&claim.host, claimant.namespace);
-                }
-                if let Some(owner) = owners
-                    .by_host
-                    .get_mut(&claim.host)
-                    .filter(|_| claim.host.starts_with('*'))
-                {
-                    owner.share = claimant.share.map(share_list);
-                }
-            }
-        }
-        for (claimant, claim) in all().filter(|(_, claim)| !claim.is_served) {
-            has_new |= owners.owner(&claim.host).is_none() && owners.insert(&claim.host, claimant.namespace);
         }
         if has_new {
-            owners.apply_terms(claimants);
+            owners.apply_terms(demand.claimants);
+        }
+        let lasting = || {
+            let all = owners.by_host.iter();
+            all.filter(|(host, _)| !owners.unrecorded.contains(*host))
+        };
+        let is_known = |(host, record): (&Arc<str>, &Record)| records.get(host) == Some(record);
+        if lasting().count() != records.len() || !lasting().all(is_known) {
+            let changed = lasting().map(|(host, record)| (Arc::clone(host), record.clone()));
+            *records = Arc::new(changed.collect());
         }
         owners
     }
 
-    /// Returns the holders of the login servers' names that would otherwise be free: a claimant that may take the name,
-    /// or else its last owner. `None` keeps a name for the namespaces in [`LOGIN_NAMESPACES`].
-    fn reserve(
-        &mut self,
-        records: &Records,
-        claimants: &[Claimant<'_>],
-        logins: &LoginNames<'_>,
-    ) -> HashMap<Arc<str>, Option<Arc<str>>> {
-        let mut holders = HashMap::new();
-        for &name in logins.users.keys().filter(|name| !self.by_host.contains_key(**name)) {
-            let is_free = self.owner(name).is_none();
-            let of_wildcard = || records.get(wildcard_of(name)?.as_str()).filter(|_| is_free);
-            let last = records.get(name).or_else(of_wildcard);
-            if last.is_some() || is_free && logins.listed.is_some() {
-                self.reserved.insert(name.into());
-                holders.insert(name.into(), last.cloned());
+    /// Takes over the records, except for unused names that are released, whose namespace is gone, or that fill its room.
+    fn keep(&mut self, records: &Records, demand: &Demand<'_>) {
+        let mut stored: HashMap<&str, usize> = HashMap::new();
+        for (host, record) in records {
+            *stored.entry(&record.namespace).or_default() += record.bytes(host);
+        }
+        for (host, record) in records {
+            let namespace = &*record.namespace;
+            let is_released = || demand.released.get(host).is_some_and(|it| *it.namespace == *namespace);
+            let is_unused = !demand.named.contains(&(&**host, namespace));
+            if is_unused
+                && (is_released() || stored[namespace] >= NAMES_BYTES_MAX || !(demand.has_namespace)(namespace))
+            {
+                continue;
+            }
+            self.record(host, record.clone());
+        }
+    }
+
+    /// Applies the administrator's assignments. If several namespaces list a name, its owner among them keeps it.
+    fn assign(&mut self, grants: &Lists) {
+        for (namespace, host) in grants.items(HOSTS) {
+            match self.by_host.get_mut(host) {
+                Some(owner) if grants.has(HOSTS, &owner.namespace, host) => {
+                    owner.is_open = false;
+                    owner.is_reserved = false;
+                }
+                _ => self.record(&host.into(), Record::new(namespace)),
             }
         }
-        for claimant in claimants {
-            for claim in claimant.claims.iter().filter(|claim| claim.is_served) {
-                let is_only_user = || logins.users.get(&*claim.host) == Some(&Some(&**claimant.namespace));
-                if self.is_reserved(&claim.host)
-                    && (logins.lists(claimant.namespace) || is_only_user() && self.owner(&claim.host).is_none())
-                {
-                    self.reserved.remove(&claim.host);
-                    holders.insert(Arc::clone(&claim.host), Some(Arc::clone(claimant.namespace)));
+    }
+
+    /// Gives the names of login servers to the namespaces that may take them.
+    fn give_login_names(&mut self, demand: &Demand<'_>) {
+        let logins = demand.logins;
+        let asked = claims(demand.claimants).filter(|(_, claim)| claim.is_served);
+        for (claimant, claim) in asked.filter(|(_, claim)| logins.users.contains_key(&*claim.host)) {
+            let name = &*claim.host;
+            let namespace = claimant.namespace;
+            let is_in_use = |owner: &Record| {
+                demand.named.contains(&(name, &*owner.namespace)) || demand.grants.has(HOSTS, &owner.namespace, name)
+            };
+            let may_take = match self.by_host.get(name) {
+                Some(owner) if !owner.is_reserved => {
+                    owner.namespace != *namespace && logins.lists(namespace) && !is_in_use(owner)
+                }
+                None if self.owner(name).is_some() => false,
+                holder => {
+                    **namespace == *SYSTEM
+                        || logins.lists(namespace)
+                        || logins.trusted(name, holder).contains(&&**namespace)
+                        || self.is_invited(name, namespace)
+                }
+            };
+            if may_take && self.has_room(namespace) {
+                self.record(&claim.host, Record::new(namespace));
+            }
+        }
+    }
+
+    /// Records the free names of login servers for the namespaces of their oldest logins.
+    fn reserve(&mut self, logins: &LoginNames<'_>) {
+        for (&name, users) in &logins.users {
+            let first = users.namespaces[0];
+            if self.owner(name).is_none() && self.has_room(first) {
+                let mut record = Record::new(&first.into());
+                record.is_reserved = true;
+                self.record(&name.into(), record);
+            }
+            if self.is_reserved(name) {
+                for namespace in logins.trusted(name, self.by_host.get(name)) {
+                    self.invite(name, namespace);
                 }
             }
         }
-        holders
     }
 
-    /// Returns whether a name has an owner only because a login uses it.
-    pub fn is_reserved(&self, host: &str) -> bool {
-        self.reserved.contains(host)
-    }
-
-    /// Returns whether a name is held as itself, rather than by a wildcard.
-    pub fn has_own_owner(&self, host: &str) -> bool {
-        self.by_host.contains_key(host)
-    }
-
-    /// Closes a host to all guests except those that a call names.
-    pub fn close(&mut self, host: &str, guest: Option<&Arc<str>>) {
-        self.closed.entry(host.into()).or_default().extend(guest.cloned());
-    }
-
-    /// Returns the permitted guests if a host is closed, or the wildcard that holds it.
-    fn guests(&self, host: &str) -> Option<&HashSet<Arc<str>>> {
-        let above = || {
-            self.closed
-                .get(wildcard_of(host)?.as_str())
-                .filter(|_| !self.has_own_owner(host))
-        };
-        self.closed.get(host).or_else(above)
-    }
-
-    pub fn is_closed(&self, host: &str) -> bool {
-        self.guests(host).is_some()
-    }
-
-    /// Returns false if the name has an owner.
-    fn insert(&mut self, record: &Arc<str>, namespace: &Arc<str>) -> bool {
-        let open = record.strip_suffix(OPEN);
-        let host = open.map_or_else(|| Arc::clone(record), Arc::from);
-        let is_new = !self.by_host.contains_key(&host);
-        if is_new {
-            self.by_host.insert(
-                host,
-                Owner {
-                    namespace: Arc::clone(namespace),
-                    share: None,
-                    is_open: open.is_some(),
-                },
-            );
+    /// Returns whether any name has got an owner.
+    fn claim_free_names(&mut self, demand: &Demand<'_>) -> bool {
+        let mut new: Vec<_> = claims(demand.claimants)
+            .filter(|(_, claim)| claim.is_served && !self.by_host.contains_key(&claim.host))
+            .collect();
+        if demand.is_adopting {
+            new.order_by_key(|(_, claim)| (!claim.wants_certificate, claim.host.starts_with('*')));
         }
-        is_new
+        let has_wildcard = new.iter().any(|(_, claim)| claim.host.starts_with('*'));
+        let mut domains = has_wildcard.then(Domains::default);
+        if let Some(domains) = &mut domains {
+            for (host, owner) in &self.by_host {
+                domains.add(host, &owner.namespace);
+            }
+        }
+        let mut has_new = false;
+        for (claimant, claim) in new {
+            let namespace = claimant.namespace;
+            let is_free = self.owner(&claim.host).is_none_or(|above| {
+                above.namespace == *namespace
+                    || claim.sponsor.as_ref() == Some(&above.namespace)
+                    || claim.wants_certificate && self.is_shared(above, namespace) == Some(true)
+            });
+            if !is_free || self.by_host.contains_key(&claim.host) || !self.has_room(namespace) {
+                continue;
+            }
+            let mut record = Record::new(namespace);
+            if let Some(domains) = &mut domains {
+                let domain = claim.host.strip_prefix("*.");
+                record.is_open = domain.is_some_and(|domain| domains.is_public(domain, namespace));
+                record.share = claimant.share.map(share_list);
+                domains.add(&claim.host, namespace);
+            }
+            self.record(&claim.host, record);
+            has_new = true;
+        }
+        has_new
     }
 
-    /// Notes with whom the owners share their names. Of several lists for one name, the oldest object's applies.
+    fn has_room(&self, namespace: &str) -> bool {
+        self.bytes.get(namespace).is_none_or(|used| *used < NAMES_BYTES_MAX)
+    }
+
+    fn record(&mut self, host: &Arc<str>, record: Record) {
+        *self.bytes.entry(Arc::clone(&record.namespace)).or_default() += record.bytes(host);
+        self.by_host.insert(Arc::clone(host), record);
+    }
+
+    /// Notes with whom the owners share their names. Of several lists for one name, the oldest object's applies. A name
+    /// without an object keeps its last list.
     fn apply_terms(&mut self, claimants: &[Claimant<'_>]) {
+        let mut seen = HashSet::new();
         for claimant in claimants {
             let share = claimant.share.map(share_list);
             for claim in claimant.claims {
@@ -314,7 +333,10 @@ impl Owners {
                 let Some(owner) = owner.filter(|owner| owner.namespace == *claimant.namespace) else {
                     continue;
                 };
-                owner.share = owner.share.take().or_else(|| share.clone());
+                if seen.insert(&*claim.host) || owner.share.is_none() {
+                    owner.share.clone_from(&share);
+                }
+                owner.is_reserved &= !claim.is_served;
                 let parents = claimant.parents.iter().filter(|parent| *parent != claimant.namespace);
                 self.entrusted
                     .extend(parents.map(|parent| (Arc::clone(&claim.host), Arc::clone(parent))));
@@ -322,13 +344,48 @@ impl Owners {
         }
     }
 
-    fn owner(&self, host: &str) -> Option<&Owner> {
+    /// Lets a namespace add paths to a host, or to the names that a wildcard holds.
+    pub fn invite(&mut self, host: &str, namespace: &str) {
+        self.guests.entry(namespace.into()).or_default().insert(host.into());
+    }
+
+    fn is_invited(&self, host: &str, namespace: &str) -> bool {
+        self.guests
+            .get(namespace)
+            .is_some_and(|hosts| hosts.contains(host) || self.held_as(host).is_some_and(|held| hosts.contains(held)))
+    }
+
+    /// Returns the hosts that a namespace was [invited](Self::invite) to.
+    pub fn invitations(&self, namespace: &str) -> impl Iterator<Item = &str> + use<'_> {
+        self.guests.get(namespace).into_iter().flatten().map(|host| &**host)
+    }
+
+    /// Returns whether a name has an owner only because a login uses it.
+    pub fn is_reserved(&self, host: &str) -> bool {
+        self.by_host.get(host).is_some_and(|owner| owner.is_reserved)
+    }
+
+    /// Returns whether a name is held as itself, rather than by a wildcard.
+    pub fn has_own_owner(&self, host: &str) -> bool {
+        self.by_host.contains_key(host)
+    }
+
+    fn holder(&self, host: &str) -> Option<(&Arc<str>, &Record)> {
         let above = || {
             self.by_host
-                .get(wildcard_of(host)?.as_str())
-                .filter(|owner| !owner.is_open)
+                .get_key_value(wildcard_of(host)?.as_str())
+                .filter(|(_, owner)| !owner.is_open)
         };
-        self.by_host.get(host).or_else(above)
+        self.by_host.get_key_value(host).or_else(above)
+    }
+
+    fn owner(&self, host: &str) -> Option<&Record> {
+        self.holder(host).map(|(_, owner)| owner)
+    }
+
+    /// Returns the name itself, or the wildcard that holds it.
+    pub fn held_as(&self, host: &str) -> Option<&str> {
+        self.holder(host).map(|(name, _)| &**name)
     }
 
     /// Returns whether a name is a wildcard that holds no names below it.
@@ -341,10 +398,17 @@ impl Owners {
         self.entrusted.iter().map(|(host, namespace)| (&**host, &**namespace))
     }
 
-    /// Returns `None` if the owner has no list.
-    fn is_shared(&self, owner: &Owner, namespace: &str) -> Option<bool> {
-        let list = owner.share.as_ref().or(self.default_share.as_ref())?;
-        Some(list.split(',').any(|listed| [namespace, "*"].contains(&listed.trim())))
+    /// Returns the namespaces that a host is shared with, or `None` if its owner has no list.
+    pub fn share_of(&self, host: &str) -> Option<&str> {
+        self.list_of(self.owner(host)?)
+    }
+
+    fn list_of<'a>(&'a self, owner: &'a Record) -> Option<&'a str> {
+        owner.share.as_deref().or(self.default_share.as_deref())
+    }
+
+    fn is_shared(&self, owner: &Record, namespace: &str) -> Option<bool> {
+        Some(items(self.list_of(owner)?).any(|listed| [namespace, "*"].contains(&listed)))
     }
 
     pub fn namespace_of(&self, host: &str) -> Option<&str> {
@@ -358,18 +422,29 @@ impl Owners {
 
     /// Write access to kube-system controls the cluster, so that namespace counts as an owner of every name.
     pub fn access(&self, host: &str, namespace: &str) -> Access {
-        let Some(owner) = self
-            .owner(host)
-            .filter(|owner| *owner.namespace != *namespace && namespace != SYSTEM)
-        else {
-            return Access::Owner;
-        };
-        match self.is_shared(owner, namespace) {
-            Some(true) => Access::Owner,
-            _ if self.entrusted.contains(&(host.into(), namespace.into())) => Access::Owner,
-            Some(false) => Access::Denied,
-            None if self.guests(host).is_some_and(|guests| !guests.contains(namespace)) => Access::Denied,
-            None => Access::Guest,
+        let is_foreign = |owner: &&Record| *owner.namespace != *namespace && namespace != SYSTEM;
+        match self.owner(host).filter(is_foreign) {
+            None => Access::Owner,
+            Some(owner) if self.is_shared(owner, namespace) == Some(true) => Access::Owner,
+            Some(_) if self.entrusted.contains(&(host.into(), namespace.into())) => Access::Owner,
+            Some(_) if self.is_invited(host, namespace) => Access::Guest,
+            Some(_) => Access::Denied,
         }
+    }
+
+    /// Returns the reason that a namespace is [denied](Access::Denied) a host, and the ways out.
+    pub fn denial(&self, host: &str, namespace: &str) -> String {
+        let assign = format!("`kubectl annotate namespace {namespace} {HOSTS}={host}`");
+        if self.is_reserved(host) {
+            return format!(
+                "{host} is reserved for another namespace's login, so it is not served here: ask an administrator to run \
+                 {assign}"
+            );
+        }
+        let owner = self.namespace_of(host).unwrap_or_default();
+        format!(
+            "{host} belongs to the namespace {owner}, so it is not served here: ask its owner to list this namespace in \
+             {SHARE}, or an administrator to move it with {assign}"
+        )
     }
 }

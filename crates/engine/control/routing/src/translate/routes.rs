@@ -1,6 +1,6 @@
 //! The attachment of a route to its parents, and its status.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_gateway_config::{self as config, Attachment, Entry, hostname};
@@ -9,7 +9,7 @@ use foundation::ordered::Order;
 use super::admission::{Scope, Uses};
 use super::budget::{INDEX_BYTES, Meter, host_bytes, weight};
 use super::context::{Context, Gateway};
-use super::owners::Claim;
+use super::owners::{Claim, wildcard_of};
 use super::report::{Condition, Problem, Report, Status};
 use super::{Cluster, guards, rules};
 use crate::api::route::Route;
@@ -30,6 +30,16 @@ pub struct RoutePlan {
     pub gateways: Vec<Id>,
     pub parents: Vec<Arc<str>>,
     pub claims: Vec<Claim>,
+}
+
+impl RoutePlan {
+    /// Returns the translated route, before ownership restricts it.
+    pub fn route(&self) -> Option<&config::Route> {
+        match &*self.entry.as_ref()?.1 {
+            Entry::Route(route) => Some(route),
+            _ => None,
+        }
+    }
 }
 
 impl AsRef<Uses> for RoutePlan {
@@ -116,10 +126,13 @@ pub fn translate(
     }
     if refusal.is_none() {
         let hosts = BTreeSet::from_iter(attachments.iter().flat_map(|at| &at.hostnames));
+        let wildcards = attachments.iter().filter_map(|at| context.wildcards.get(&at.listener));
+        let sponsors = BTreeMap::from_iter(wildcards.map(|(wildcard, namespace)| (wildcard, namespace)));
         let claim = |host: &String| Claim {
             host: host.as_str().into(),
             is_served: true,
             wants_certificate: false,
+            sponsor: wildcard_of(host).and_then(|above| sponsors.get(&above).copied().cloned()),
         };
         plan.claims = hosts.into_iter().map(claim).collect();
         plan.listeners = attachments.iter().map(|at| Arc::clone(&at.listener)).collect();

@@ -9,7 +9,7 @@ use engenho_gateway_config::{
 
 use super::closure::blocked;
 use super::ingress::{GATEWAY, HTTP_LISTENER, HTTPS_LISTENER, IngressPlan, Tls};
-use super::owners::{Access, LOGIN_NAMESPACES, Owners, SHARE, wildcard_of};
+use super::owners::{Access, Owners, SHARE, wildcard_of};
 use super::report::Problem;
 use crate::api::Id;
 use crate::names::SYSTEM;
@@ -18,9 +18,6 @@ use crate::names::SYSTEM;
 const CERTIFICATES_MAX: usize = 4;
 /// Namespaces whose wildcard certificate is considered for a host that they share.
 const SUPPLIERS_MAX: usize = 64;
-
-/// The key of the route without rules for [`vacant_logins`].
-pub const VACANT_LOGINS: &str = "ingress/vacant-logins";
 
 /// The rules of one Ingress for one host.
 pub struct HostRoute {
@@ -102,37 +99,6 @@ fn passthrough_listener(host: &str) -> config::Key {
     format!("ingress/passthrough/{host}").into()
 }
 
-/// Returns the names of login servers whose requests would go to a wildcard or a rule without a host in a namespace
-/// that has no rights to them. `served` are the hosts with rules of their owners.
-fn vacant_logins(all: &[(&Id, &mut IngressPlan)], served: &BTreeSet<String>, owners: &Owners) -> BTreeSet<String> {
-    let mut wide: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (id, plan) in all {
-        for host in plan
-            .routes
-            .keys()
-            .filter(|host| host.is_empty() || host.starts_with('*'))
-        {
-            if owners.access(host, &id.key.namespace) != Access::Denied {
-                wide.entry(host).or_default().insert(&id.key.namespace);
-            }
-        }
-    }
-    let is_vacant = |name: &&String| {
-        let covering = wildcard_of(name).and_then(|wildcard| wide.get(wildcard.as_str()));
-        let mut namespaces = covering.or(wide.get("")).into_iter().flatten();
-        !served.contains(*name) && namespaces.any(|namespace| owners.access(name, namespace) != Access::Owner)
-    };
-    let names = all
-        .iter()
-        .flat_map(|(_, plan)| &plan.login)
-        .flat_map(|login| &login.names);
-    BTreeSet::from_iter(names)
-        .into_iter()
-        .filter(is_vacant)
-        .cloned()
-        .collect()
-}
-
 /// The result for all Ingresses.
 #[derive(Default)]
 pub struct Sites {
@@ -185,7 +151,7 @@ impl Sites {
         let mut sites = Self::default();
         let mut secure = sites.certificates(all, owners);
         let (mut served, mut passed, mut wide) = (BTreeSet::new(), BTreeSet::<String>::new(), BTreeSet::new());
-        let (mut guests, mut open) = (BTreeMap::new(), BTreeSet::new());
+        let mut open = BTreeSet::new();
         let mut certified = BTreeSet::new();
         for (id, plan) in all.iter() {
             for (host, route) in plan.routes.iter().filter(|(_, route)| !route.is_www_redirect) {
@@ -197,11 +163,6 @@ impl Sites {
                 if access == Access::Owner && served.insert(host.clone()) && route.is_passthrough {
                     passed.insert(host.clone());
                 }
-                if access == Access::Guest && !plan.is_too_large {
-                    guests
-                        .entry(host.clone())
-                        .or_insert_with(|| Arc::clone(&id.key.namespace));
-                }
                 if (access == Access::Guest || host.is_empty()) && !plan.is_too_large {
                     open.insert((Arc::clone(&id.key.namespace), host.clone()));
                 }
@@ -211,9 +172,7 @@ impl Sites {
             }
         }
         passed.retain(|host| !certified.contains(host));
-        let vacant = vacant_logins(all, &served, owners);
-        sites.pass_through(served.union(&vacant), &passed);
-        sites.leave_unserved(&vacant);
+        sites.pass_through(served.iter(), &passed);
         let aliases = sites.aliases(all, &served, &passed, owners);
         // No other namespace's wildcard or default backend may answer a CA for a name that has no rule of its owner.
         let unserved = owners
@@ -245,18 +204,12 @@ impl Sites {
                 {
                     continue;
                 }
-                match (access, guests.get(host)) {
-(Access::Denied, _) => {
-sites.warn_denied(id, host, owners);
-                        continue;
-                    }
-                    (Access::Guest, _) if route.is_passthrough => {
-                        sites.warn_foreign(id, "HostNotOwned", host, owners, "ssl-passthrough has no effect");
-                    }
-                    (Access::Owner, Some(guest)) => sites.warn(id, "HostShared", || {
-                        format!("the namespace {guest} also serves paths of {host}, but answers no auth-url there, and can take the host if you delete your objects for it: set {SHARE} to choose who may share it")
-                    }),
-                    _ => {}
+                if access == Access::Denied {
+                    sites.warn(id, "HostNotShared", || owners.denial(host, &id.key.namespace));
+                    continue;
+                }
+                if access == Access::Guest && route.is_passthrough {
+                    sites.warn_foreign(id, "HostNotOwned", host, owners, "ssl-passthrough has no effect");
                 }
                 let aliases = aliases.get(host).map(Vec::as_slice).unwrap_or_default();
                 if plan.checks_certificate && !route.is_www_redirect {
@@ -276,23 +229,6 @@ sites.warn_denied(id, host, owners);
             }
         }
         sites
-    }
-
-    /// Makes all requests for these hosts get 404.
-    fn leave_unserved(&mut self, hosts: &BTreeSet<String>) {
-        if hosts.is_empty() {
-            return;
-        }
-        let attachment = |listener: &str| Attachment {
-            listener: listener.into(),
-            hostnames: hosts.iter().cloned().collect(),
-        };
-        let route = config::Route {
-            name: GATEWAY.to_owned(),
-            attachments: [HTTP_LISTENER, HTTPS_LISTENER].map(attachment).into(),
-            ..config::Route::default()
-        };
-        self.entries.insert(VACANT_LOGINS.into(), Arc::new(Entry::Route(route)));
     }
 
     fn ask_for_certificate(&mut self, id: &Id, host: &str, aliases: &[String], access: Access) {
@@ -339,22 +275,6 @@ sites.warn_denied(id, host, owners);
         if warnings.iter().all(|known| known.reason != reason) {
             warnings.push(Problem::new(reason, message()));
         }
-    }
-
-    fn warn_denied(&mut self, id: &Id, host: &str, owners: &Owners) {
-        if owners.is_reserved(host) {
-            return self.warn(id, "HostNotShared", || {
-                format!(
-                    "{host} is reserved for a login server, so its paths are not served: ask an administrator to list \
-                     this namespace in {LOGIN_NAMESPACES} on the IngressClass"
-                )
-            });
-        }
-        let effect = match owners.is_closed(host) {
-            true => "its paths are not served beside the login there",
-            false => "its paths are not served",
-        };
-        self.warn_foreign(id, "HostNotShared", host, owners, effect);
     }
 
     fn warn_foreign(&mut self, id: &Id, reason: &'static str, host: &str, owners: &Owners, effect: &str) {

@@ -42,7 +42,14 @@ impl World {
         self.offline.plan()
     }
 
-    fn gateway(&mut self, name: &str, listeners: Value) {
+    /// Sets an annotation of a Namespace.
+    pub fn annotate(&mut self, namespace: &str, key: &str, value: &str) {
+        let annotations = self.offline.cluster.annotations.entry(namespace.to_owned());
+        annotations.or_default().insert(key.to_owned(), value.to_owned());
+        self.offline.translator.invalidate();
+    }
+
+    pub fn gateway(&mut self, name: &str, listeners: Value) {
         let spec = json!({"gatewayClassName": "engenho", "listeners": listeners});
         self.put("gateways", name, json!({"engenho.io/acme": "true"}), spec);
     }
@@ -62,7 +69,7 @@ fn allowlist(count: usize) -> Value {
     json!({format!("{NGINX}allowlist-source-range"): ranges.join(",")})
 }
 
-fn https(host: &str, port: u16) -> Value {
+pub fn https(host: &str, port: u16) -> Value {
     json!([{
         "name": "https", "protocol": "HTTPS", "port": port, "hostname": host, "tls": {"certificateRefs": [{"name": "tls-a"}]},
         "allowedRoutes": {"namespaces": {"from": "All"}},
@@ -87,7 +94,7 @@ pub fn reasons(plan: &Plan, namespace: &str, name: &str) -> Vec<&'static str> {
     reasons_of(plan, Kind::Ingress, namespace, name)
 }
 
-fn reasons_of(plan: &Plan, kind: Kind, namespace: &str, name: &str) -> Vec<&'static str> {
+pub fn reasons_of(plan: &Plan, kind: Kind, namespace: &str, name: &str) -> Vec<&'static str> {
     let warnings = plan.reports[&Id::new(kind, namespace, name)].warnings();
     warnings.iter().map(|warning| warning.reason).collect()
 }
@@ -108,7 +115,7 @@ fn certificates<'a>(plan: &'a Plan, host: &str) -> Vec<&'a str> {
 }
 
 /// Returns the namespaces that order a certificate for a host.
-fn ordering<'a>(plan: &'a Plan, host: &str) -> Vec<&'a str> {
+pub fn ordering<'a>(plan: &'a Plan, host: &str) -> Vec<&'a str> {
     let orders = plan.orders.iter().filter(|order| order.hosts.contains(host));
     orders.map(|order| &*order.secret.namespace).collect()
 }
@@ -120,6 +127,7 @@ fn json_bytes(plan: &Plan) -> usize {
 #[test]
 fn only_the_owner_gets_or_supplies_a_certificate() {
     let (mut world, bank) = (World::default(), "bank.example");
+    world.annotate("team", GUEST_HOSTS, bank);
     world.site("team/older", "team.example", "/", Some(bank), json!({}));
     world.site("bank/site", bank, "/", Some(bank), json!({}));
     world.site("team/older", bank, "/", Some(bank), json!({}));
@@ -130,7 +138,7 @@ fn only_the_owner_gets_or_supplies_a_certificate() {
     assert!(!plan.entries.contains_key("certificate/team/tls-bank.example"));
     assert_eq!(
         (reasons(&plan, "team", "older"), reasons(&plan, "bank", "site")),
-        (vec!["HostNotOwned"], vec!["HostShared"])
+        (vec!["HostNotOwned"], vec![])
     );
     let (owner, guest) = (
         route(&plan, "Ingress/bank/site/bank.example"),
@@ -212,12 +220,20 @@ fn wildcard_holds_no_names_in_a_domain_that_another_namespace_used_first_or_a_to
         assert_eq!(ordering(&plan, later), ["bank"], "{wildcard}");
         let plan = world.site("bank/all", wildcard, "/", None, json!({}));
         assert_eq!(
-            reasons(&plan, "team", "all"),
-            ["HostShared"],
+            reasons(&plan, "bank", "all"),
+            ["HostNotShared"],
             "the wildcard itself keeps its owner"
         );
         world.offline.apply("networking.k8s.io/ingresses/team/all", None);
-        assert!(world.offline.plan().owners.values().all(|owner| &**owner == "bank"));
+        world.offline.cluster.deleted_namespaces.insert("team".to_owned());
+        assert!(
+            world
+                .offline
+                .plan()
+                .owners
+                .values()
+                .all(|owner| &*owner.namespace == "bank")
+        );
     }
 }
 
@@ -312,6 +328,7 @@ fn copies_of_a_wildcard_certificate_serve_their_own_namespaces() {
 #[test]
 fn shared_host_of_an_upgraded_cluster_keeps_its_certificate() {
     let (mut world, host) = (World::default(), "www.example");
+    world.offline.cluster.awaits_grants = true;
     world.put("ingresses", "api/older", json!({}), spec(host, ["/api".to_owned()]));
     let plan = world.site("web/site", host, "/", Some(host), json!({}));
     assert_eq!(certificates(&plan, host), ["certificate/web/tls-www.example"]);
@@ -330,82 +347,6 @@ fn gateway_gets_the_certificate_for_a_host_whose_owner_attaches_a_route() {
     let spec = json!({"parentRefs": [{"name": "g", "namespace": "infra"}], "hostnames": [host], "rules": [{}]});
     world.put("httproutes", "app/r", json!({}), spec);
     assert_eq!(ordering(&world.offline.plan(), host), ["infra"]);
-}
-
-#[test]
-fn owner_is_warned_while_a_refused_namespace_waits_for_its_host() {
-    let host = "www.bank.example";
-    for held in [host, "*.bank.example"] {
-        let mut world = World::default();
-        world.site("bank/site", held, "/", None, json!({SHARE: ""}));
-        world.site("bank/other", "other.example", "/", None, json!({}));
-        world.gateway("bank/g", https(held, 8443));
-        let plan = world.site("team/site", host, "/", None, json!({}));
-        assert_eq!(reasons(&plan, "bank", "site"), ["HostContested"], "{held}");
-        assert_eq!(reasons_of(&plan, Kind::Gateway, "bank", "g"), ["HostContested"]);
-        assert_eq!(reasons(&plan, "team", "site"), ["HostNotShared"]);
-        assert!(reasons(&plan, "bank", "other").is_empty());
-
-        let plan = world.site("bank/site", held, "/", None, json!({SHARE: "team"}));
-        assert!(reasons(&plan, "bank", "site").is_empty());
-    }
-}
-
-#[test]
-fn route_that_the_owners_gateway_admits_does_not_contest_its_host() {
-    let (mut world, host) = (World::default(), "www.example");
-    let spec = json!({"gatewayClassName": "engenho", "listeners": https(host, 8443)});
-    world.put("gateways", "infra/g", json!({SHARE: ""}), spec);
-    let spec = json!({"parentRefs": [{"name": "g", "namespace": "infra"}], "hostnames": [host], "rules": [{}]});
-    world.put("httproutes", "app/r", json!({}), spec);
-    let plan = world.offline.plan();
-    assert!(plan.entries.contains_key("HTTPRoute/app/r"));
-    assert!(reasons_of(&plan, Kind::Gateway, "infra", "g").is_empty());
-}
-
-#[test]
-fn raw_listener_on_a_port_of_cas_is_reported_if_it_admits_all_namespaces() {
-    let listeners = |protocol: &str, port: u16, from: &str| {
-        let routes = json!({"namespaces": {"from": from}});
-        json!([{"name": "l", "protocol": protocol, "port": port, "tls": {"mode": "Passthrough"}, "allowedRoutes": routes}])
-    };
-    for (protocol, port, from, is_open) in [
-        ("TLS", 443, "All", true),
-        ("TCP", 80, "All", true),
-        ("TLS", 443, "Selector", false),
-        ("TLS", 443, "Same", false),
-        ("TLS", 8443, "All", false),
-        ("HTTP", 80, "All", false),
-    ] {
-        let mut world = World::default();
-        world.gateway("infra/g", listeners(protocol, port, from));
-        let found = reasons_of(&world.offline.plan(), Kind::Gateway, "infra", "g");
-        assert_eq!(found == ["ListenerOpenToAll"], is_open, "{protocol} {port} {from}");
-    }
-    for (selector, is_open) in [
-        (json!({}), true),
-        (json!({"matchLabels": {}, "matchExpressions": []}), true),
-        (json!({"matchLabels": {"trusted": "yes"}}), false),
-    ] {
-        let (mut world, mut listeners) = (World::default(), listeners("TLS", 443, "Selector"));
-        listeners[0]["allowedRoutes"]["namespaces"]["selector"] = selector.clone();
-        world.gateway("infra/g", listeners);
-        let found = reasons_of(&world.offline.plan(), Kind::Gateway, "infra", "g");
-        assert_eq!(found == ["ListenerOpenToAll"], is_open, "{selector}");
-    }
-
-    let mut world = World::default();
-    let spec = json!({
-        "gatewayClassName": "engenho", "listeners": listeners("HTTP", 80, "Same"),
-        "allowedListeners": {"namespaces": {"from": "All"}},
-    });
-    world.put("gateways", "infra/g", json!({}), spec);
-    let spec = json!({"parentRef": {"name": "g", "namespace": "infra"}, "listeners": listeners("TLS", 443, "Same")});
-    world.put("listenersets", "team/s", json!({}), spec);
-    assert_eq!(
-        reasons_of(&world.offline.plan(), Kind::Gateway, "infra", "g"),
-        ["ListenerOpenToAll"]
-    );
 }
 
 #[test]
@@ -509,6 +450,7 @@ fn full_namespace_displaces_no_other_and_recovers() {
         );
     }
     world.site("b/site", "b.example", "/", None, json!({}));
+    world.annotate("a", GUEST_HOSTS, "b.example");
     world.put(
         "ingresses",
         "a/guest",
@@ -531,6 +473,7 @@ fn host_is_closed_when_not_even_blocking_rules_fit() {
     let mut world = World::default();
     world.site("a/open", "a.example", "/", None, json!({}));
     world.site("a/other", "other.example", "/", None, json!({}));
+    world.annotate("b", GUEST_HOSTS, "a.example");
     world.site("b/guest", "a.example", "/b", None, json!({}));
     let mut annotations = allowlist(1_000);
     annotations[format!("{NGINX}use-regex")] = json!("true");

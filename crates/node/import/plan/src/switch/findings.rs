@@ -27,7 +27,7 @@ fn router<'a>(ingress: &'a Value, option: &str) -> &'a str {
     annotation(ingress, &format!("traefik.ingress.kubernetes.io/router.{option}"))
 }
 
-fn nginx<'a>(ingress: &'a Value, option: &str) -> &'a str {
+pub(super) fn nginx<'a>(ingress: &'a Value, option: &str) -> &'a str {
     annotation(ingress, &format!("{NGINX}{option}"))
 }
 

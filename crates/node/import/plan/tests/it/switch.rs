@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_import_plan::{Inventory, Source, Switch};
+use engenho_import_plan::{Inventory, Source, Switch, Write};
 use serde_json::json;
 
 use super::{check_annotations, parse};
@@ -71,6 +71,33 @@ route-stops Gateway.gateway.networking.k8s.io a/web spec: {gatewayClassName: tra
 route-stops HTTPRoute.gateway.networking.k8s.io a/on spec: {parentRefs: [{name: web}]}
 - HTTPRoute.gateway.networking.k8s.io b/elsewhere spec: {parentRefs: [{name: web}]}";
     plan(&format!("{TRAEFIK}{text}"));
+}
+
+#[test]
+fn shared_hosts_and_unverified_servers_are_granted_before_the_gateway_takes_over() {
+    let text = "
+- Namespace b annotations: {engenho.io/guest-hosts: old.test}
+- Ingress a/web spec: {rules: [{host: www.test, ROOT}, {host: '*.apps.test', ROOT}, {host: own.test, ROOT}]}
+- Ingress b/api spec: {rules: [{host: www.test, ROOT}, {host: b.apps.test, ROOT}]}
+- Service c/web spec: {type: ExternalName, externalName: NAS.test.}
+annotation-starts Ingress c/nas spec: {rules: [{host: nas.example, ROOT}]}, annotations: {
+  nginx.ingress.kubernetes.io/backend-protocol: HTTPS, nginx.ingress.kubernetes.io/auth-url: 'https://sso.test:9443/v'}";
+    let switch = plan(&format!("{TRAEFIK}{text}"));
+    let is_grant = |write: &&Write| write.path.starts_with("/api/v1/namespaces/") && !write.path.contains("/services/");
+    let granted = switch.start.iter().take_while(|write| !write.replaces).filter(is_grant);
+    let granted = granted.map(|write| (write.path.clone(), write.body["metadata"]["annotations"].clone()));
+    let expected = json!({
+        "/api/v1/namespaces/a": {"engenho.io/guest-hosts": "www.test"},
+        "/api/v1/namespaces/b": {"engenho.io/guest-hosts": "b.apps.test,old.test,www.test"},
+        "/api/v1/namespaces/c": {"engenho.io/unverified-servers": "nas.test,sso.test"},
+    });
+    assert_eq!(serde_json::Value::from_iter(granted), expected);
+    assert!(
+        switch
+            .undo
+            .iter()
+            .any(|write| write.body.to_string().contains(":\"old.test\""))
+    );
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::translate::backends::BackendId;
 use crate::translate::globals::GLOBAL_AUTH;
 use crate::translate::reader::{Constants, Reader, header_name, header_names, header_value, present};
 use crate::translate::references::References;
+use crate::translate::tls::TlsOptions;
 
 pub const ALLOWLISTS: [&str; 2] = ["allowlist-source-range", "whitelist-source-range"];
 const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
@@ -24,14 +25,14 @@ pub fn read(reader: &mut Reader<'_>, references: &References<'_>, constants: &Co
             "it is missing: set it, or remove auth-signin and auth-response-headers",
         );
     }
-    let mut server = forward(reader, references, constants);
+    let mut server = forward(reader, references, constants, settings.tls.ca_pem.as_deref());
     if is_global {
         let mut global = Reader::new(present(&globals.auth, ""), "InvalidSetting", GLOBAL_AUTH);
         let privileged = References {
             is_privileged: true,
             ..*references
         };
-        server = forward(&mut global, &privileged, constants);
+        server = forward(&mut global, &privileged, constants, None);
         reader.refusals.append(&mut global.refusals);
     }
     let (forward, backend) = server.unzip();
@@ -116,10 +117,12 @@ fn htpasswd(file: &str) -> Vec<(String, String)> {
         .collect()
 }
 
+/// `ca_pem` has further CAs for an outside server.
 fn forward(
     reader: &mut Reader<'_>,
     references: &References<'_>,
     constants: &Constants,
+    ca_pem: Option<&str>,
 ) -> Option<(ForwardAuth, Option<BackendId>)> {
     let parameter = reader.token("auth-signin-redirect-param");
     let parameter = parameter.as_deref().unwrap_or("rd");
@@ -139,7 +142,7 @@ fn forward(
         always_set_cookie: reader.flag("auth-always-set-cookie").unwrap_or(false),
         ..ForwardAuth::default()
     };
-    let backend = reader.read("auth-url", |text| {
+    let mut backend = reader.read("auth-url", |text| {
         let text = constants.template(text)?.0;
         let url = Url::parse(&text)?;
         auth.is_tls = url.scheme != Some("http");
@@ -153,6 +156,13 @@ fn forward(
             None => Err("$host works only with the ports 80 and 443: name the server".to_owned()),
         }
     })?;
+    if let Some(id) = backend.as_mut().filter(|_| auth.is_tls) {
+        let options = TlsOptions {
+            ca_pem: ca_pem.map(str::to_owned),
+            ..TlsOptions::default()
+        };
+        options.apply(id, references);
+    }
     auth.backend = backend.as_ref().map(BackendId::key);
     Some((auth, backend))
 }

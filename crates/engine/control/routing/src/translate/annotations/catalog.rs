@@ -1,5 +1,8 @@
 //! Every annotation of ingress-nginx, and its support. The table in docs/INGRESS.md is generated from this list.
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
 use super::PREFIX;
 use crate::translate::guards;
 use crate::translate::report::Problem;
@@ -82,6 +85,19 @@ pub const ANNOTATIONS: &[(&str, Support, &str)] = &[
     ("enable-modsecurity enable-owasp-core-rules modsecurity-transaction-id", Refused, "Unless `false`"),
     ("global-rate-limit global-rate-limit-window global-rate-limit-key", Refused, "Use `limit-rps` or `limit-rpm`"),
 ];
+
+/// Returns the names of the annotations that have an effect.
+pub fn supported() -> &'static BTreeSet<&'static str> {
+    static NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
+        let rows = ANNOTATIONS.iter().filter(|(_, support, _)| *support == Yes);
+        rows.flat_map(|(names, ..)| names.split(' ')).collect()
+    });
+    &NAMES
+}
+
+pub fn is_supported(name: &str) -> bool {
+    supported().contains(name)
+}
 
 /// Returns the warning, or else the refusal, for an annotation that nothing has read.
 pub fn judge(name: &str, value: &str) -> Result<Option<Problem>, Problem> {

@@ -17,13 +17,14 @@ use engenho_gateway_config::{Filter, Match, Rule};
 
 pub use self::login::Login;
 use self::url::{Url, is_host_name};
-use super::backends::{BackendId, Verification};
+use super::backends::BackendId;
 use super::budget::weight;
 use super::guards;
 use super::reader::{Constants, Reader, items, present};
 use super::references::References;
 use super::report::Problem;
 use super::rules::check_path;
+use super::tls::TlsOptions;
 
 pub const PREFIX: &str = crate::guards::NGINX;
 /// Aliases of one host. The data plane indexes all paths of the host for each.
@@ -36,7 +37,7 @@ pub struct Settings {
     pub rule: Rule,
     /// The backends that `rule` refers to.
     pub backends: Vec<BackendId>,
-    pub verification: Option<Verification>,
+    pub tls: TlsOptions,
     pub uses_regex: bool,
     pub rewrite_target: Option<String>,
     pub aliases: Vec<String>,
@@ -131,7 +132,11 @@ pub fn requires_certificate(annotations: &BTreeMap<String, String>) -> bool {
 
 pub fn read(annotations: &BTreeMap<String, String>, constants: &Constants, references: &References<'_>) -> Settings {
     let globals = &references.context.globals;
-    let mut reader = Reader::new(present(annotations, PREFIX), "InvalidAnnotation", PREFIX);
+    // An annotation has no effect without its row in the catalog.
+    let (supported, mut unread): (BTreeMap<_, _>, BTreeMap<_, _>) = present(annotations, PREFIX)
+        .into_iter()
+        .partition(|(name, _)| catalog::is_supported(name));
+    let mut reader = Reader::new(supported, "InvalidAnnotation", PREFIX);
     reader.refusals.extend(globals.refusal.clone());
     // A chart that lacks a value must not publish the site without its login or allowlist.
     let has_allowlist = access::ALLOWLISTS.iter().any(|name| reader.has(name));
@@ -162,12 +167,14 @@ pub fn read(annotations: &BTreeMap<String, String>, constants: &Constants, refer
             .unwrap_or_default(),
         app_root: reader.read("app-root", check_path),
         canary: canary::read(&mut reader, references.meter),
+        tls: proxy::tls(&mut reader, references),
         ..Settings::default()
     };
     access::read(&mut reader, references, constants, &mut settings);
     proxy::read(&mut reader, references, constants, &mut settings);
     (settings.ignored, settings.refusals) = (reader.ignored, reader.refusals);
-    judge_unread(annotations, reader.left, &mut settings);
+    unread.extend(reader.left);
+    judge_unread(annotations, unread, &mut settings);
     settings
 }
 
@@ -175,11 +182,7 @@ pub fn read(annotations: &BTreeMap<String, String>, constants: &Constants, refer
 /// refuse the Ingress. The values of supported annotations are not checked, because they can refer to other objects.
 pub fn check_annotations(annotations: &BTreeMap<String, String>) -> Vec<Result<String, String>> {
     let mut unread = present(annotations, PREFIX);
-    for (names, support, _) in catalog::ANNOTATIONS {
-        for name in names.split(' ').filter(|_| *support == catalog::Support::Yes) {
-            unread.remove(name);
-        }
-    }
+    unread.retain(|name, _| !catalog::is_supported(name));
     let mut settings = Settings::default();
     judge_unread(annotations, unread, &mut settings);
     let ignored = settings.ignored.into_iter().map(|problem| Ok(problem.message));

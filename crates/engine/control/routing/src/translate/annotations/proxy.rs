@@ -5,10 +5,10 @@ use engenho_gateway_config::{
 };
 
 use super::{Settings, Url, next_upstream};
-use crate::translate::backends::Verification;
 use crate::translate::reader::{Constants, Reader, header_value, items};
 use crate::translate::references::References;
 use crate::translate::rules::check_path;
+use crate::translate::tls::TlsOptions;
 
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str =
@@ -29,7 +29,6 @@ pub fn read(reader: &mut Reader<'_>, references: &References<'_>, constants: &Co
     let protocol = reader.choice("backend-protocol", &["HTTP", "HTTPS", "GRPC", "GRPCS", "AUTO_HTTP"]);
     rule.http2 = matches!(protocol, Some("GRPC" | "GRPCS"));
     rule.unverified_tls = settings.is_passthrough || matches!(protocol, Some("HTTPS" | "GRPCS"));
-    settings.verification = verification(reader, references).filter(|_| rule.unverified_tls);
     reader.tolerant(|reader| {
         let limit = reader.read("proxy-body-size", size).filter(|bytes| *bytes > 0);
         rule.filters.extend(limit.map(Filter::BodyLimit));
@@ -136,8 +135,10 @@ fn headers(
     }
 }
 
-fn verification(reader: &mut Reader<'_>, references: &References<'_>) -> Option<Verification> {
-    let is_on = reader.choice("proxy-ssl-verify", &["on", "off"]) == Some("on");
+pub fn tls(reader: &mut Reader<'_>, references: &References<'_>) -> TlsOptions {
+    let verifies = reader
+        .choice("proxy-ssl-verify", &["on", "off"])
+        .map(|word| word == "on");
     let hostname = reader.read("proxy-ssl-name", header_value);
     let secret = reader.read("proxy-ssl-secret", |name| references.secret(name));
     if secret.as_ref().is_some_and(|secret| secret.contains_key("tls.key")) {
@@ -146,16 +147,17 @@ fn verification(reader: &mut Reader<'_>, references: &References<'_>) -> Option<
             "its client certificate is not sent: use a Gateway for that",
         );
     }
-    match (hostname, secret.and_then(|mut secret| secret.remove("ca.crt"))) {
-        _ if !is_on => None,
-        (Some(hostname), Some(ca_pem)) => Some(Verification::new(&hostname, &ca_pem)),
-        _ => {
-            reader.refuse(
-                "proxy-ssl-verify",
-                "set proxy-ssl-name, and a proxy-ssl-secret with ca.crt",
-            );
-            None
-        }
+    let ca_pem = secret.and_then(|mut secret| secret.remove("ca.crt"));
+    if verifies == Some(true) && (hostname.is_none() || ca_pem.is_none()) {
+        reader.refuse(
+            "proxy-ssl-verify",
+            "set proxy-ssl-name, and a proxy-ssl-secret with ca.crt",
+        );
+    }
+    TlsOptions {
+        verifies,
+        hostname,
+        ca_pem,
     }
 }
 
