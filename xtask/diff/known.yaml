@@ -163,3 +163,11 @@
   when: {kind: ^example\.com/.* scale$, request: ^PATCH, change: ^/metadata/uid, upstream: ^200$, engenho: "^409 .*UID in precondition"}
 - compat: An apply to `/scale` with a fractional count
   when: {kind: " scale$", request: apply-patch, upstream: ^409 Apply failed, engenho: ^500 .*cannot unmarshal number}
+- compat: A user whose rights end at a namespace cannot name every address
+  when: {kind: 'Service|Endpoint', engenho: '^403 .*(the Service may not receive|is neither outside the cluster)'}
+- compat: A user whose rights end at a namespace is held to
+  when: {engenho: '^403 .*the rights of \S+ end at the namespace'}
+- compat: Roles and RoleBindings of tenants cause
+  when: {kind: '/RoleBinding$|^v1/Namespace$', path: 'metadata\.annotations.*engenho\.io/(shared-by|had-tenants)'}
+- compat: Roles and RoleBindings of tenants cause
+  when: {kind: '/RoleBinding$|^v1/Namespace$', path: 'metadata\.annotations$', engenho: 'engenho\.io/(shared-by|had-tenants)'}

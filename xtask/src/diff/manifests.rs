@@ -217,9 +217,14 @@ async fn wait_until_served(run: &Run, definition: &Value) -> anyhow::Result<Vec<
 /// Creates a namespace with its default ServiceAccount, as a controller would, unless they exist.
 pub async fn ensure_namespace(run: &Run, name: &str) -> anyhow::Result<()> {
     let accounts = format!("/api/v1/namespaces/{name}/serviceaccounts");
-    for (path, name) in [("/api/v1/namespaces", name), (accounts.as_str(), "default")] {
+    // The label is upstream's default, and lifts engenho's limits on the generated users.
+    let namespace = json!({"name": name, "labels": {"pod-security.kubernetes.io/enforce": "privileged"}});
+    for (path, metadata) in [
+        ("/api/v1/namespaces", namespace),
+        (&accounts, json!({"name": "default"})),
+    ] {
         // A failure here surfaces in the responses for the objects in the namespace.
-        let request = Request::new(Method::POST, path, Some(json!({"metadata": {"name": name}})));
+        let request = Request::new(Method::POST, path, Some(json!({"metadata": metadata})));
         run.servers.send([&request, &request]).await?;
     }
     Ok(())
