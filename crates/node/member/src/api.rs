@@ -6,6 +6,7 @@ mod deps;
 mod encryption;
 mod forwarded;
 mod heartbeats;
+mod lanes;
 pub(crate) mod replicas;
 mod router;
 mod streaming;
@@ -46,6 +47,7 @@ use self::components::ClusterLiveness;
 pub use self::components::METHOD_CONTROLLERS;
 pub use self::forwarded::{NodeServices, ResponseEncoder, serve_forwarded};
 pub use self::heartbeats::GossipHeartbeats;
+use self::lanes::{Client, LANES};
 pub use self::router::ApiRouter;
 pub use self::streaming::session;
 use super::keys::{KeyStore, LoadedKeys};
@@ -442,8 +444,11 @@ pub fn member_name(member: &Member, id: &MemberId) -> String {
 /// Client that forwards API requests to other replicas over the mesh.
 pub struct MeshApi {
     member: Member,
-    sessions: Mutex<HashMap<MemberId, SendRequest<Body>>>,
+    /// The connection of each replica and lane.
+    sessions: Mutex<HashMap<(MemberId, usize), SendRequest<Body>>>,
     writes: Semaphore,
+    /// Each lane's half of `writes`.
+    lane_writes: Vec<Semaphore>,
     uploads: uploads::Uploads,
 }
 
@@ -454,6 +459,7 @@ impl MeshApi {
             member,
             sessions: Mutex::default(),
             writes: Semaphore::new(WRITES_MAX),
+            lane_writes: Vec::from_iter((0..LANES).map(|_| Semaphore::new(WRITES_MAX / 2))),
             uploads: uploads::Uploads::default(),
         }
     }
@@ -479,8 +485,8 @@ impl MeshApi {
         ("no member with a replica is reachable".to_owned(), missing)
     }
 
-    async fn session(&self, peer: MemberId) -> Result<SendRequest<Body>, String> {
-        if let Some(session) = self.sessions.lock().get(&peer)
+    async fn session(&self, peer: MemberId, lane: usize) -> Result<SendRequest<Body>, String> {
+        if let Some(session) = self.sessions.lock().get(&(peer, lane))
             && !session.is_closed()
         {
             return Ok(session.clone());
@@ -507,7 +513,7 @@ impl MeshApi {
                 () = stop.cancelled() => {}
             }
         }));
-        self.sessions.lock().insert(peer, session.clone());
+        self.sessions.lock().insert((peer, lane), session.clone());
         Ok(session)
     }
 
@@ -524,7 +530,7 @@ impl MeshApi {
                 Err(error) => error.to_string(),
             },
             reason = replicas::lost(&self.member, peer) => {
-                self.sessions.lock().remove(&peer);
+                self.sessions.lock().retain(|(of, _), _| *of != peer);
                 reason.to_owned()
             }
             () = tokio::time::sleep(RESPONSE_HEADER_TIMEOUT) => {
@@ -543,8 +549,9 @@ impl RemoteApi for MeshApi {
             return self.send_streaming(request).await;
         }
         let (parts, body) = request.into_parts();
+        let client = Client::of(&parts.headers);
         // Buffer the body, so that the request can be retried on another replica.
-        let (body, _permit) = match self.uploads.read(&parts.headers, body).await {
+        let (body, _permit) = match self.uploads.read(&client, body).await {
             Ok(read) => read,
             Err(refusal) => return Ok(refusal.into_response()),
         };
@@ -558,7 +565,7 @@ impl RemoteApi for MeshApi {
                 });
             }
         };
-        let outgoing = BufferedRequest::new(parts, uri, body);
+        let outgoing = BufferedRequest::new(parts, uri, body, client.lane());
         if matches!(outgoing.parts.method, Method::GET | Method::HEAD | Method::OPTIONS) {
             self.send_read(&outgoing).await
         } else {
@@ -571,10 +578,11 @@ impl RemoteApi for MeshApi {
 struct BufferedRequest {
     parts: http::request::Parts,
     body: bytes::Bytes,
+    lane: usize,
 }
 
 impl BufferedRequest {
-    fn new(mut parts: http::request::Parts, uri: http::Uri, body: bytes::Bytes) -> Self {
+    fn new(mut parts: http::request::Parts, uri: http::Uri, body: bytes::Bytes, lane: usize) -> Self {
         // Remove the headers that belong to the client's connection.
         for name in [
             header::HOST,
@@ -585,7 +593,7 @@ impl BufferedRequest {
             parts.headers.remove(name);
         }
         parts.uri = uri;
-        Self { parts, body }
+        Self { parts, body, lane }
     }
 
     fn request(&self, attempt: Option<Attempt>) -> Request<Body> {
@@ -615,18 +623,18 @@ enum ForwardOutcome {
 }
 
 impl MeshApi {
-    async fn send_to(&self, peer: MemberId, request: Request<Body>) -> ForwardOutcome {
+    async fn send_to(&self, peer: MemberId, outgoing: &BufferedRequest, attempt: Option<Attempt>) -> ForwardOutcome {
         let unreachable = |reason| {
             ForwardOutcome::Refused(RemoteError::Unreachable {
                 member: member_name(&self.member, &peer),
                 reason,
             })
         };
-        let session = match self.session(peer).await {
+        let session = match self.session(peer, outgoing.lane).await {
             Ok(session) => session,
             Err(reason) => return unreachable(reason),
         };
-        match self.exchange(peer, session, request).await {
+        match self.exchange(peer, session, outgoing.request(attempt)).await {
             Ok(response) if response.headers().contains_key(NO_REPLICA) => {
                 unreachable("the member no longer has a replica".into())
             }
@@ -649,7 +657,7 @@ impl MeshApi {
         let mut last = RemoteError::NoReplica { reason, missing };
         let mut declined = None;
         for peer in self.candidates() {
-            match self.send_to(peer, outgoing.request(None)).await {
+            match self.send_to(peer, outgoing, None).await {
                 ForwardOutcome::Answered(response) | ForwardOutcome::Indeterminate(response) => return Ok(response),
                 ForwardOutcome::Refused(error) | ForwardOutcome::Broken(error) => last = error,
                 ForwardOutcome::Behind(response) => declined = Some(response),
@@ -663,7 +671,11 @@ impl MeshApi {
     async fn send_write(&self, outgoing: &BufferedRequest) -> Result<Response<Body>, RemoteError> {
         let (reason, missing) = self.unavailable_reason();
         let mut last = RemoteError::NoReplica { reason, missing };
-        let Ok(Ok(_permit)) = tokio::time::timeout(RESPONSE_HEADER_TIMEOUT, self.writes.acquire()).await else {
+        let permits = async {
+            let of_lane = self.lane_writes[outgoing.lane].acquire().await;
+            (of_lane, self.writes.acquire().await)
+        };
+        let Ok((Ok(_of_lane), Ok(_permit))) = tokio::time::timeout(RESPONSE_HEADER_TIMEOUT, permits).await else {
             return Ok(Status::too_many_requests().into_response());
         };
         let started = tokio::time::Instant::now();
@@ -678,7 +690,7 @@ impl MeshApi {
                     next = None;
                     break;
                 }
-                match self.send_to(peer, outgoing.request(Some(attempt))).await {
+                match self.send_to(peer, outgoing, Some(attempt)).await {
                     ForwardOutcome::Answered(response) => return Ok(response),
                     ForwardOutcome::Refused(error) => {
                         last = error;

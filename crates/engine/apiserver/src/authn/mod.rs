@@ -9,6 +9,7 @@ use engenho_authn::{Accepted, Rejected, bootstrap, common_audiences};
 
 use self::objects::StoredObjects;
 use crate::context::ServerState;
+use crate::flowcontrol::shares::Share;
 use crate::protocol::status::Status;
 use crate::tokens::TokenError;
 
@@ -47,11 +48,13 @@ pub(crate) fn api_audiences(server: &ServerState) -> &[String] {
 }
 
 /// Authenticates a bearer token. The order is upstream's: static tokens, service account tokens, bootstrap tokens, then
-/// the external authenticators.
+/// the external authenticators. A step that may wait for another server counts against the limit of `client`, so
+/// invalid tokens never hold up a valid service account token.
 pub(crate) async fn authenticate(
     server: &Arc<ServerState>,
     token: &str,
     wanted: &[String],
+    client: &str,
 ) -> Result<Result<Accepted, Refused>, Status> {
     let mut reasons = Vec::new();
     let agnostic = common_audiences(api_audiences(server), wanted);
@@ -64,10 +67,11 @@ pub(crate) async fn authenticate(
         found = collect_reason(tokens.authenticate(token, wanted).await, &mut reasons)?;
     }
     if found.is_none() {
-        found = collect_reason(by_objects(server, token, wanted, for_api).await?, &mut reasons)?;
+        found = collect_reason(by_objects(server, token, wanted, for_api, client).await?, &mut reasons)?;
     }
     for tokens in &server.deps.further_tokens {
         if found.is_none() {
+            let _share = begin_verification(server, client)?;
             found = collect_reason(tokens.authenticate(token, wanted).await, &mut reasons)?;
         }
     }
@@ -90,6 +94,11 @@ pub(crate) async fn authenticate(
     Ok(Ok(accepted))
 }
 
+fn begin_verification(server: &ServerState, client: &str) -> Result<Share, Status> {
+    let share = server.verifications.try_take(Some(client), 1);
+    share.ok_or_else(Status::too_many_requests)
+}
+
 fn collect_reason(result: Result<Accepted, TokenError>, reasons: &mut Vec<String>) -> Result<Option<Accepted>, Status> {
     match result {
         Ok(accepted) => Ok(Some(accepted)),
@@ -109,6 +118,7 @@ async fn by_objects(
     token: &str,
     wanted: &[String],
     for_api: bool,
+    client: &str,
 ) -> Result<Result<Accepted, TokenError>, Status> {
     let look = || {
         let objects = StoredObjects::new(server);
@@ -125,8 +135,11 @@ async fn by_objects(
         }
     };
     let mut result = look();
-    if matches!(result, Err(Rejected::Invalid { by_objects: true, .. })) && server.storage.linearize().await.is_ok() {
-        result = look();
+    if matches!(result, Err(Rejected::Invalid { by_objects: true, .. })) {
+        let _share = begin_verification(server, client)?;
+        if server.storage.linearize().await.is_ok() {
+            result = look();
+        }
     }
     Ok(match result {
         Ok(accepted) => Ok(accepted),

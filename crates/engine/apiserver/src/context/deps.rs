@@ -33,7 +33,7 @@ pub struct Options {
     /// Total APF seats, shared by the priority levels. Further requests are queued or get a 429. Open watches hold no
     /// seat.
     pub requests_max: usize,
-    /// Maximum number of open watches. Further watches get a 429.
+    /// Maximum number of open watches, and of exec, log and proxy streams. Further ones get a 429.
     pub watches_max: usize,
     /// Timeout of a read index request in milliseconds. Loss of quorum is reported within this time.
     pub consensus_timeout_ms: u64,

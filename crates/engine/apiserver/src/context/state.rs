@@ -20,20 +20,28 @@ use super::recent_heartbeats::RecentHeartbeats;
 use super::usage::UsageCache;
 use crate::admission_config::policies::Policies;
 use crate::admission_config::webhooks::Webhooks;
+use crate::authorizer::Identity;
 use crate::base::ttl_cache::TtlCache;
 use crate::cache::encodings::Encodings;
 use crate::cache::index::Indexes;
 use crate::discovery::aggregated::Aggregator;
 use crate::discovery::custom::{CustomResources, ServedApis};
 use crate::flowcontrol::FlowController;
+use crate::flowcontrol::shares::{Share, Shares, client_of};
 use crate::metrics::Metrics;
 use crate::outbound::Egress;
 use crate::protocol::body::Body;
+use crate::protocol::status::Status;
 use crate::storage::Storage;
 use crate::storage::decoded::DecodedCache;
 
 /// Maximum number of users whose impersonation mode is remembered.
 const IMPERSONATORS_MAX: usize = 10_000;
+
+/// Maximum number of one client's tokens whose verification waits for another server.
+const CLIENT_VERIFICATIONS_MAX: usize = 64;
+/// Maximum number of one client's exec, log and proxy streams. Each takes one of the mesh's 1,024 streams to a member.
+const CLIENT_STREAMS_MAX: usize = 256;
 
 /// The entry point of the filter chain.
 type Loopback = for<'a> fn(&'a Arc<ServerState>, Request<Body>) -> BoxFuture<'a, Response<Body>>;
@@ -48,9 +56,10 @@ pub(crate) struct ServerState {
     pub decoded: DecodedCache,
     pub metrics: Metrics,
     pub flowcontrol: Arc<FlowController>,
-    /// Limits the number of concurrent bearer token authentications.
-    pub authn_permits: Semaphore,
-    pub watches: Arc<Semaphore>,
+    /// Limits the bearer tokens whose verification waits for another server.
+    pub verifications: Arc<Shares>,
+    watches: Arc<Shares>,
+    streams: Arc<Shares>,
     pub drain: CancellationToken,
     /// Serialises creations in a namespace that has quotas, by namespace, and updates, by storage key. The
     /// locks only save retries: the transaction checks whatever must hold.
@@ -113,10 +122,11 @@ impl ServerState {
             flags,
             storage,
             decoded: DecodedCache::default(),
-            authn_permits: Semaphore::new(deps.options.requests_max),
+            verifications: Shares::new(deps.options.requests_max, CLIENT_VERIFICATIONS_MAX),
             flowcontrol: Arc::new(flowcontrol),
             metrics,
-            watches: Arc::new(Semaphore::new(deps.options.watches_max)),
+            watches: Shares::new(deps.options.watches_max, usize::MAX),
+            streams: Shares::new(deps.options.watches_max, CLIENT_STREAMS_MAX),
             drain: CancellationToken::new(),
             write_locks: KeyedMutex::default(),
             policies: Policies::default(),
@@ -169,14 +179,27 @@ impl ServerState {
 
     /// Returns the number of open watches.
     pub fn open_watches(&self) -> usize {
-        self.deps
-            .options
-            .watches_max
-            .saturating_sub(self.watches.available_permits())
+        self.watches.used()
+    }
+
+    /// Counts a watch of `user`, or returns a 429.
+    pub fn open_watch(&self, user: &Identity) -> Result<Share, Status> {
+        take_one(&self.watches, user)
+    }
+
+    /// Counts an exec, log or proxy stream of `user`, or returns a 429.
+    pub fn open_stream(&self, user: &Identity) -> Result<Share, Status> {
+        take_one(&self.streams, user)
     }
 
     /// Returns the currently served resources.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.served().catalog.clone()
     }
+}
+
+/// As in APF, `system:masters` has no limit of its own.
+fn take_one(shares: &Arc<Shares>, user: &Identity) -> Result<Share, Status> {
+    let client = (!user.in_group("system:masters")).then(|| client_of(user));
+    shares.try_take(client, 1).ok_or_else(Status::too_many_requests)
 }

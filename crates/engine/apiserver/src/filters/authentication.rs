@@ -12,7 +12,7 @@ use crate::context::ServerState;
 use crate::context::flags::REQUEST_TIMEOUT_MAX;
 use crate::metrics::AuthnResult;
 use crate::protocol::body::Body;
-use crate::protocol::identity;
+use crate::protocol::identity::{self, Peer};
 use crate::protocol::status::Status;
 use crate::tokens::BearerToken;
 
@@ -30,7 +30,9 @@ pub(super) async fn authenticate(
         return Ok(identity::anonymous());
     };
     let begun = Instant::now();
-    let result = verify(server, &token).await;
+    let peer = request.extensions().get::<Peer>();
+    let client = peer.map(|peer| peer.0.to_string()).unwrap_or_default();
+    let result = verify(server, &token, &client).await;
     let attempted = match &result {
         Ok(accepted) => AuthnResult::Success(&accepted.identity.user),
         Err(_) => AuthnResult::Error,
@@ -41,13 +43,9 @@ pub(super) async fn authenticate(
     Ok(accepted.identity)
 }
 
-async fn verify(server: &Arc<ServerState>, token: &BearerToken) -> Result<Accepted, Status> {
-    let _permit = server
-        .authn_permits
-        .try_acquire()
-        .map_err(|_| Status::too_many_requests())?;
+async fn verify(server: &Arc<ServerState>, token: &BearerToken, client: &str) -> Result<Accepted, Status> {
     let audiences = authn::api_audiences(server);
-    let result = authn::authenticate(server, token.text(), audiences);
+    let result = authn::authenticate(server, token.text(), audiences, client);
     let result = tokio::time::timeout(REQUEST_TIMEOUT_MAX, result).await;
     result
         .map_err(|_| Status::unavailable("timed out authenticating the request"))??

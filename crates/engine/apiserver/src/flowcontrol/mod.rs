@@ -3,6 +3,9 @@
 //! The decisions are made by the state machine in [`engenho_flowcontrol`]. This module adds the clock, the stored
 //! FlowSchemas and PriorityLevelConfigurations, and the waiting tasks. Each API server has its own seats.
 
+mod clients;
+pub(crate) mod pacing;
+pub(crate) mod shares;
 mod stats;
 
 use std::collections::BTreeMap;
@@ -26,6 +29,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::clients::{ClientSeats, Clients};
 use crate::base::selector::FieldSelector;
 use crate::discovery::custom::CustomResources;
 use crate::metrics::{FlowMetrics, flow_families};
@@ -46,6 +50,7 @@ pub(crate) struct FlowController {
     state: Mutex<State>,
     /// Held by the one queued request that runs the timers for all of them.
     timer_lock: tokio::sync::Mutex<()>,
+    clients: Arc<Clients>,
     watchers: Mutex<Watchers>,
     stats: stats::Cache,
     metrics: FlowMetrics,
@@ -76,6 +81,7 @@ pub(crate) struct Seats {
     at: Arc<Classification>,
     id: u64,
     watch: bool,
+    _of_client: Vec<ClientSeats>,
 }
 
 impl Drop for Seats {
@@ -197,6 +203,7 @@ impl FlowController {
                 watcher: None,
             }),
             timer_lock: tokio::sync::Mutex::new(()),
+            clients: Arc::default(),
             watchers: Mutex::default(),
             stats: stats::Cache::default(),
             metrics,
@@ -235,6 +242,15 @@ impl FlowController {
         }
         let work = self.estimate(info, &digest, &at);
         let begun = Instant::now();
+        let of_client = match self.enter_client(&at, user, work.initial_seats, max_wait).await {
+            Ok(held) => held,
+            Err(why) => {
+                self.metrics.rejected(&at, why);
+                self.metrics.waited(&at, false, begun.elapsed());
+                return self.reject(&at);
+            }
+        };
+        let max_wait = max_wait.saturating_sub(begun.elapsed());
         let started = {
             let mut state = self.state.lock();
             let now_ns = self.now_ns();
@@ -259,6 +275,7 @@ impl FlowController {
             at: Arc::clone(at),
             id,
             watch,
+            _of_client: of_client,
         };
         let outcome = match started {
             Ok(id) => Some(seats(&at, id)),
@@ -298,11 +315,35 @@ impl FlowController {
                 self.metrics.dispatched(&at);
                 SeatOutcome::Granted(seats, waited)
             }
-            None => {
-                let unix_s = self.clock.unix_ms() / 1000;
-                SeatOutcome::Rejected(self.state.lock().dropped.record(&at.level, unix_s))
-            }
+            None => self.reject(&at),
         }
+    }
+
+    /// Waits until the request fits into its client's part of the level. A FlowSchema that distinguishes no flows has no
+    /// such limit.
+    async fn enter_client(
+        &self,
+        at: &Classification,
+        user: &Identity,
+        seats: u64,
+        max_wait: Duration,
+    ) -> Result<Vec<ClientSeats>, Rejection> {
+        if at.distinguisher.is_empty() {
+            return Ok(Vec::new());
+        }
+        let level_seats = {
+            let state = self.state.lock();
+            let found = state.levels.iter().find(|(name, _)| **name == *at.level);
+            found.map_or(0, |(_, level)| level.current.min(level.nominal))
+        };
+        let entering = self.clients.enter(&at.level, level_seats, user, seats);
+        let entered = tokio::time::timeout(max_wait, entering).await;
+        entered.map_err(|_| Rejection::TimeOut)?.ok_or(Rejection::QueueFull)
+    }
+
+    fn reject(&self, at: &Classification) -> SeatOutcome {
+        let unix_s = self.clock.unix_ms() / 1000;
+        SeatOutcome::Rejected(self.state.lock().dropped.record(&at.level, unix_s))
     }
 
     /// Estimates the seats that a request needs.

@@ -126,9 +126,7 @@ impl View {
 
     fn watch(mut self, options: &ListOptions) -> Result<Response<Body>, Status> {
         let server = Arc::clone(&self.context.server);
-        let permit = Arc::clone(&server.watches)
-            .try_acquire_owned()
-            .map_err(|_| Status::too_many_requests())?;
+        let permit = server.open_watch(&self.context.identity)?;
         let first = match (options.send_initial_events, options.revision.unwrap_or(0)) {
             (Some(true), _) => {
                 let end = json!({"metadata": {"annotations": {"k8s.io/initial-events-end": "true"}}});

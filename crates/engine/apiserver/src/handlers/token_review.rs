@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::authn::{api_audiences, authenticate};
 use crate::context::Context;
+use crate::flowcontrol::shares::client_of;
 use crate::handlers::reviews::user_info;
 use crate::protocol::status::Status;
 
@@ -26,7 +27,8 @@ pub(crate) async fn evaluate(context: &Context, spec: &Value) -> Result<Value, S
     } else {
         requested
     };
-    Ok(match authenticate(&context.server, token, &wanted).await? {
+    let client = client_of(&context.identity);
+    Ok(match authenticate(&context.server, token, &wanted, client).await? {
         Ok(accepted) => {
             for warning in accepted.warnings {
                 context.warn(warning);

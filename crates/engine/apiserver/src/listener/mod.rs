@@ -17,7 +17,7 @@ mod websocket;
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::IpAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -47,6 +47,7 @@ use self::connections::Connections;
 use self::unauthenticated::Http2Guard;
 use crate::audit;
 use crate::context::observers::Observers;
+use crate::flowcontrol::pacing::{Pacer, Queue, Queues};
 use crate::handlers::proxy::passes_through;
 use crate::metrics::AuthnResult;
 use crate::protocol::body::Body;
@@ -58,6 +59,11 @@ use crate::tokens::TokenAuthenticator;
 /// Limits on draining the body of a rejected request.
 const DISCARD_BYTES_MAX: usize = 128 * 1024 * 1024;
 const DISCARD_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Limits on connections that are passed through, in total and from one address. Each takes one of the mesh's 1,024
+/// streams to a replica, which the member's own requests need too.
+const PASSED_MAX: usize = 512;
+const PASSED_PER_SOURCE_MAX: usize = 256;
 
 /// Dependencies of a listener.
 #[derive(Clone)]
@@ -92,7 +98,7 @@ pub trait Passthrough: std::fmt::Debug + Send + Sync {
 pub struct ListenerOptions {
     /// Paths at which requests without credentials are served as `system:anonymous`.
     pub anonymous: Anonymous,
-    /// Maximum number of open connections. Further ones are closed.
+    /// Maximum number of open connections. Beyond it, those of the address that has the most are closed.
     pub connections_max: usize,
     /// Maximum number of open connections from one address. Loopback addresses count as one, and are exempt from
     /// `connections_max`.
@@ -149,6 +155,8 @@ pub struct Listener {
     anonymous: Arc<parking_lot::RwLock<Anonymous>>,
     tls: TlsAcceptor,
     connections: Arc<Connections>,
+    passed: Arc<Connections>,
+    queues: Arc<Queues>,
 }
 
 impl Listener {
@@ -158,6 +166,8 @@ impl Listener {
         Ok(Self {
             tls: TlsAcceptor::from(Arc::new(config)),
             connections: Connections::new(options.connections_max, options.connections_per_source_max),
+            passed: Connections::new(PASSED_MAX, PASSED_PER_SOURCE_MAX),
+            queues: Queues::new(),
             anonymous: Arc::new(options.anonymous.clone().into()),
             options: Arc::new(options),
             deps,
@@ -188,21 +198,26 @@ impl Listener {
                         continue;
                     }
                 };
-                let Some(permit) = self.connections.admit(peer.ip()) else {
+                let passthrough = self.options.passthrough.clone().filter(|hook| hook.is_active());
+                let counted = passthrough.as_ref().map_or(&self.connections, |_| &self.passed);
+                let Some(permit) = counted.admit(peer.ip()) else {
                     continue;
                 };
                 let _ = stream.set_nodelay(true);
                 let listener = self.clone();
                 let stop = stop.clone();
                 task::isolated("API connection", async move {
-                    match listener.options.passthrough.as_ref().filter(|hook| hook.is_active()) {
-                        Some(hook) => stop.run_until_cancelled(hook.pass(stream)).await.unwrap_or(()),
-                        None => {
-                            listener
-                                .connection(&listener.tls, Box::new(stream), peer.ip().to_canonical(), stop)
-                                .await
+                    let serving = async {
+                        match passthrough {
+                            Some(hook) => stop.run_until_cancelled(hook.pass(stream)).await.unwrap_or(()),
+                            None => {
+                                listener
+                                    .connection(&listener.tls, Box::new(stream), peer.ip().to_canonical(), stop)
+                                    .await
+                            }
                         }
-                    }
+                    };
+                    permit.evicted.run_until_cancelled(serving).await;
                     drop(permit);
                 })
                 .spawn_tracked(&connections);
@@ -232,8 +247,9 @@ impl Listener {
     ) -> BoxFuture<'_, Result<(), RootsError>> {
         Box::pin(async move {
             let tls = TlsAcceptor::from(Arc::new(server_config(certificate)?));
-            if let Some(_permit) = self.connections.admit(address) {
-                self.connection(&tls, stream, address, stop).await;
+            if let Some(permit) = self.connections.admit(address) {
+                let serving = self.connection(&tls, stream, address, stop);
+                permit.evicted.run_until_cancelled(serving).await;
             }
             Ok(())
         })
@@ -244,6 +260,19 @@ impl Listener {
         tls: &TlsAcceptor,
         stream: Box<dyn Connection>,
         address: IpAddr,
+        stop: CancellationToken,
+    ) {
+        let pacer = Pacer::new(&self.queues, address);
+        let serving = pin!(self.paced_connection(tls, stream, address, Arc::clone(&pacer), stop));
+        pacer.run(serving).await;
+    }
+
+    async fn paced_connection(
+        &self,
+        tls: &TlsAcceptor,
+        stream: Box<dyn Connection>,
+        address: IpAddr,
+        pacer: Arc<Pacer>,
         stop: CancellationToken,
     ) {
         let handshake = tokio::time::timeout(self.options.handshake_timeout, tls.accept(stream));
@@ -276,6 +305,7 @@ impl Listener {
             listener: self.clone(),
             peer,
             address: Peer(address),
+            pacer,
             guard: http2.then(|| Arc::clone(&guard)),
         };
         let protocol = if http2 {
@@ -393,6 +423,8 @@ struct PeerService {
     listener: Listener,
     peer: Option<Arc<PeerCertificate>>,
     address: Peer,
+    pacer: Arc<Pacer>,
+    /// Present for HTTP/2.
     guard: Option<Arc<Http2Guard>>,
 }
 
@@ -411,6 +443,17 @@ impl Service<Request<Body>> for PeerService {
             request.extensions_mut().insert(Arc::clone(guard));
         }
         let this = self.clone();
-        Box::pin(async move { Ok(this.listener.handle(request, this.peer.as_deref()).await) })
+        Box::pin(async move {
+            let handling = this.listener.handle(request, this.peer.as_deref());
+            // Only HTTP/2 runs a request in a task of its own.
+            let response = match this.guard.is_some() {
+                true => this.pacer.run(handling).await,
+                false => handling.await,
+            };
+            if let Some(queue) = response.extensions().get::<Queue>() {
+                this.pacer.move_to(*queue);
+            }
+            Ok(response)
+        })
     }
 }

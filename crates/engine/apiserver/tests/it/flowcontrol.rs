@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_apiserver::{ApiServer, Body, Identity, Options, body};
+use engenho_apiserver::{ApiServer, BearerToken, Body, Identity, Options, Peer, TokenAuthenticator, TokenError, body};
+use engenho_authn::Accepted;
 use foundation::Wait;
 use http::Response;
 use http_body_util::{BodyExt, StreamBody};
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, request};
+use crate::it::harness::{self, World, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const FLOW: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
@@ -223,4 +224,107 @@ async fn watch_holds_seats_only_during_its_initial_stage() {
         open.push(response);
     }
     assert_eq!(w.send(bob("GET", CMS)).await.status(), 200);
+}
+
+fn request_of(user: &str, method: &str, path: &str) -> http::Request<Body> {
+    let mut request = request(method, path, "application/json", None);
+    let mut groups = vec!["system:authenticated".to_owned()];
+    groups.extend(user.contains(':').then(|| "system:serviceaccounts".to_owned()));
+    request.extensions_mut().insert(Identity {
+        user: user.into(),
+        groups,
+        ..Identity::default()
+    });
+    request
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_requests_of_one_client_delay_no_other() {
+    const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    for (flooder, other) in [
+        ("ann", "bob"),
+        ("system:serviceaccount:a:one", "system:serviceaccount:a:two"),
+        ("system:serviceaccount:a:NUMBER", "system:serviceaccount:b:one"),
+    ] {
+        let w = World::new().await;
+        let mut flood = tokio::task::JoinSet::new();
+        for number in 0..1_200 {
+            let mut stalled = request_of(&flooder.replace("NUMBER", &number.to_string()), "POST", REVIEWS);
+            *stalled.body_mut() = endless();
+            let api = w.api.clone();
+            flood.spawn(async move { api.handle(stalled).await.status() });
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        let begun = tokio::time::Instant::now();
+        assert_eq!(w.send(request_of(other, "GET", "/api")).await.status(), 200);
+        assert_eq!(begun.elapsed(), Duration::ZERO, "{flooder}");
+        assert_eq!(flood.try_join_next().expect("a rejection").unwrap(), 429);
+        flood.shutdown().await;
+        let again = request_of(&flooder.replace("NUMBER", "0"), "GET", "/api");
+        assert_eq!(w.send(again).await.status(), 200);
+    }
+}
+
+#[tokio::test]
+async fn service_accounts_of_one_namespace_get_half_of_the_watches() {
+    let w = World::with(Options {
+        watches_max: 10,
+        ..Options::default()
+    })
+    .await;
+    let mut open = Vec::new();
+    for account in ["a:1", "a:2", "a:3", "a:4", "a:5", "a:6", "b:1"] {
+        let user = format!("system:serviceaccount:{account}");
+        let binding = json!({
+            "metadata": {"name": account},
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+            "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": user}],
+        });
+        let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+        assert_eq!(w.call("POST", bindings, Some(binding)).await.0, 201);
+        open.push(w.send(request_of(&user, "GET", &format!("{CMS}?watch=1"))).await);
+    }
+    let codes = Vec::from_iter(open.iter().map(|response| response.status().as_u16()));
+    assert_eq!(codes, [200, 200, 200, 200, 200, 429, 200]);
+}
+
+/// An authenticator that accepts the token `good`, and never answers for another.
+struct Hanging;
+
+#[async_trait::async_trait]
+impl TokenAuthenticator for Hanging {
+    async fn authenticate(&self, token: &str, _: &[String]) -> Result<Accepted, TokenError> {
+        if token != "good" {
+            std::future::pending::<()>().await;
+        }
+        Ok(Accepted {
+            identity: harness::admin(),
+            ..Accepted::default()
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unverifiable_tokens_from_one_address_block_no_other() {
+    let w = World::new().await;
+    let store = engenho_store::StoreClient::new(w.store.clone(), w.consensus.clone());
+    let mut deps = harness::deps(store, Options::default());
+    deps.further_tokens.push(std::sync::Arc::new(Hanging));
+    let api = ApiServer::new(deps);
+    let with_token = |token: &str, host: u8| {
+        let mut request = request("GET", "/api", "", None);
+        let extensions = request.extensions_mut();
+        extensions.remove::<Identity>();
+        extensions.insert(BearerToken::new(token.to_owned()).expect("a token"));
+        extensions.insert(Peer([192, 0, 2, host].into()));
+        let api = api.clone();
+        async move { api.handle(request).await.status() }
+    };
+    let mut flood = tokio::task::JoinSet::new();
+    for _ in 0..1_000 {
+        flood.spawn(with_token("bad", 1));
+    }
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    assert_eq!(with_token("bad", 1).await, 429);
+    assert_eq!(with_token("good", 2).await, 200);
 }

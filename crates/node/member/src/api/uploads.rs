@@ -1,15 +1,15 @@
 //! Memory limits for request bodies that a member buffers in order to forward them. These requests are not yet
 //! authorized.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_apiserver::body::{self, ReadBodyError};
-use engenho_apiserver::identity::UNAUTHENTICATED;
-use engenho_apiserver::{Body, Status, identity_from_headers};
-use http::HeaderMap;
+use engenho_apiserver::{Body, Share, Shares, Status};
 use hyper::body::Body as _;
-use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::lanes::Client;
 
 /// Maximum size of a forwarded body, equal to the API server's limit.
 const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
@@ -28,35 +28,30 @@ const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Memory budgets for buffered bodies.
 pub(super) struct Uploads {
-    authenticated: Semaphore,
-    unauthenticated: Semaphore,
+    authenticated: Arc<Shares>,
+    unauthenticated: Arc<Shares>,
 }
 
 impl Default for Uploads {
     fn default() -> Self {
         Self {
-            authenticated: Semaphore::new(AUTHENTICATED_BYTES_MAX),
-            unauthenticated: Semaphore::new(UNAUTHENTICATED_BYTES_MAX),
+            authenticated: Shares::new(AUTHENTICATED_BYTES_MAX, usize::MAX),
+            unauthenticated: Shares::new(UNAUTHENTICATED_BYTES_MAX, usize::MAX),
         }
     }
 }
 
 impl Uploads {
     /// Reads a body. Its size counts against the budget until the permit is dropped.
-    pub async fn read(&self, headers: &HeaderMap, body: Body) -> Result<(Bytes, Option<SemaphorePermit<'_>>), Status> {
+    pub async fn read(&self, client: &Client, body: Body) -> Result<(Bytes, Option<Share>), Status> {
         let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
         let permit = if bytes > SMALL_BYTES {
-            let user = identity_from_headers(&mut headers.clone());
-            let is_authenticated = user.is_some_and(|user| !user.in_group(UNAUTHENTICATED));
-            let pool = if is_authenticated {
-                &self.authenticated
-            } else {
-                &self.unauthenticated
+            let share = match client {
+                Client::Member => self.authenticated.try_take(None, bytes as usize),
+                Client::User(name) => self.authenticated.try_take(Some(name), bytes as usize),
+                Client::Address(address) => self.unauthenticated.try_take(Some(address), bytes as usize),
             };
-            Some(
-                pool.try_acquire_many(bytes as u32)
-                    .map_err(|_| Status::too_many_requests())?,
-            )
+            Some(share.ok_or_else(Status::too_many_requests)?)
         } else {
             None
         };
@@ -71,30 +66,24 @@ impl Uploads {
 
 #[cfg(test)]
 mod tests {
-    use engenho_apiserver::{Identity, identity_to_headers};
-
     use super::*;
 
     #[tokio::test]
-    async fn anonymous_uploads_do_not_block_authenticated_users() {
-        let (uploads, anonymous, mut admin) = (Uploads::default(), HeaderMap::new(), HeaderMap::new());
-        let user = "admin".to_owned();
-        identity_to_headers(
-            &Identity {
-                user,
-                ..Identity::default()
-            },
-            &mut admin,
-        );
+    async fn uploads_from_one_address_block_neither_users_nor_other_addresses() {
+        let uploads = Uploads::default();
+        let anonymous = Client::Address("192.0.2.1".to_owned());
+        let other = Client::Address("192.0.2.2".to_owned());
+        let admin = Client::User("admin".to_owned());
         let large = || body::full(vec![0; 1 << 20]);
         let mut held = Vec::new();
-        for _ in 0..32 {
+        for _ in 0..16 {
             held.push(uploads.read(&anonymous, large()).await.unwrap());
         }
-        let refusal = uploads.read(&anonymous, large()).await.unwrap_err();
+        let refusal = uploads.read(&anonymous, large()).await.err().unwrap();
         assert_eq!(refusal.into_response().status(), 429);
         assert!(uploads.read(&anonymous, body::full("{}")).await.is_ok());
         assert!(uploads.read(&admin, large()).await.is_ok());
+        assert!(uploads.read(&other, large()).await.is_ok());
         held.clear();
         assert!(uploads.read(&anonymous, large()).await.is_ok());
     }

@@ -133,9 +133,13 @@ pub(crate) async fn handle(
         );
     }
     let mut proxied = ProxyRequest::new(request);
-    let long = proxied.is_upgrade() || info.verb == "watch";
-    let Ok(permit) = long.then(|| server.watches.clone().try_acquire_owned()).transpose() else {
-        return Status::too_many_requests().into_response();
+    let permit = match info.verb.as_str() {
+        "watch" => Some(server.open_watch(user)),
+        _ => proxied.is_upgrade().then(|| server.open_stream(user)),
+    };
+    let permit = match permit.transpose() {
+        Ok(permit) => permit,
+        Err(status) => return status.into_response(),
     };
     let outgoing = &mut proxied.request;
     let path = outgoing

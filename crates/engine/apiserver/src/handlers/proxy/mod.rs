@@ -65,8 +65,7 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
     admission::connect(context, subresource, &path_below(info)).await?;
     context.prepare_read(None).await?;
     let backend = locate(context).await?;
-    let permit = server.watches.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| Status::too_many_requests())?;
+    let permit = server.open_stream(&context.identity)?;
     let mut proxied = ProxyRequest::new(context.take_request());
     let below = path_below(info);
     let reads = matches!(context.method, Method::GET | Method::HEAD);

@@ -22,6 +22,7 @@ use crate::base::selector::Selector;
 use crate::cache::encodings::ObjectVersion;
 use crate::context::Context;
 use crate::flowcontrol::OpenWatch;
+use crate::flowcontrol::shares::Share;
 use crate::handlers::item::Item;
 use crate::handlers::table;
 use crate::handlers::verbs::list;
@@ -69,11 +70,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     }
     let handshake = Handshake::for_watch(&mut context.take_request(), context.output.media)?;
     let server = context.server.clone();
-    let permit = server
-        .watches
-        .clone()
-        .try_acquire_owned()
-        .map_err(|_| Status::too_many_requests())?;
+    let permit = server.open_watch(&context.identity)?;
     let open = server
         .flowcontrol
         .watch(&context.info, &context.identity, &selector.fields);
@@ -224,7 +221,7 @@ struct Watch {
     counters: WatchCounters,
     _in_flight: InFlight,
     _open: OpenWatch,
-    _permit: tokio::sync::OwnedSemaphorePermit,
+    _permit: Share,
 }
 
 impl Watch {
