@@ -32,7 +32,6 @@ impl<'a> Finish<'a> {
             if import.phase < Phase::Finishing {
                 findings.extend(check_objects(import));
                 findings.extend(engenho_import_volumes::check(&target.member).await?);
-                findings.extend(crate::webhooks::check(&target.reader).await);
                 match Inventory::read(&target.reader).await {
                     Ok(inventory) => {
                         findings.extend(crate::images::check(&inventory, baseline.as_ref(), Some(target)).await)
@@ -108,14 +107,19 @@ impl<'a> Finish<'a> {
         }))
     }
 
-    /// Starts the controllers, and returns the state of the import.
-    pub fn run(&self) -> LocalBoxFuture<'_, anyhow::Result<Progress>> {
+    /// Starts the controllers, and returns the state of the import. The workloads in `without_webhooks` do not wait for
+    /// admission webhooks.
+    pub fn run<'b>(&'b self, without_webhooks: &'b [String]) -> LocalBoxFuture<'b, anyhow::Result<Progress>> {
         Box::pin(async move {
             refuse_blockers(self.findings.iter())?;
             if self.target.import()?.phase < Phase::Finishing {
                 engenho_import_volumes::take_over(&self.target.member).await?;
             }
-            self.target.client.finish(self.force).await.map_err(failure)
+            self.target
+                .client
+                .finish(self.force, without_webhooks)
+                .await
+                .map_err(failure)
         })
     }
 }

@@ -19,7 +19,6 @@ mod reader;
 mod stopped;
 mod switch;
 mod verify;
-mod webhooks;
 
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]

@@ -129,6 +129,9 @@ pub struct ImportFinishArgs {
     /// Finish although objects or the data of volumes are missing
     #[arg(long)]
     pub force: bool,
+    /// Deployment, StatefulSet or DaemonSet to start without the admission webhooks that are not ready; repeatable
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    pub without_webhooks: Vec<String>,
     /// Do not check whether the source's sites and load balancers still answer
     #[arg(long)]
     pub no_probes: bool,

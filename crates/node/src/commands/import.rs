@@ -204,15 +204,17 @@ async fn finish(args: &ImportFinishArgs, target: &Destination) -> Result<(), Com
     if let Some(question) = finish.question()?.filter(|_| !args.yes) {
         confirm("finishing an import", &question, "type `yes` to start the workloads")?;
     }
-    let import = finish.run().await?;
+    let import = finish.run(&args.without_webhooks).await?;
     if is_json {
         return print_json(&json!({"import": import, "findings": finish.findings()}));
     }
+    import.grants.iter().try_for_each(|line| print(&clean(line)))?;
     if !import.webhooks.is_empty() {
         print(&clean(&format!(
             "these admission webhooks are still starting: {}",
             import.webhooks.join(", ")
         )))?;
+        print("if one needs a workload that waits for it, repeat this command with --without-webhooks NAMESPACE/NAME")?;
     }
     let verify = match finish.can_verify() {
         true => "compare the sites, load balancers and workloads with the source's: `engenho import verify --wait 10m`",

@@ -98,7 +98,7 @@ fn hold_survives_joins_failover_rotation_restart_and_restore() {
         let last = client(&fresh).await?;
         assert_eq!(last.write(pass, &objects).await?.unchanged, 2);
         assert_eq!(last.end_pass(pass, &[]).await?.objects, 2);
-        last.finish(false).await?;
+        last.finish(false, &[]).await?;
         eventually("the workload starts", READY, async || {
             ensure!(pods(&fresh).await? == 1);
             Ok(())

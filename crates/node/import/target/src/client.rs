@@ -100,10 +100,18 @@ impl Client {
     }
 
     /// Ends the import, and waits until the controllers are released. `force` accepts an incomplete pass and rejected
-    /// objects.
-    pub fn finish(&self, force: bool) -> BoxFuture<'_, Result<Progress, Error>> {
+    /// objects. The workloads in `without_webhooks` do not wait for admission webhooks. A later call can name more.
+    pub fn finish(&self, force: bool, without_webhooks: &[String]) -> BoxFuture<'_, Result<Progress, Error>> {
+        let without_webhooks = without_webhooks.to_vec();
         Box::pin(async move {
-            self.post(wire::FINISH, json!(Finish { force })).await?;
+            self.post(
+                wire::FINISH,
+                json!(Finish {
+                    force,
+                    without_webhooks
+                }),
+            )
+            .await?;
             self.wait_for(Phase::Starting).await
         })
     }

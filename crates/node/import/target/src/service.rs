@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::bound_pods::BoundPods;
 use crate::state::{State, refusal};
 use crate::transaction::{Transaction, linearize};
-use crate::webhooks::Waiver;
+use crate::webhooks::{Waiver, named};
 use crate::wire::{self, Begin, EndPass, Facts, Finish, Phase, Progress};
 use crate::{batch, emptiness, marks, sweep};
 
@@ -34,7 +34,7 @@ pub struct Cluster {
 /// Adds the import API to an API server. Call it before adding the handler of the other paths under `/engenho`.
 pub fn install(extensions: &mut Extensions, cluster: Box<dyn Fn() -> Cluster + Send + Sync>) {
     extensions.handlers.push(Arc::new(Service(cluster)));
-    extensions.admitters.push(Arc::new(Waiver::default()));
+    extensions.admitters.push(Arc::new(Waiver));
     extensions.admitters.push(Arc::new(BoundPods));
 }
 
@@ -214,11 +214,25 @@ impl Call<'_> {
         Ok(progress)
     }
 
-    async fn finish(&self, mut state: State, Finish { force }: Finish) -> Result<Progress, Status> {
+    async fn finish(&self, mut state: State, request: Finish) -> Result<Progress, Status> {
+        let Finish {
+            force,
+            without_webhooks,
+        } = request;
+        for name in &without_webhooks {
+            state.without_webhooks.extend(named::find(self.server, name)?);
+        }
+        if state.without_webhooks.len() > named::WORKLOADS_MAX {
+            let most = named::WORKLOADS_MAX;
+            return Err(refusal(format!(
+                "at most {most} workloads can start without their webhooks"
+            )));
+        }
         let rejected = &state.progress.rejected;
         let gap = match state.progress.phase {
             Phase::Stopping | Phase::Copying => Some("the latest pass of the import is not complete".to_owned()),
             Phase::Copied => (rejected.count > 0).then(|| format!("the import could not store {rejected}")),
+            Phase::Finishing | Phase::Starting if !without_webhooks.is_empty() => None,
             Phase::Finishing | Phase::Starting | Phase::Finished => return Ok(state.progress),
         };
         if let Some(gap) = gap.filter(|_| !force) {
@@ -226,9 +240,14 @@ impl Call<'_> {
                 "{gap}: run `engenho import --from KUBECONFIG` again, or add --force to start with the objects that are here"
             )));
         }
-        state.progress.phase = Phase::Finishing;
+        state.progress.phase = state.progress.phase.max(Phase::Finishing);
         Transaction::new(self.server, &state, None).commit_with(&state).await?;
-        tracing::info!(user = self.user, force, "finishing an import");
+        tracing::info!(
+            user = self.user,
+            force,
+            without_webhooks = without_webhooks.join(","),
+            "finishing an import"
+        );
         Ok(state.progress)
     }
 }

@@ -1,5 +1,6 @@
 //! The replicated record of an import.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use engenho_apimachinery::storage_key;
@@ -8,7 +9,6 @@ use engenho_store::Store;
 use engenho_versioned::Format;
 use serde::{Deserialize, Serialize};
 
-use crate::webhooks::dependencies::Dependencies;
 use crate::wire::{Phase, Progress};
 
 /// The record's key. Clients of the etcd API cannot write below `/registry/`.
@@ -26,9 +26,9 @@ pub struct State {
     pub is_completed: bool,
     /// The time at which the controllers started, or zero.
     pub finished_unix_ms: u64,
-    /// The workloads that the awaited admission webhooks may need.
+    /// The workloads that start without the awaited admission webhooks, by their fingerprints.
     #[serde(default)]
-    pub dependencies: Dependencies,
+    pub without_webhooks: BTreeSet<String>,
     /// The revision at which the record was read; zero if there was none.
     #[serde(skip)]
     pub revision: u64,

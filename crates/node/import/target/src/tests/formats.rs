@@ -9,12 +9,16 @@ use crate::state::{FORMAT, State};
 
 #[test]
 fn version_1_is_read_and_written_back() {
-    FORMAT.assert_fixture::<State>(
-        r#"{"version": 1, "swept": "/registry/core/pods/a/b", "isCompleted": true, "finishedUnixMs": 7, "progress": {
+    let earlier = r#"{"version": 1, "swept": "/registry/core/pods/a/b", "isCompleted": true, "finishedUnixMs": 7, "progress": {
             "phase": "Starting", "source": "u", "server": "https://old", "pass": 2, "objects": 9, "webhooks": ["a/hook"],
             "removed": {"count": 1, "names": ["pods a/c"]}, "rejected": {"count": 0, "names": []},
-            "orphans": {"count": 0, "names": []}}, "dependencies": {"0f": {"a/hook": 30000}}}"#,
-    );
+            "orphans": {"count": 0, "names": []}}, "dependencies": {"0f": {"a/hook": 30000}}}"#;
+    let read: State = FORMAT
+        .decode(std::path::Path::new("earlier"), earlier.as_bytes())
+        .unwrap();
+    assert!(read.without_webhooks.is_empty());
+    let named = r#""withoutWebhooks": ["0f"]"#;
+    FORMAT.assert_fixture::<State>(&earlier.replace(r#""dependencies": {"0f": {"a/hook": 30000}}"#, named));
     let phases = r#"["Stopping", "Copying", "Copied", "Finishing", "Starting", "Finished"]"#;
     assert!(serde_json::from_str::<Vec<Phase>>(phases).unwrap().is_sorted());
     let mark = json!({"pass": 2, "digest": "0f", "isRejected": true, "isDependent": true, "node": "n1"});
@@ -22,17 +26,6 @@ fn version_1_is_read_and_written_back() {
 }
 
 proptest! {
-    #[test]
-    fn service_is_found_in_settings(
-        before in "(?s)(.{0,9}[ =@/\"])?",
-        pod in r"(db-0\.)?",
-        zone in r"(\.data(\.svc(\.cluster\.local\.?)?)?)?",
-        after in "(?s)([:/,\n].{0,9})?",
-    ) {
-        let (settings, expected) = (format!("{before}{pod}db{zone}{after}"), if zone.is_empty() { "own/db" } else { "data/db" });
-        prop_assert!(crate::webhooks::dependencies::candidates(&settings, "own").any(|service| service == expected));
-    }
-
     #[test]
     fn key_splits_into_its_parts(group in "[^/]+", plural in "[^/]+", namespace in "[^/]{0,3}", name in "[^/]+") {
         let key = format!("/registry/{group}/{plural}/{namespace}/{name}").replace("//", "/");

@@ -106,7 +106,7 @@ impl Target {
     }
 
     async fn finish(&mut self) {
-        self.client.finish(false).await.unwrap();
+        self.client.finish(false, &[]).await.unwrap();
         self.restart_controllers().await;
     }
 

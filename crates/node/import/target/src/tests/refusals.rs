@@ -32,7 +32,7 @@ async fn unfit_target_is_refused_without_a_write() {
     };
     assert_refused(client.begin(&large).await, "--store-quota");
     assert_refused(client.write(1, &[core("Namespace", "a")]).await, "no import has begun");
-    assert_refused(client.finish(true).await, "no import has begun");
+    assert_refused(client.finish(true, &[]).await, "no import has begun");
     assert_eq!(target.revision(), revision);
 
     target
@@ -61,10 +61,13 @@ async fn access_to_the_admin_api_is_not_enough() {
         ])
         .await;
     assert_refused(
-        client_as(&target.world, "operator").finish(true).await,
+        client_as(&target.world, "operator").finish(true, &[]).await,
         "needs all rights",
     );
-    client_as(&target.world, "cluster-admin").finish(false).await.unwrap();
+    client_as(&target.world, "cluster-admin")
+        .finish(false, &[])
+        .await
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +81,7 @@ async fn only_the_latest_pass_of_an_open_import_writes() {
     assert_eq!(client.begin(&source("old")).await.unwrap().pass, 2);
     assert_refused(client.write(1, &objects).await, "taken over");
     assert_refused(client.end_pass(1, &[]).await, "taken over");
-    assert_refused(client.finish(false).await, "not complete");
+    assert_refused(client.finish(false, &[]).await, "not complete");
 
     target.world.api.options().store_quota.set(1);
     assert_refused(client.write(2, &objects).await, "--store-quota");
@@ -90,8 +93,11 @@ async fn only_the_latest_pass_of_an_open_import_writes() {
         client.end_pass(2, &[]).await.unwrap()
     );
     assert_refused(client.write(2, &objects).await, "has ended");
-    assert_refused(client.finish(false).await, "could not store secrets a/early");
-    assert_eq!(client.finish(true).await.unwrap(), client.finish(false).await.unwrap());
+    assert_refused(client.finish(false, &[]).await, "could not store secrets a/early");
+    assert_eq!(
+        client.finish(true, &[]).await.unwrap(),
+        client.finish(false, &[]).await.unwrap()
+    );
     assert_refused(client.begin(&source("old")).await, "is finished");
     assert_refused(client.write(2, &objects).await, "is finished");
     assert_eq!(target.stored("core/namespaces/a"), Value::Null);

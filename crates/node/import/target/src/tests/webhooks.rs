@@ -4,7 +4,6 @@ use engenho_controller_runtime::testing::member;
 use revoada_core::Role;
 
 use super::*;
-use crate::webhooks::dependencies::{NAMED_DELAY_MS, NEIGHBOUR_DELAY_MS};
 use crate::webhooks::{FAIL_OPEN_WAIT_MS, WAIVER_MS_MAX};
 
 fn deployment(name: &str) -> Value {
@@ -76,7 +75,7 @@ async fn webhook_that_matches_everything_starts_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_one_of_two_webhooks_that_block_each_other_is_waived() {
+async fn of_two_webhooks_that_block_each_other_only_the_named_one_starts() {
     let mut target = Target::begun().await;
     target
         .copy(
@@ -86,9 +85,11 @@ async fn only_one_of_two_webhooks_that_block_each_other_is_waived() {
         )
         .await;
     target.finish().await;
-    let first = target.started();
-    assert_eq!(first.len(), 1);
-    target.remove_webhook(&first[0]).await;
+    assert!(target.started().is_empty());
+    target.client.finish(false, &["default/b".to_owned()]).await.unwrap();
+    target.restart_controllers().await;
+    assert_eq!(target.started(), ["b"]);
+    target.remove_webhook("b").await;
     assert_eq!(target.started(), ["a", "b"]);
 }
 
@@ -135,55 +136,37 @@ async fn pods_wait_a_while_for_a_webhook_that_fails_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stalled_webhook_gets_the_unchanged_workloads_that_it_may_need() {
+async fn only_named_and_unchanged_workloads_start_without_a_webhook() {
     let mut target = Target::begun().await;
     let mut objects = webhook("Validating", "hook", "Fail", "pods");
-    let pod = &mut objects[2]["spec"]["template"]["spec"];
-    pod["nodeSelector"] = json!({"no": "node"});
-    pod["containers"][0]["envFrom"] = json!([{"secretRef": {"name": "urls"}}]);
-    let url = data_encoding::BASE64.encode(b"postgres://app@db.data.svc:5432,edited");
-    objects.push(object("v1", "Secret", "default/urls", json!({"data": {"url": url}})));
-    objects.extend([core("Namespace", "data"), deployment("worker")]);
-    for (namespace, name) in [
-        ("data", "db"),
-        ("data", "other"),
-        ("default", "cache"),
-        ("default", "edited"),
-    ] {
-        let mut parts = webhook("", name, "", "").split_off(1);
-        parts[1]["kind"] = "StatefulSet".into();
-        for part in &mut parts {
-            part["metadata"]["namespace"] = namespace.into();
-        }
-        objects.extend(parts);
+    objects[2]["spec"]["template"]["spec"]["nodeSelector"] = json!({"no": "node"});
+    objects.extend(["web", "worker"].map(deployment));
+    for name in ["db", "edited"] {
+        let mut set = deployment(name);
+        set["kind"] = "StatefulSet".into();
+        objects.push(set);
     }
     target.copy(&objects).await;
-    target.finish().await;
+    for unknown in ["db", "default/none"] {
+        let refusal = target.client.finish(false, &[unknown.to_owned()]).await.unwrap_err();
+        assert_contains(&refusal.to_string(), "there is no Deployment");
+    }
+    target
+        .client
+        .finish(false, &["default/worker".to_owned()])
+        .await
+        .unwrap();
+    target.restart_controllers().await;
+    assert_eq!(target.started(), ["hook", "worker"]);
+
+    target.term.take().unwrap().stop().await;
+    let named = ["default/db", "default/edited"].map(str::to_owned);
+    target.client.finish(false, &named).await.unwrap();
     let edit = json!({"spec": {"template": {"spec": {"hostPID": true}}}});
     let path = "/apis/apps/v1/namespaces/default/statefulsets/edited";
     assert_eq!(target.world.send("PATCH", path, edit).await.0, 200);
-
-    // The time before its container starts does not count.
-    target.world.clock.0.fetch_add(NEIGHBOUR_DELAY_MS, Ordering::SeqCst);
     target.restart_controllers().await;
-    let server = target.world.api.loopback();
-    let pod = server.list("/registry/core/pods/").unwrap().next().unwrap().unwrap();
-    let path = format!(
-        "/api/v1/namespaces/default/pods/{}/status",
-        engenho_apiserver::object::name(&pod)
-    );
-    let state = json!({"running": {"startedAt": engenho_apimachinery::time::seconds(server.now_unix_ms())}});
-    let status = json!({"status": {"containerStatuses": [{"name": "main", "state": state}]}});
-    assert_eq!(target.world.send("PATCH", &path, status).await.0, 200);
-    for (step_ms, started) in [
-        (0, "hook"),
-        (NAMED_DELAY_MS, "db hook"),
-        (NEIGHBOUR_DELAY_MS, "db cache hook"),
-    ] {
-        target.world.clock.0.fetch_add(step_ms, Ordering::SeqCst);
-        target.restart_controllers().await;
-        assert_eq!(target.started().join(" "), started);
-    }
+    assert_eq!(target.started(), ["db", "hook", "worker"]);
 }
 
 #[tokio::test(start_paused = true)]

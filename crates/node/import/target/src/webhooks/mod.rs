@@ -1,9 +1,9 @@
 //! The start of imported admission webhooks.
 //!
 //! Their configurations stay as they are, and every call is made. Until a webhook's Service has had a ready pod, a
-//! failed call is waived for the writes that this pod needs, and the pods of other workloads wait for it.
+//! failed call is waived for that Service's own pods, and for the workloads that the user has named. Other pods wait.
 
-pub mod dependencies;
+pub mod named;
 pub mod plan;
 
 use std::collections::BTreeSet;
@@ -16,10 +16,9 @@ use engenho_apiserver::Status;
 use engenho_apiserver::extension::{Admitter, FailedCall, Loopback, Write};
 use engenho_apiserver::storage::TxnExtras;
 use engenho_controller_runtime::{ControlError, Key, Manager, Reconciler, Requeue, Watches};
-use parking_lot::Mutex;
 use serde_json::Value;
 
-use self::plan::{Need, Waits};
+use self::plan::Need;
 use crate::id::service_key;
 use crate::state::State;
 use crate::transaction::Transaction;
@@ -50,10 +49,6 @@ pub fn services(server: &Loopback, elapsed_ms: u64) -> Result<Vec<String>, Statu
 
 /// Sets the Services to wait for, and the phase that follows from them.
 pub fn set_awaited(state: &mut State, services: Vec<String>) {
-    state.dependencies.retain(|_, webhooks| {
-        webhooks.retain(|webhook, _| services.contains(webhook));
-        !webhooks.is_empty()
-    });
     let progress = &mut state.progress;
     progress.phase = if services.is_empty() {
         Phase::Finished
@@ -63,10 +58,8 @@ pub fn set_awaited(state: &mut State, services: Vec<String>) {
     progress.webhooks = services;
 }
 
-/// The admission plugin that waives failed calls. Controllers write through the leader's API server, so one instance
-/// sees all waits.
-#[derive(Default)]
-pub struct Waiver(Mutex<Waits>);
+/// The admission plugin that waives failed calls.
+pub struct Waiver;
 
 impl Waiver {
     fn decide(&self, write: &Write<'_>, call: &FailedCall<'_>) -> Result<bool, Status> {
@@ -74,7 +67,7 @@ impl Waiver {
         let Some(State {
             progress,
             finished_unix_ms,
-            dependencies,
+            without_webhooks,
             ..
         }) = State::read(&server.storage().client().store)?
         else {
@@ -108,16 +101,15 @@ impl Waiver {
             Need::Workload if info.subresource == "binding" => &pod(&info.name)?,
             Need::Workload => call.object,
         };
-        let mut served = dependencies::stalled_on(&server, &dependencies, &info.namespace, workload)?;
-        for service in neighbours {
-            if plan::selects(&server.get(&service_key(service))?.unwrap_or_default(), workload) {
-                served.push(service);
-            }
+        if without_webhooks.contains(&named::identify(&server, &info.namespace, workload)?) {
+            return Ok(!call.fails_open);
         }
-        Ok(match call.fails_open {
-            true => served.is_empty(),
-            false => !self.0.lock().add(&served, webhook),
-        })
+        // No webhook can check its own first pod. One that fails open holds up no other webhook's pod either.
+        let mut is_exempt = false;
+        for service in neighbours.filter(|service| call.fails_open || *service == webhook) {
+            is_exempt |= plan::selects(&server.get(&service_key(service))?.unwrap_or_default(), workload);
+        }
+        Ok(is_exempt != call.fails_open)
     }
 }
 

@@ -1,7 +1,5 @@
 //! The writes that may pass an admission webhook that has had no ready pod yet.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use engenho_apimachinery::json::fields;
 use engenho_apiserver::Identity;
 use engenho_apiserver::extension::RequestInfo;
@@ -73,31 +71,4 @@ pub fn selects(service: &Value, object: &Value) -> bool {
     let labels = &object.pointer("/spec/template").unwrap_or(object)["metadata"]["labels"];
     let mut selector = fields(&service["spec"]["selector"]).peekable();
     selector.peek().is_some() && selector.all(|(name, value)| labels[name] == *value)
-}
-
-/// The webhook Services that each webhook Service's pods wait for. The graph never has a cycle, so one can always start.
-#[derive(Debug, Default)]
-pub struct Waits(BTreeMap<String, BTreeSet<String>>);
-
-impl Waits {
-    /// Records that a pod of `services` waits for `webhook`. Returns false if it must not, because `webhook` is one of
-    /// them or waits for one.
-    pub fn add(&mut self, services: &[&str], webhook: &str) -> bool {
-        let (mut seen, mut next) = (BTreeSet::new(), vec![webhook]);
-        while let Some(at) = next.pop() {
-            if services.contains(&at) {
-                return false;
-            }
-            if seen.insert(at) {
-                next.extend(self.0.get(at).into_iter().flatten().map(String::as_str));
-            }
-        }
-        for service in services {
-            self.0
-                .entry((*service).to_owned())
-                .or_default()
-                .insert(webhook.to_owned());
-        }
-        true
-    }
 }
