@@ -43,7 +43,8 @@ pub fn pod_security() -> Config {
     config
 }
 
-/// Upstream's admission plugin of this name (CVE-2020-8554). A Service may keep the addresses that it has.
+/// Upstream's admission plugin of this name, which the CIS benchmark asks for. It also refuses administrators, and ignores
+/// grants. A Service may keep the addresses that it has.
 pub struct DenyServiceExternalIps;
 
 #[async_trait::async_trait]

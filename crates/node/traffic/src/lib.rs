@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use engenho_member::announce::{ContractReport, TrafficReport};
 
 pub use engenho_gateway::{COMMAND as GATEWAY_COMMAND, DURATION_BOUNDS_MS, RouteStats, main as gateway_main};
-pub use engenho_routing::Pool;
+pub use engenho_routing::{Pool, ServiceAddresses};
 pub use engenho_vip::{COMMAND as VIP_COMMAND, main as vip_main};
 
 pub use self::avoided::avoid_endpoints;

@@ -40,7 +40,10 @@ mod it;
 use engenho_controller_runtime::Manager;
 
 pub use self::components::Component;
-pub use self::load_balancer::{ADDRESS_SETTINGS, POOL_KEY, is_eligible_node, is_excluded_node, uses_pool};
+pub use self::load_balancer::{
+    ADDRESS_SETTINGS, CLASS as NODE_BALANCER_CLASS, ENABLE_ANNOTATION as NODE_BALANCER_ANNOTATION, POOL_KEY,
+    external_ips, is_eligible_node, is_excluded_node, uses_pool,
+};
 
 /// Adds the endpoints controllers and the load balancer controller.
 pub fn add(manager: &mut Manager) {

@@ -97,6 +97,9 @@ impl ControlPlane {
         let format_level = Box::new(move || member.membership_view().state().level());
         engenho_volume_backup::cluster::install(&mut extensions, format_level);
         extensions.handlers.push(remote_admin.clone());
+        let has_load_balancer = !config.control.without_load_balancer && !config.control.without_controllers;
+        let addresses = engenho_traffic::ServiceAddresses { has_load_balancer };
+        extensions.admitters.push(Arc::new(addresses));
         if config.is_hardened {
             extensions.admitters.push(Arc::new(hardened::DenyServiceExternalIps));
         }
@@ -117,7 +120,6 @@ impl ControlPlane {
             observers: observers.clone(),
         };
         let mut controllers = config.control.clone();
-        let has_load_balancer = !controllers.without_load_balancer && !controllers.without_controllers;
         let traffic = calls.traffic.extension_for_profile(
             cx.member.clone(),
             !config.traffic.without_gateway,

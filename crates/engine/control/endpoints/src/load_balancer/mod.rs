@@ -20,12 +20,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 use serde_json::json;
 
+pub use self::plan::{CLASS, external_ips, is_eligible_node, is_excluded_node};
 use self::plan::{NoAddress, View};
-pub use self::plan::{is_eligible_node, is_excluded_node};
 use crate::slice::service_of;
 
 /// Annotation that disables this load balancer, or enables it again in a narrower scope.
-const ENABLE_ANNOTATION: &str = "engenho.io/node-load-balancer";
+pub const ENABLE_ANNOTATION: &str = "engenho.io/node-load-balancer";
 const SYSTEM: &str = "kube-system";
 /// The ConfigMap in kube-system with the cluster's virtual IP settings, and the key of the address pool in it.
 pub const ADDRESS_SETTINGS: &str = "engenho-addresses";
@@ -153,10 +153,13 @@ fn service_changed(change: &Change<Service>, cache: &Cache) -> Vec<Key> {
     let before = change
         .before
         .as_deref()
-        .filter(|before| !plan::ingress(before).is_empty());
+        .filter(|before| !plan::ingress(before).is_empty() || external_ips(before).next().is_some());
     let Some(before) = before else { return all };
-    let same =
-        |after: &Service| plan::ingress(after) == plan::ingress(before) && plan::ports(after) == plan::ports(before);
+    let same = |after: &Service| {
+        plan::ingress(after) == plan::ingress(before)
+            && plan::ports(after) == plan::ports(before)
+            && external_ips(after).eq(external_ips(before))
+    };
     if !change.after.as_deref().is_some_and(same) {
         let mut others = balanced(cache);
         let released = plan::ports(before);
@@ -224,8 +227,10 @@ impl Reconciler for NodeLoadBalancer {
         }
         let mut slices = self.cache.by_index::<EndpointSlice>(&key.name);
         slices.retain(|slice| service_of(slice).as_ref() == Some(key));
-        let mut others = balanced(&self.cache);
-        others.retain(|other| Key::of(&**other) != *key && is_ours(other, &self.cache));
+        let mut others = self.cache.all::<Service>();
+        others.retain(|other| {
+            (is_ours(other, &self.cache) || external_ips(other).next().is_some()) && Key::of(&**other) != *key
+        });
         let members = self.members.nodes().into_iter();
         let api_ports: Vec<u16> = members.filter_map(|member| Some(member.report?.api?.port())).collect();
         let (nodes, used_ports) = (self.cache.all::<Node>(), self.members.used_ports());

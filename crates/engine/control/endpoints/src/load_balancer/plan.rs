@@ -11,7 +11,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use crate::endpoint_slices::zones::is_ready;
 
 /// The `loadBalancerClass` of this load balancer. Services without a class use it too.
-pub(super) const CLASS: &str = "engenho.io/node";
+pub const CLASS: &str = "engenho.io/node";
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 const AUTOSCALER_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 
@@ -23,7 +23,7 @@ pub(super) struct View<'a> {
     pub nodes: &'a [Arc<Node>],
     /// The Service's EndpointSlices.
     pub slices: &'a [Arc<EndpointSlice>],
-    /// The other Services that use this load balancer.
+    /// The other Services that use this load balancer, or have external IPs.
     pub others: &'a [Arc<Service>],
     /// Ports on which the nodes serve the Kubernetes API.
     pub api_ports: &'a [u16],
@@ -41,7 +41,7 @@ pub(super) enum NoAddress {
     #[error("{}", describe(.0))]
     PortInUse(UsedPort),
     /// Other Services use the same ports on every node.
-    #[error("the requested ports are used by other LoadBalancer Services on all nodes")]
+    #[error("the requested ports are used by other Services on all nodes")]
     PortsTaken,
     /// No node is eligible.
     #[error("There are no available nodes for LoadBalancer")]
@@ -123,6 +123,16 @@ pub(super) fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     balancer
         .and_then(|balancer| balancer.ingress.as_deref())
         .unwrap_or_default()
+}
+
+/// Returns the external IPs that the Service proxy forwards.
+pub fn external_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
+    let forwarded = service
+        .spec
+        .iter()
+        .filter(|spec| spec.cluster_ip.as_deref() != Some("None") && spec.type_.as_deref() != Some("ExternalName"));
+    let texts = forwarded.flat_map(|spec| spec.external_ips.iter().flatten());
+    texts.filter_map(|text| text.parse().ok())
 }
 
 /// Returns the Service's ports with their protocols.
@@ -260,6 +270,7 @@ fn serving_nodes(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
 }
 
 /// Returns whether `other`, which has a port in common, holds an address. If both Services hold it, the older one wins.
+/// An external IP holds it against other namespaces that do not have it yet.
 fn conflicts_with(other: &Service, service: &Service, address: &str) -> bool {
     let has = |service: &Service| {
         ingress(service)
@@ -273,7 +284,12 @@ fn conflicts_with(other: &Service, service: &Service, address: &str) -> bool {
             metadata.uid.clone(),
         )
     };
-    has(other) && (!has(service) || age(other) < age(service))
+    let is_external = other.metadata.namespace != service.metadata.namespace
+        && external_ips(other).any(|ip| address.parse() == Ok(ip));
+    match has(service) {
+        true => has(other) && age(other) < age(service),
+        false => has(other) || is_external,
+    }
 }
 
 #[cfg(test)]

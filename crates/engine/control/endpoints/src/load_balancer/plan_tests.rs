@@ -215,3 +215,23 @@ fn nodes_on_which_the_port_is_in_use_are_left_out() {
     restricted.spec.as_mut().unwrap().load_balancer_source_ranges = Some(vec!["10.0.0.0/8".to_owned()]);
     assert!(count(&restricted, &on_host, &everywhere).is_err());
 }
+
+#[test]
+fn external_ip_of_another_namespace_is_not_published() {
+    for (namespace, port, held, expected) in [
+        ("other", 80, &[][..], &[2, 3][..]),
+        ("other", 81, &[], &[1, 2, 3]),
+        ("other", 80, &["192.168.0.1"], &[1, 2, 3]),
+        ("ns", 80, &[], &[1, 2, 3]),
+    ] {
+        let other: Service = object(json!({
+            "metadata": {"name": "other", "namespace": namespace},
+            "spec": {"externalIPs": ["192.168.0.1"], "ports": [{"port": port}]},
+        }));
+        let service = balanced("web", "2023-11-14T22:13:20Z", 80, held);
+        assert_eq!(
+            addresses(&service, &nodes(&[]), &[], &[Arc::new(other)]),
+            Ok(ips(expected))
+        );
+    }
+}

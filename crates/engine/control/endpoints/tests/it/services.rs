@@ -200,8 +200,7 @@ async fn load_balancer_publishes_node_addresses() {
 
     // The port is unavailable until the first Service releases it.
     world.create(SERVICES, balanced("b", 80, json!({}))).await;
-    let message =
-        "Error syncing load balancer: the requested ports are used by other LoadBalancer Services on all nodes";
+    let message = "Error syncing load balancer: the requested ports are used by other Services on all nodes";
     wait_for_event(&world, "SyncLoadBalancerFailed", message).await;
     let excluded = json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""});
     patch(&world, "/api/v1/nodes/n1", json!({"metadata": {"labels": excluded}})).await;

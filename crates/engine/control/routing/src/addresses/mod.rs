@@ -3,6 +3,7 @@
 //! Each address is a Lease in kube-system that names its owner and its holder. Members learn of a holder only after that
 //! write, which the leader's term fences. The settings are a ConfigMap, so they outlive the member that had the flags.
 
+pub mod admission;
 pub mod plan;
 pub mod pool;
 pub mod services;
@@ -16,7 +17,7 @@ use engenho_controller_runtime::{
     Cache, ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
     times,
 };
-use engenho_endpoints::{ADDRESS_SETTINGS, POOL_KEY, uses_pool};
+use engenho_endpoints::{ADDRESS_SETTINGS, POOL_KEY, external_ips, uses_pool};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -74,7 +75,9 @@ impl Allocator {
         serves_services: bool,
     ) -> Self {
         let (trigger, cache) = (Trigger::default(), &context.cache);
-        trigger.on::<Service>(cache, |service, _| services::is_balancer(service));
+        trigger.on::<Service>(cache, |service, _| {
+            services::is_balancer(service) || external_ips(service).next().is_some()
+        });
         trigger.on::<ConfigMap>(cache, |map, _| Key::of(map) == Key::new(SYSTEM, ADDRESS_SETTINGS));
         trigger.on::<Lease>(cache, |lease, _| {
             lease
@@ -281,6 +284,18 @@ fn member_addresses(context: &ControllerContext) -> BTreeSet<IpAddr> {
         .collect()
 }
 
+/// Returns the namespaces whose Services have each external IP.
+fn external_users(cache: &Cache) -> BTreeMap<IpAddr, BTreeSet<String>> {
+    let mut users: BTreeMap<IpAddr, BTreeSet<String>> = BTreeMap::new();
+    for service in cache.all::<Service>() {
+        for address in external_ips(&service) {
+            let namespaces = users.entry(address).or_default();
+            namespaces.extend(service.metadata.namespace.clone());
+        }
+    }
+    users
+}
+
 /// Fails if an address's Lease cannot be decoded, because the address would count as free.
 fn stored_assignments(cache: &Cache) -> Result<BTreeMap<IpAddr, Assignment>, ControlError> {
     for key in cache.unreadable::<Lease>() {
@@ -362,6 +377,7 @@ impl Reconciler for Allocator {
             stored: &stored,
             hosts: &hosts,
             taken: &member_addresses(&self.context),
+            external: &external_users(&cache),
         });
         for (service, warnings) in &mut users {
             if let Some(Ok(addresses)) = allocations.by_owner.get(&services::owner(service)) {

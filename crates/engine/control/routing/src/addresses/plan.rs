@@ -86,6 +86,8 @@ pub struct View<'a> {
     pub hosts: &'a [Host],
     /// Further addresses of members: those of witnesses, and the last known ones of members that are down.
     pub taken: &'a BTreeSet<IpAddr>,
+    /// The namespaces whose Services have each address as an external IP.
+    pub external: &'a BTreeMap<IpAddr, BTreeSet<String>>,
 }
 
 /// Returns the allocations, and the assignments to store.
@@ -151,6 +153,12 @@ pub fn reservations(stored: &BTreeMap<IpAddr, Assignment>, unknown: &[String]) -
     .collect()
 }
 
+/// Returns the namespace of an address's user. The API and the Ingresses have none.
+pub fn namespace_of(user: &str) -> &str {
+    let name = user.split_once('/').and_then(|(_, name)| name.split_once('/'));
+    name.map_or("", |(namespace, _)| namespace)
+}
+
 fn is_among(request: &Request, users: &[&Request]) -> bool {
     users.iter().any(|user| user.owner == request.owner)
 }
@@ -193,10 +201,16 @@ fn is_reserved(view: &View<'_>, address: IpAddr) -> bool {
 
 fn allocate(request: &Request, pool: &Pool, owners: &Users<'_>, view: &View<'_>) -> Result<Vec<IpAddr>, Shortage> {
     let is_own = |address: &IpAddr| owners.get(address).is_some_and(|users| is_among(request, users));
-    let is_free = |address: &IpAddr| !owners.contains_key(address) && !is_reserved(view, *address);
+    // Another namespace's Service would receive the traffic.
+    let is_captured = |address: &IpAddr| {
+        let mut namespaces = view.external.get(address).into_iter().flatten();
+        !owners.contains_key(address) && namespaces.any(|namespace| namespace != namespace_of(&request.owner))
+    };
+    let is_blocked = |address: &IpAddr| is_reserved(view, *address) || is_captured(address);
+    let is_free = |address: &IpAddr| !owners.contains_key(address) && !is_blocked(address);
     if !request.addresses.is_empty() {
         let check = |address: &IpAddr| match pool.contains(*address) {
-            true if is_reserved(view, *address) => Err(Shortage::InUse(*address)),
+            true if is_blocked(address) => Err(Shortage::InUse(*address)),
             true => may_join(request, *address, owners).map(|()| *address),
             false => Err(Shortage::NotInPool(*address)),
         };
@@ -331,6 +345,7 @@ mod tests {
             stored: &stored,
             hosts: &hosts(),
             taken: &BTreeSet::new(),
+            external: &BTreeMap::new(),
         });
         assert_eq!(assignments[&ip(10)], assigned("unreadable"));
         assert_eq!(allocations.by_owner["new"], Ok(vec![ip(11)]));
@@ -350,16 +365,39 @@ mod tests {
             stored: &[(ip(2), assigned("asks")), (ip(4), assigned("any"))].into(),
             hosts: &hosts(),
             taken: &[ip(4), ip(5)].into(),
+            external: &BTreeMap::new(),
         });
         assert_eq!(allocations.by_owner["asks"], Err(Shortage::InUse(ip(2))));
         assert_eq!(Vec::from_iter(assignments.into_keys()), [ip(6)]);
     }
 
+    #[test]
+    fn external_ip_is_assigned_to_no_other_namespace() {
+        let (allocations, _) = plan(&View {
+            pool: Some(&"192.0.2.10-192.0.2.11".parse().unwrap()),
+            api_vip: None,
+            requests: &[
+                gateway("Gateway/bank/asks", 1, &[ip(10)]),
+                gateway("IngressClass/team", 2, &[]),
+                gateway("Gateway/team/any", 3, &[]),
+            ],
+            stored: &BTreeMap::new(),
+            hosts: &hosts(),
+            taken: &BTreeSet::new(),
+            external: &[(ip(10), ["team".to_owned()].into())].into(),
+        });
+        assert_eq!(allocations.by_owner["Gateway/bank/asks"], Err(Shortage::InUse(ip(10))));
+        assert_eq!(allocations.by_owner["IngressClass/team"], Ok(vec![ip(11)]));
+        assert_eq!(allocations.by_owner["Gateway/team/any"], Ok(vec![ip(10)]));
+    }
+
     fn run(requests: &[Request], stored: &mut BTreeMap<IpAddr, Assignment>, hosts: &[Host]) -> Allocations {
         let (pool, api_vip) = ("192.0.2.0/29".parse().unwrap(), Some(ip(5)));
         let taken = BTreeSet::new();
+        let external = BTreeMap::new();
         let view = |stored| View {
             taken: &taken,
+            external: &external,
             pool: Some(&pool),
             api_vip,
             requests,
