@@ -17,7 +17,7 @@ use crate::raft::replica::ReplicaError;
 pub use crate::raft::salvage::Salvaged;
 pub use crate::raft::state_snapshot::StateSnapshot;
 use crate::raft::storage::{Replay, Storage};
-use crate::superseded::Revocation;
+use crate::superseded::{Revocation, Superseded};
 
 #[allow(deprecated)]
 pub use crate::compat::{StateImage, read_known};
@@ -127,23 +127,51 @@ pub fn exported_view(input: &mut dyn Read) -> io::Result<MembershipView> {
     crate::raft::state_snapshot::exported_view(input)
 }
 
+/// The revocations that a restored member applies when it starts.
+#[derive(Debug)]
+pub struct Planned {
+    /// All that are outstanding.
+    pub revocations: Vec<Revocation>,
+    /// True if they end every credential of the snapshot, because its later history is lost.
+    pub ends_credentials: bool,
+}
+
 /// Stores the blocks of the `replaced` state that the `restored` one lacks in a data directory, so that its member applies
-/// their revocations again. Returns all revocations that are outstanding there at `now_ms`.
+/// their revocations again. If no state with the later history is replaced, the member ends every credential instead,
+/// unless `keeps_credentials`.
 pub fn keep_superseded(
     disk: Arc<dyn Disk>,
     data_dir: &Path,
     replaced: Option<&MembershipView>,
     restored: &MembershipView,
+    keeps_credentials: bool,
     now_ms: u64,
-) -> io::Result<Vec<Revocation>> {
-    let files = SupersededFiles::new(disk, data_dir);
+) -> io::Result<Planned> {
+    let files = SupersededFiles::new(Arc::clone(&disk), data_dir);
     if let Some(replaced) = replaced {
         files.keep(replaced.state(), restored.state())?;
     }
+    let position = |view: &MembershipView| (view.chain().epoch(), view.chain().height());
+    let has_history = replaced.is_some_and(|replaced| {
+        replaced.chain().cluster() == restored.chain().cluster() && position(replaced) >= position(restored)
+    });
+    // An earlier restore that has not ended the credentials yet left a state without that history too.
+    let mut unfinished = files.all();
+    unfinished.retain(|(_, superseded)| superseded.is_lost());
+    let ends_credentials = !keeps_credentials && (!has_history || !unfinished.is_empty());
+    if let Some(lost) = Superseded::lost(restored.state()).filter(|_| ends_credentials) {
+        files.add(&lost)?;
+        unfinished.retain(|(_, superseded)| *superseded != lost);
+    }
+    for (path, _) in unfinished {
+        disk.remove(&path)?;
+    }
     let all = files.all().into_iter();
-    Ok(Vec::from_iter(all.flat_map(|(_, superseded)| {
-        superseded.outstanding(restored.state(), now_ms)
-    })))
+    let revocations = all.flat_map(|(_, superseded)| superseded.outstanding(restored.state(), now_ms));
+    Ok(Planned {
+        revocations: revocations.collect(),
+        ends_credentials,
+    })
 }
 
 /// A stateless application, for reading only the mesh state of a replica.

@@ -6,6 +6,7 @@
 pub mod backup;
 mod blocking;
 mod compat;
+pub mod exposure;
 pub mod gossip;
 pub mod member;
 pub mod membership;

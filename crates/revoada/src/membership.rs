@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use revoada_core::chain::{Block, ChainState, Event, Genesis};
+use revoada_core::chain::{AccessChange, Block, ChainState, Event, Genesis};
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::LogPosition;
 use revoada_core::policy::Eligible;
 use revoada_core::state::{MeshOutcome, MeshState};
 use revoada_core::view::{Observation, RaftView, View};
-use revoada_core::{MemberId, Role};
+use revoada_core::{Hash32, MemberId, Role};
 use serde::{Deserialize, Serialize};
 
 /// Version of a membership view, ordered by recovery epoch and then by the log index of the last change.
@@ -104,6 +104,13 @@ impl MembershipView {
     pub fn last_recovery(&self) -> Option<&Block> {
         let mut blocks = self.state.blocks().iter().rev().take_while(|_| self.version.epoch > 1);
         blocks.find(|block| matches!(block.event, Event::Recover { .. }))
+    }
+
+    /// Returns the block that issued a ticket. A ticket issued below format level 3 has none.
+    pub(crate) fn issuing_block(&self, is_wanted: &dyn Fn(&Hash32) -> bool) -> Option<&Block> {
+        self.state.blocks().iter().find(|block| {
+            matches!(&block.event, Event::Access { change: AccessChange::TicketIssued { ticket, .. }, .. } if is_wanted(ticket))
+        })
     }
 
     /// Returns the Raft configuration as of this view.

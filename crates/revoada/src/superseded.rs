@@ -1,7 +1,8 @@
 //! Superseded blocks: the part of a chain that a restore or a recovery discarded, and the revocations in it.
 //!
 //! The new epoch continues from an earlier block, so everything that was revoked since is valid again. A member that
-//! still has the discarded blocks keeps them until the new chain has the same revocations.
+//! still has the discarded blocks keeps them until the new chain has the same revocations. If the restored machine has
+//! none, any credential may have been revoked in them, so all are ended.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +14,8 @@ use revoada_core::rotation::{KeyKinds, Step};
 use revoada_core::state::MeshState;
 use revoada_core::{Class, ClusterId, Hash32, MemberId};
 use serde::{Deserialize, Serialize};
+
+use crate::exposure::ALL_KEYS;
 
 /// Reason of the blocks that apply a revocation again.
 pub(crate) const REASON: &str = "applied again after a restore or recovery";
@@ -92,9 +95,30 @@ pub struct Superseded {
     seals: Vec<Seal>,
     /// Tickets of the common history that were no longer valid. No block records the use of a ticket.
     spent_tickets: Vec<Hash32>,
+    /// Index of the first discarded block, if the blocks are lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lost_from: Option<u64>,
 }
 
 impl Superseded {
+    /// Stands for the lost blocks that followed `restored`. It revokes every ticket, join secret and kubeconfig, and rotates
+    /// all keys: nothing else ends a kubeconfig that was both issued and revoked in those blocks.
+    pub fn lost(restored: &MeshState) -> Option<Self> {
+        let chain = restored.chain()?;
+        Some(Self {
+            cluster: chain.cluster(),
+            blocks: Vec::new(),
+            seals: Vec::new(),
+            spent_tickets: Vec::from_iter(restored.tickets(0).into_iter().map(|ticket| ticket.id)),
+            lost_from: Some(chain.height() + 1),
+        })
+    }
+
+    /// Returns whether this stands for [lost](Self::lost) blocks.
+    pub fn is_lost(&self) -> bool {
+        self.lost_from.is_some()
+    }
+
     /// Returns the part of `old` that `new` lacks, or `None` if it revokes nothing. `old` is trusted.
     pub fn between(old: &MeshState, new: &MeshState) -> Option<Self> {
         let cluster = new.chain()?.cluster();
@@ -113,6 +137,7 @@ impl Superseded {
             blocks: blocks.to_vec(),
             seals: seals.map(|(_, seal)| seal.clone()).collect(),
             spent_tickets: Vec::from_iter(issued.filter(|id| is_valid.contains(id) && !was_valid.contains(id))),
+            lost_from: None,
         };
         (!superseded.outstanding(new, 0).is_empty() || superseded.release_keys(new).is_some()).then_some(superseded)
     }
@@ -154,6 +179,7 @@ impl Superseded {
         self.blocks.truncate(proven);
         self.seals.clear();
         self.spent_tickets.clear();
+        self.lost_from = None;
         (proven > 0).then_some(self)
     }
 
@@ -162,8 +188,12 @@ impl Superseded {
         self.blocks.last().is_some_and(|last| state.blocks().contains(last))
     }
 
-    /// Returns the format level that the blocks had raised the cluster to, if they did.
+    /// Returns the format level that the blocks had raised the cluster to, if they did. Lost blocks count as having
+    /// raised it, because their revocations cannot wait for members that may be gone.
     pub fn level(&self) -> Option<u32> {
+        if self.is_lost() {
+            return Some(revoada_core::format::IMPLICIT_MAX);
+        }
         self.blocks.iter().rev().find_map(|block| match block.event {
             Event::Level { level } => Some(level),
             _ => None,
@@ -191,8 +221,20 @@ impl Superseded {
                 _ => {}
             }
         }
-        let fork = self.blocks.first().map_or(u64::MAX, |block| block.index);
-        let since_fork = &current.blocks()[current.blocks().partition_point(|block| block.index < fork)..];
+        let fork = self.lost_from.or(self.blocks.first().map(|block| block.index));
+        let fork = fork.unwrap_or(u64::MAX);
+        let (common, since_fork) = current
+            .blocks()
+            .split_at(current.blocks().partition_point(|block| block.index < fork));
+        if self.is_lost() {
+            let of_current_ca = common.get(current.rotations().ca_since as usize..).unwrap_or_default();
+            serials.extend(changes(of_current_ca).filter_map(|change| match change {
+                AccessChange::CertificateIssued { serial, expires_ms, .. } if *expires_ms > now_ms => {
+                    Some(serial.clone())
+                }
+                _ => None,
+            }));
+        }
         // An operator's later choice of class stands.
         let reclassed = BTreeSet::from_iter(changes(since_fork).filter_map(|change| match change {
             AccessChange::Class { member, .. } => Some(*member),
@@ -276,13 +318,16 @@ impl Superseded {
 
     /// Returns the rotation of the keys that these blocks replace and the `later` ones do not.
     fn rotation(&self, later: &[Block]) -> Option<Revocation> {
-        let (lost, done) = (requested_keys(&self.blocks), requested_keys(later));
+        let lost = self
+            .lost_from
+            .map_or_else(|| requested_keys(&self.blocks), |_| ALL_KEYS);
+        let done = requested_keys(later);
         let keys = KeyKinds {
             ca: lost.ca && !done.ca,
             service_account: lost.service_account && !done.service_account,
             encryption: lost.encryption && !done.encryption,
         };
-        let mut graces = Vec::new();
+        let mut graces = Vec::from_iter(self.lost_from.map(|_| 0));
         for change in changes(&self.blocks) {
             match (change, graces.last_mut()) {
                 (
@@ -331,4 +376,4 @@ fn requested_keys(blocks: &[Block]) -> KeyKinds {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -88,7 +88,7 @@ pub async fn expel(world: &mut World, index: usize) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    remove(other, &["expel", name]).await?;
+    remove(other, &["expel", name, "--disk-is-safe"]).await?;
     let machine = &mut world.machines[index];
     machine.power_on(&world.testbed)?;
     machine.member.up()?;

@@ -1,6 +1,7 @@
 //! Admin API types for access control: member classes, join tickets and kubeconfigs.
 
 use revoada_core::Class;
+use revoada_core::rotation::KeyKinds;
 use serde::{Deserialize, Serialize};
 
 /// A request to change access to the cluster.
@@ -26,6 +27,34 @@ pub enum AccessRequest {
 pub struct AccessReply {
     /// True if the request raised the cluster's format level.
     pub raised_level: bool,
+}
+
+/// A request to expel a member.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ExpelRequest {
+    /// The member's name, ID or ID prefix.
+    pub member: String,
+    /// The operator's reason, which is recorded in the chain.
+    pub reason: String,
+    /// Skips the checks for the only relay, and for last copies of volumes and images.
+    pub force: bool,
+    /// The operator's statement that the disk is destroyed or still theirs, so that the credentials on it stay valid.
+    pub disk_is_safe: bool,
+}
+
+/// Response to an [`ExpelRequest`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ExpelReply {
+    /// True if the member's images could not be checked for last copies.
+    pub images_unchecked: bool,
+    /// The tickets and join secrets that the expulsion has revoked.
+    pub revoked: Vec<TicketRow>,
+    /// The tickets and join secrets that stay valid.
+    pub kept: Vec<TicketRow>,
+    /// The keys that the leader is rotating.
+    pub rotated: KeyKinds,
 }
 
 /// The credentials that the cluster has issued.

@@ -352,8 +352,8 @@ pub trait AdminApi: Send + Sync + 'static {
     /// Leaves the cluster. The process exits afterwards.
     async fn leave(&self) -> Result<(), Failure>;
 
-    /// Permanently removes a member and revokes its key.
-    async fn expel(&self, member: &str, reason: &str) -> Result<(), Failure>;
+    /// Permanently removes a member, and revokes its key and the credentials on its disk.
+    async fn expel(&self, request: crate::access::ExpelRequest) -> Result<crate::access::ExpelReply, Failure>;
 
     /// Returns the chain with its seals and a signed checkpoint.
     fn chain(&self) -> Result<Bundle, Failure>;
@@ -417,11 +417,6 @@ pub trait AdminApi: Send + Sync + 'static {
     /// forced.
     async fn check_removal(&self, _removal: Removal<'_>) -> Result<(), Failure> {
         Ok(())
-    }
-
-    /// Like [`Self::check_removal`]. Returns false if the member's images could not be checked.
-    async fn guard_removal(&self, removal: Removal<'_>) -> Result<bool, Failure> {
-        self.check_removal(removal).await.map(|()| false)
     }
 
     /// Fails if this member has the last copy of an image that a workload names.

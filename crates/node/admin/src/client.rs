@@ -17,10 +17,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
-use super::access::{AccessLists, AccessReply, AccessRequest};
+use super::access::{AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest};
 use super::api::{
-    BinaryRow, Failure, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate, KubeconfigRequest,
-    RecoverReply, RoleRequest, SnapshotRequest, StatusReply, TicketReply, TicketRequest, UpgradeRequest,
+    BinaryRow, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate,
+    KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StatusReply, TicketReply, TicketRequest,
+    UpgradeRequest,
 };
 use super::caller;
 use super::keys::{KeysRequest, KeysStatus};
@@ -29,7 +30,7 @@ use super::release::ReleaseRequest;
 use super::remote::{self, KubeContext};
 use super::replicas::{VolumeRequest, VolumeRow};
 use super::socket::{SOCKET_NAME, ShortPath};
-use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, LeaveBody, RESPONSE_BYTES_MAX, RecoverBody, RoleBody};
+use super::wire::{self, ExplainBody, KubeconfigBody, LeaveBody, RESPONSE_BYTES_MAX, RecoverBody, RoleBody};
 
 /// Timeout of read-only requests.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
@@ -469,42 +470,30 @@ impl Client {
     }
 
     /// See [`super::api::AdminApi::expel`].
-    pub fn expel<'a>(&'a self, member: &'a str, reason: &'a str) -> LocalBoxFuture<'a, Result<(), ClientError>> {
-        self.expel_with(member, reason, false)
-    }
-
-    /// Like [`Self::expel`]. `force` skips the check for last copies of volumes and images.
-    pub fn expel_with<'a>(
-        &'a self,
-        member: &'a str,
-        reason: &'a str,
-        force: bool,
-    ) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+    pub fn expel<'a>(&'a self, request: &'a ExpelRequest) -> LocalBoxFuture<'a, Result<ExpelReply, ClientError>> {
         Box::pin(async move {
-            let (member, reason) = (member.to_owned(), reason.to_owned());
-            self.post(wire::EXPEL, &ExpelBody { member, reason, force }).await
-        })
-    }
-
-    /// Like [`Self::expel`]. Returns false if the member's images could not be checked for last copies.
-    pub fn expel_guarded<'a>(
-        &'a self,
-        member: &'a str,
-        reason: &'a str,
-    ) -> LocalBoxFuture<'a, Result<bool, ClientError>> {
-        Box::pin(async move {
-            let body = wire::GuardedExpelBody {
-                member: member.to_owned(),
-                reason: reason.to_owned(),
-                reports_images: true,
-            };
-            match self.post(wire::EXPEL, &body).await {
-                // The member that answers runs a release without that check.
-                Err(error) if error.to_string().contains("unknown field `reportsImages`") => {
-                    self.expel(member, reason).await.map(|()| false)
-                }
-                reply => reply,
+            match self.post(wire::EXPEL, request).await {
+                Err(error) if error.to_string().contains("unknown field `diskIsSafe`") => {}
+                reply => return reply,
             }
+            // The member runs an older release, whose upgrade may be waiting for this expulsion.
+            if !request.disk_is_safe {
+                return Err(ClientError::Failed(Failure {
+                    kind: FailureKind::Refused,
+                    message: "the member that answers runs an older release, which leaves the credentials of an expelled \
+                              member valid: add --disk-is-safe; if the disk is not safe, then run `engenho ticket revoke` \
+                              for each ticket, and `engenho rotate all --now`"
+                        .to_owned(),
+                }));
+            }
+            let mut body = serde_json::json!({"member": request.member, "reason": request.reason});
+            if request.force {
+                body["force"] = true.into();
+            }
+            self.post(wire::EXPEL, &body).await.map(|()| ExpelReply {
+                images_unchecked: !request.force,
+                ..ExpelReply::default()
+            })
         })
     }
 

@@ -32,6 +32,9 @@ pub struct KeysStatus {
     pub provider: Option<String>,
     /// The latest rotation.
     pub rotation: Option<RotationStatus>,
+    /// True if an expelled member may have a key that is still valid. The leader rotates it.
+    #[serde(default)]
+    pub exposed: bool,
     /// Replicas that have not applied the rotation's latest step. The next step waits for them.
     pub waiting_for: Vec<String>,
     /// Other live members that have not applied the latest step.

@@ -28,7 +28,7 @@ use super::caller;
 use super::replicas::Removal;
 use super::settings::{self, SettingsApi};
 use super::socket::{SOCKET_NAME, ShortPath};
-use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, LeaveBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
+use super::wire::{self, ExplainBody, KubeconfigBody, LeaveBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
 
 /// Maximum number of concurrent connections. Further ones wait in the backlog.
 const CONNECTIONS_MAX: usize = 64;
@@ -396,18 +396,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
             }
             write(&api.leave().await?)
         }
-        ("POST", wire::EXPEL) => {
-            if let Ok(wire::GuardedExpelBody { member, reason, .. }) = read(body) {
-                let has_checked_images = api.guard_removal(Removal::Expel(&member)).await?;
-                api.expel(&member, &reason).await?;
-                return write(&has_checked_images);
-            }
-            let ExpelBody { member, reason, force } = read(body)?;
-            if !force {
-                api.check_removal(Removal::Expel(&member)).await?;
-            }
-            write(&api.expel(&member, &reason).await?)
-        }
+        ("POST", wire::EXPEL) => write(&api.expel(read(body)?).await?),
         ("GET", wire::CHAIN) => api.chain()?.to_json().map(Bytes::from).map_err(|error| Failure {
             kind: FailureKind::Failed,
             message: error.to_string(),

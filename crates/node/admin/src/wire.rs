@@ -47,7 +47,7 @@ pub const BINARIES: &str = "/v1/binaries";
 pub const VOLUMES: &str = "/v1/volumes";
 /// `POST`, optionally with a [`LeaveBody`].
 pub const LEAVE: &str = "/v1/leave";
-/// `POST` [`ExpelBody`]. With the field `reportsImages`, the reply is whether the member's images were checked.
+/// `POST` [`crate::access::ExpelRequest`].
 pub const EXPEL: &str = "/v1/expel";
 /// `GET`: the chain bundle as it is exported.
 pub const CHAIN: &str = "/v1/chain";
@@ -110,28 +110,6 @@ pub struct RoleBody {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LeaveBody {
     /// Skips the check for last copies of volumes.
-    pub force: bool,
-}
-
-/// Request to expel a member without force, which members up to 0.3.0 reject.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct GuardedExpelBody {
-    pub member: String,
-    pub reason: String,
-    pub reports_images: bool,
-}
-
-/// Request to expel a member.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ExpelBody {
-    /// The member's name, ID or ID prefix.
-    pub member: String,
-    /// The operator's reason, which is recorded in the chain.
-    pub reason: String,
-    /// Skips the check for last copies of volumes. Older members reject the field.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
 

@@ -81,6 +81,7 @@ pub struct Restore<'a> {
     replace: bool,
     opened: DecryptedSnapshot,
     data_key: Option<DataKey>,
+    keeps_credentials: bool,
 }
 
 /// The result of a restore.
@@ -88,7 +89,9 @@ pub struct Restore<'a> {
 pub struct Restored {
     /// The directory with the replaced state, if there was one.
     pub replaced: Option<PathBuf>,
-    /// Descriptions of the later revocations in the replaced state, which the member applies again when it starts.
+    /// True if the data directory cannot tell what was revoked after the snapshot, so that all credentials end.
+    pub ends_credentials: bool,
+    /// Descriptions of the revocations that the member applies when it starts.
     pub revocations: Vec<String>,
     /// Descriptions of those that concern the restored member itself, and that it cannot apply.
     pub manual: Vec<String>,
@@ -111,12 +114,18 @@ impl<'a> Restore<'a> {
             replace,
             opened: file::open(path, passphrases)?,
             data_key: None,
+            keeps_credentials: false,
         })
     }
 
     /// Wraps the restored keys with `data_key`, so that they never reach the disk in plaintext.
     pub fn wrap_keys(&mut self, data_key: DataKey) {
         self.data_key = Some(data_key);
+    }
+
+    /// Records the operator's statement that nothing was revoked after the snapshot, so that its credentials stay valid.
+    pub fn keep_credentials(&mut self) {
+        self.keeps_credentials = true;
     }
 
     /// Returns the snapshot's manifest.
@@ -182,10 +191,12 @@ impl<'a> Restore<'a> {
             foundation::file::replace(&dir.join("peers.json"), &secrets.peers, PRIVATE)?;
         }
         let now_ms = OsClock.unix_ms();
-        let revocations = revoada::backup::keep_superseded(Arc::new(OsDisk), data_dir, known, &view, now_ms);
-        let revocations = revocations.with_context(cannot_write)?;
+        let disk = Arc::new(OsDisk);
+        let planned = revoada::backup::keep_superseded(disk, data_dir, known, &view, self.keeps_credentials, now_ms);
+        let planned = planned.with_context(cannot_write)?;
         let describe = |is_own: bool| {
-            let selected = revocations
+            let selected = planned
+                .revocations
                 .iter()
                 .filter(|revocation| (revocation.member() == Some(me)) == is_own);
             selected.map(|revocation| revocation.describe(view.state())).collect()
@@ -200,6 +211,7 @@ impl<'a> Restore<'a> {
         })?;
         Ok(Restored {
             replaced: has_replaced.then_some(old_dir),
+            ends_credentials: planned.ends_credentials,
             revocations: describe(false),
             manual: describe(true),
         })

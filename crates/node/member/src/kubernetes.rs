@@ -32,7 +32,8 @@ pub fn report(running: u32) -> KubernetesReport {
 fn obstacle(name: &str, announcement: Option<&Announcement>, version: KubernetesVersion) -> Option<String> {
     let Some(announcement) = announcement.filter(|announcement| !announcement.version.is_empty()) else {
         return Some(format!(
-            "{name} does not answer: start it, or run `engenho expel {name}` if it is gone"
+            "{name} does not answer: start it, or run `engenho expel {name}` if it is gone, \
+             with --disk-is-safe if its disk is destroyed or still yours"
         ));
     };
     let report = NodeAnnouncement::of(announcement).kubernetes.unwrap_or_default();

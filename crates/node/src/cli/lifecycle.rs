@@ -52,7 +52,8 @@ pub enum SnapshotCommand {
     #[command(after_help = "Examples:\n  \
         engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --yes && engenho up\n  \
         engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --replace\n\n\
-        Stop all members first. This machine takes over the identity of the member that saved the snapshot.")]
+        Stop all members first. This machine takes over the identity of the member that saved the snapshot.\n\
+        On a new machine, this revokes all tickets, join secrets and kubeconfigs, and rotates the keys.")]
     #[command(arg = key_provider_flag())]
     Restore {
         #[command(flatten)]
@@ -61,6 +62,10 @@ pub enum SnapshotCommand {
         /// stay in place
         #[arg(long)]
         replace: bool,
+        /// State that nothing was revoked or rotated after the snapshot, so that its tickets, join secrets, kubeconfigs
+        /// and keys stay valid on a new machine
+        #[arg(long)]
+        keep_credentials: bool,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,

@@ -292,9 +292,9 @@ pub enum Command {
     },
     /// Rotate the CA, the service account key or the encryption key without downtime
     #[command(after_help = "Examples:\n  \
-        engenho rotate all                            # rotate all three keys\n  \
-        engenho rotate ca --grace 2d                  # give clients more time\n  \
-        engenho expel n3 && engenho rotate all --now  # respond to a stolen machine\n\n\
+        engenho rotate all            # rotate all three keys\n  \
+        engenho rotate ca --grace 2d  # give clients more time\n  \
+        engenho rotate all --now      # respond to stolen keys\n\n\
         `engenho keys status` shows the progress.")]
     Rotate(RotateArgs),
     /// Remove this member from the cluster and stop it
@@ -303,10 +303,12 @@ pub enum Command {
         To rejoin, run `engenho reset --archive` and use a new ticket.")]
     #[command(arg = force("Leave even if the cluster needs the member as a relay or for an imported image, and"))]
     Leave(LeaveArgs),
-    /// Remove a lost or stolen member and ban its key permanently
+    /// Remove a lost or stolen member, and revoke the credentials on its disk
     #[command(after_help = "Examples:\n  \
-        engenho expel n3 --reason 'disk stolen'\n\n\
-        This also revokes the kubeconfigs and tickets that the member issued.")]
+        engenho expel n3 --reason 'disk stolen'\n  \
+        engenho expel n3 --disk-is-safe  # it has failed, or is being reinstalled\n\n\
+        This revokes the tickets and join secrets that the machine may have. For a control member it also rotates\n\
+        the cluster's keys, which ends every kubeconfig.")]
     #[command(arg = force("Expel even if the cluster needs the member as a relay or for an imported image, and"))]
     Expel(ExpelArgs),
     /// Inspect, verify or export the chain, the signed history of membership and role changes
@@ -661,6 +663,10 @@ pub struct ExpelArgs {
     /// Reason to record in the chain
     #[arg(long, value_name = "TEXT", default_value = "expelled by an operator")]
     pub reason: String,
+    /// State that the machine's disk is destroyed or still yours, so that only the member's key, and the kubeconfigs and
+    /// tickets that it issued, are revoked
+    #[arg(long)]
+    pub disk_is_safe: bool,
     #[command(flatten)]
     pub output: OutputFlag,
 }

@@ -52,7 +52,7 @@ pub async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError>
     if class == Class::Node {
         let client = Client::open(target).await?;
         words += KeyExposure::of(&client.chain().await?, &args.member).warning();
-        let secrets = super::join_secret::valid(&client, Class::Control).await;
+        let secrets = super::join_secret::valid(&client).await;
         words += &super::join_secret::warnings(&secrets?);
     }
     let json = json!({"member": args.member, "class": class});

@@ -80,10 +80,10 @@ async fn add(file: &Path, output: Output, target: &Target) -> Result<(), Command
     print_result(output, &json!({"id": id, "class": class}), &words)
 }
 
-/// Returns the ids of the valid join secrets that admit at least `class`. A machine that loses its access may have them.
-pub(super) async fn valid(client: &Client, class: Class) -> Result<Vec<String>, CommandError> {
+/// Returns the ids of the valid join secrets that admit control members. A member that becomes a node may have them.
+pub(super) async fn valid(client: &Client) -> Result<Vec<String>, CommandError> {
     let mut tickets = client.access().await?.tickets;
-    tickets.retain(|row| row.expires_ms == EXPIRES_MS && (class == Class::Node || row.class == class));
+    tickets.retain(|row| row.expires_ms == EXPIRES_MS && row.class == Class::Control);
     Ok(Vec::from_iter(tickets.into_iter().map(|row| row.id)))
 }
 

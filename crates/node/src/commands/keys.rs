@@ -113,11 +113,11 @@ async fn finish(client: &Client) -> Result<KeysStatus, CommandError> {
 }
 
 /// Waits until the rotation has completed and the replicas have applied it.
-async fn until_ended(client: &Client) -> Result<KeysStatus, CommandError> {
+pub(super) async fn until_ended(client: &Client) -> Result<KeysStatus, CommandError> {
     let started = Instant::now();
     loop {
         let status = client.keys().await?;
-        if !status.is_rotating() && status.waiting_for.is_empty() {
+        if !status.is_rotating() && !status.exposed && status.waiting_for.is_empty() {
             return Ok(status);
         }
         if started.elapsed() > END_DEADLINE {
@@ -175,7 +175,7 @@ fn show(status: &KeysStatus, output: Output, advice: &[&str]) -> Result<(), Comm
 }
 
 /// Formats key kinds with the names that `engenho rotate` accepts.
-fn key_names(keys: KeyKinds) -> String {
+pub(super) fn key_names(keys: KeyKinds) -> String {
     let kinds = [
         keys.ca.then_some(KeyKind::Ca),
         keys.service_account.then_some(KeyKind::ServiceAccountKey),

@@ -12,6 +12,7 @@ mod config_task;
 mod data_dir;
 pub(crate) mod dev;
 mod doctor;
+mod expel;
 mod explain;
 mod formation;
 mod forward;
@@ -137,7 +138,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Keys { command } => block_on(keys::keys(command, target)),
         Command::Rotate(args) => block_on(keys::rotate(args, target)),
         Command::Leave(args) => block_on(role::leave(args, force, target)),
-        Command::Expel(args) => block_on(role::expel(args, force, target)),
+        Command::Expel(args) => block_on(expel::expel(args, force, target)),
         Command::Audit { command } => audit::audit(command),
         Command::Chain { command } => block_on(chain::chain(command, target)),
         Command::Kubeconfig(args) => block_on(kubeconfig::kubeconfig(args, target)),

@@ -1,14 +1,11 @@
-//! Commands that change one member's role or membership: `promote`, `demote`, `drain`, `release`, `leave` and `expel`.
+//! Commands that change one member's role or membership: `promote`, `demote`, `drain`, `release` and `leave`.
 
 use engenho_admin::api::RoleRequest;
 use engenho_admin::{Client, Target};
-use revoada_core::chain::{AccessChange, Block, Event};
-use revoada_core::join_secret::EXPIRES_MS;
 use serde_json::{Value, json};
 
-use super::key_exposure::KeyExposure;
 use super::print_json;
-use crate::cli::{ExpelArgs, LeaveArgs, MemberArgs, Output};
+use crate::cli::{LeaveArgs, MemberArgs, Output};
 use crate::output::{CommandError, clean, print};
 
 /// Prefers a member as a voter.
@@ -74,52 +71,6 @@ pub async fn leave(args: LeaveArgs, force: bool, target: &Target) -> Result<(), 
         args.output.output,
         &json!({ "left": true }),
         "this member left the cluster and is shutting down",
-    )
-}
-
-/// Bans a member's key permanently.
-pub async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), CommandError> {
-    let client = Client::open(target).await?;
-    let before = client.chain().await?;
-    // The member that answers may be the one that goes.
-    let secrets = match before.blocks.iter().any(adds_join_secret) {
-        true => super::join_secret::valid(&client, revoada_core::Class::Node).await?,
-        false => Vec::new(),
-    };
-    let are_images_unchecked = match force {
-        true => client
-            .expel_with(&args.member, &args.reason, true)
-            .await
-            .map(|()| false)?,
-        false => !client.expel_guarded(&args.member, &args.reason).await?,
-    };
-    let keys = KeyExposure::of(&before, &args.member);
-    let mut words = format!(
-        "{} is expelled: its key, and the kubeconfigs and tickets that it issued, are rejected from now on",
-        clean(&args.member)
-    );
-    words += keys.warning();
-    words += &super::join_secret::warnings(&secrets);
-    let mut result = json!({
-        "expelled": args.member,
-        "reason": args.reason,
-        "hadKeys": keys == KeyExposure::Certain,
-        "mayHaveKeys": keys != KeyExposure::Never,
-    });
-    if are_images_unchecked {
-        result["imagesUnchecked"] = json!(true);
-        words += "\nwarning: its images could not be checked for last copies: import again any that only it had";
-    }
-    if !secrets.is_empty() {
-        result["validJoinSecrets"] = json!(secrets);
-    }
-    print_result(args.output.output, &result, &words)
-}
-
-fn adds_join_secret(block: &Block) -> bool {
-    matches!(
-        &block.event,
-        Event::Access { change: AccessChange::TicketIssued { expires_ms, .. }, .. } if *expires_ms == EXPIRES_MS
     )
 }
 

@@ -19,6 +19,13 @@ use crate::output::{CommandError, bytes, clean, print, rfc3339, table};
 /// Maximum number of lost keys in the text output. The JSON output has more.
 const LOST_KEYS_SHOWN: usize = 20;
 
+const ENDS_CREDENTIALS_QUESTION: &str = "Unless this data directory has the cluster's later history, all tickets, join \
+    secrets and kubeconfigs are revoked, and the keys are rotated; --keep-credentials keeps them.\n";
+
+const REISSUE: &str = "This machine cannot tell what was revoked after the snapshot, so no earlier credential stays valid. \
+    Reissue tickets, join secrets, kubeconfigs and copied service account tokens, and save the output of `engenho keys \
+    passphrase --all` again.";
+
 /// Runs the subcommand.
 pub async fn snapshot(
     command: SnapshotCommand,
@@ -29,7 +36,12 @@ pub async fn snapshot(
         SnapshotCommand::Save { file, salvage } => save(&file, salvage, data_dir).await,
         SnapshotCommand::List { dir, s3, output } => list(&dir.resolve(data_dir), s3.open()?, output.output).await,
         SnapshotCommand::Inspect(args) => inspect(&args, data_dir).await,
-        SnapshotCommand::Restore { file, replace, yes } => restore(&file, replace, yes, effective, data_dir).await,
+        SnapshotCommand::Restore {
+            file,
+            replace,
+            keep_credentials,
+            yes,
+        } => restore(&file, replace, keep_credentials, yes, effective, data_dir).await,
     }
 }
 
@@ -132,6 +144,7 @@ async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result
 async fn restore(
     args: &SnapshotFileArgs,
     replace: bool,
+    keep_credentials: bool,
     yes: bool,
     effective: &EffectiveConfig,
     data_dir: &Path,
@@ -140,6 +153,9 @@ async fn restore(
     let remote = S3Object::fetch(args).await?;
     let path = remote.as_ref().map_or(&args.file, |remote| &remote.path);
     let mut restore = Restore::prepare_with(path, &passphrases, data_dir, replace)?;
+    if keep_credentials {
+        restore.keep_credentials();
+    }
     let keys = match data_key(effective, data_dir).await? {
         Some(data_key) => {
             let keys = format!("wrapped by {}", clean(&data_key.provider().to_string()));
@@ -151,11 +167,15 @@ async fn restore(
     let keys = format!("Keys      {keys}");
     let manifest = restore.manifest().clone();
     if !yes {
+        let credentials = match keep_credentials {
+            true => "",
+            false => ENDS_CREDENTIALS_QUESTION,
+        };
         let question = format!(
-            "{}\n{keys}\nThis machine becomes {}, the only voter of a new epoch. Writes made after the snapshot are lost.\n{}",
+            "{}\n{keys}\nThis machine becomes {}, the only voter of a new epoch. Writes made after the snapshot are lost.\n{credentials}{}",
             describe(&manifest),
             clean(&manifest.member),
-            may_be_valid(&manifest)
+            may_be_valid(&manifest, true)
         );
         confirm("restore", &question, "type `yes` to restore")?;
     }
@@ -163,16 +183,19 @@ async fn restore(
     let voters = offline::recorded_voters(data_dir).unwrap_or_default();
     let outcome = format!(
         "{}{}\n\n{}",
-        may_be_valid(&manifest),
+        may_be_valid(&manifest, restored.ends_credentials),
         describe_restored(&restored),
         next_steps(&manifest.member, &voters)
     );
+    if args.output.output == Output::Json {
+        let mut value = json!(manifest);
+        value["credentialsRevoked"] = json!(restored.ends_credentials);
+        note(&keys);
+        note(&outcome);
+        return print_json(&value);
+    }
     report(args, &manifest, "restored")?;
     note(&keys);
-    if args.output.output == Output::Json {
-        note(&outcome);
-        return Ok(());
-    }
     print(&format!("\n{outcome}"))
 }
 
@@ -191,7 +214,7 @@ fn next_steps(member: &str, voters: &[String]) -> String {
     {
         lines.push(format!(
             "warning: {voter} was the only voter, so it would continue as a second cluster; do not start it: run \
-             `engenho reset --archive` there, expel it here, and join it with a new ticket"
+             `engenho reset --archive` there and `engenho expel {voter} --disk-is-safe` here, and join it with a new ticket"
         ));
     }
     Vec::from_iter(lines.iter().map(|line| clean(line))).join("\n")
@@ -226,16 +249,23 @@ async fn data_key(effective: &EffectiveConfig, data_dir: &Path) -> Result<Option
     }
 }
 
-fn may_be_valid(manifest: &Manifest) -> String {
+/// Describes what a restore undoes. That excludes revocations if `ends_credentials`.
+fn may_be_valid(manifest: &Manifest, ends_credentials: bool) -> String {
+    let credentials = match ends_credentials {
+        true => "",
+        false => {
+            " Kubeconfigs, tickets, join secrets and keys that were revoked since then are valid again, unless a \
+             surviving data directory records that. Kubeconfigs that were issued later still work, but `engenho \
+             kubeconfig list` lacks them: revoke them by serial number."
+        }
+    };
     format!(
-        "Kubeconfigs, tickets and join secrets that were revoked, members that were expelled or made nodes, and keys \
-         that were rotated after {} are valid again, as are deleted Secrets, ServiceAccounts and role bindings. \
-         Values that a SecretSource has generated or rotated since then are lost, although volumes keep their data. \
-         Members that still have their data directory apply the revocations, expulsions and rotations again when they \
-         start. Check `engenho chain log` and `engenho ticket list` afterwards, \
-         and repeat any that is missing. Stored settings return too, such as static \
-         tokens and backup locations: see `engenho config get`, and `engenho upgrade keys list` for release keys. \
-         Kubeconfigs that were issued later still work, but `engenho kubeconfig list` lacks them: revoke them by serial number.",
+        "Members that were expelled or made nodes after {} are valid again, as are deleted Secrets, ServiceAccounts and \
+         role bindings. Values that a SecretSource has generated or rotated since then are lost, although volumes keep \
+         their data. Members that still have their data directory apply the revocations, expulsions and rotations again \
+         when they start. Check `engenho chain log` afterwards, and repeat any that is missing. Stored settings return \
+         too, such as static tokens and backup locations: see `engenho config get`, and `engenho upgrade keys list` for \
+         release keys.{credentials}",
         rfc3339(manifest.created_ms / 1000 * 1000)
     )
 }
@@ -248,11 +278,9 @@ fn describe_restored(restored: &Restored) -> String {
             dir.display()
         ));
     }
+    lines.extend(restored.ends_credentials.then(|| REISSUE.to_owned()));
     for (heading, actions) in [
-        (
-            "From the old state, this member applies again before it serves:",
-            &restored.revocations,
-        ),
+        ("When it starts, this member will:", &restored.revocations),
         (
             "This member cannot apply these to itself; add another control member, and there:",
             &restored.manual,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use engenho_admin::access::{AccessLists, AccessReply, AccessRequest};
+use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest};
 use engenho_admin::api::{
     AdminApi, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
     RecoverReply, RoleRequest, TicketReply, TicketRequest,
@@ -156,8 +156,8 @@ impl AdminApi for Fake {
         Ok(())
     }
 
-    async fn expel(&self, member: &str, reason: &str) -> Result<(), Failure> {
-        self.note(format!("expel {member} {reason}"));
+    async fn expel(&self, request: ExpelRequest) -> Result<ExpelReply, Failure> {
+        self.note(format!("expel {} {}", request.member, request.reason));
         Err(Failure {
             kind: FailureKind::Refused,
             message: "it is the last voter".into(),
@@ -287,7 +287,13 @@ async fn every_request_round_trips() {
     let code = |error: ClientError| CommandError::from(error).exit_code();
     assert_eq!(code(client.role("nobody", RoleRequest::Promote).await.unwrap_err()), 2);
     assert_eq!(code(client.role("slow", RoleRequest::Demote).await.unwrap_err()), 3);
-    let refused = CommandError::from(client.expel("n1", "because \"é\"").await.unwrap_err());
+    let request = ExpelRequest {
+        member: "n1".into(),
+        reason: "because \"é\"".into(),
+        force: false,
+        disk_is_safe: false,
+    };
+    let refused = CommandError::from(client.expel(&request).await.unwrap_err());
     assert_eq!(
         (refused.exit_code(), refused.message.as_str()),
         (4, "it is the last voter")

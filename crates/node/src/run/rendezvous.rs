@@ -112,7 +112,8 @@ impl FirstStart<'_> {
         {
             tracing::warn!(
                 "joined as {}, because the name {wanted} belongs to another member, and only an operator can tell \
-                 whether its disk is gone; if this machine replaces it, run `engenho expel {wanted}`; with --name, a \
+                 whether its disk is gone; if this machine replaces it and the old disk is destroyed or still yours, run \
+                 `engenho expel {wanted} --disk-is-safe`; with --name, a \
                  machine waits for its name instead",
                 joined.name
             );

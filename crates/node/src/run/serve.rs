@@ -31,6 +31,9 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// Time after which the wait for the cluster's settings is reported as a step of the start.
 const SETTINGS_STEP_AFTER: Duration = Duration::from_secs(3);
 
+/// Maximum time that a restored member waits for its new keys before it serves.
+const ROTATION_WAIT_MAX: Duration = Duration::from_secs(60);
+
 /// The sockets that were bound before consensus started.
 pub(super) struct Sockets {
     pub mesh: Arc<QuicMesh>,
@@ -40,6 +43,19 @@ pub(super) struct Sockets {
     pub images: Option<Socket>,
     /// The runtime that `images` was bound on.
     pub image_threads: Handle,
+}
+
+/// Waits until the key rotation of a restore is complete, and this member's key store has dropped the old keys too.
+async fn wait_for_new_keys(cx: &Context<'_>) {
+    if cx.member.membership_view().last_recovery().is_none() {
+        return;
+    }
+    cx.member.wait_for_reapplied_rotation().await;
+    let settled = cx.member.membership_view().state().rotations().settled;
+    let mut info = cx.key_store.info();
+    let _ = info
+        .wait_for(|info| info.as_ref().is_none_or(|info| info.version().reaches(&settled)))
+        .await;
 }
 
 /// Starts the components and runs them until the member is stopped, leaves, halts or restarts for an upgrade.
@@ -83,6 +99,13 @@ pub(super) async fn serve(
         cx.progress
             .ready("a witness, which votes and serves no API", started.elapsed());
         return exit.wait(maintenance.upgrade_restart()).await;
+    }
+    // The keys of a snapshot also accept the credentials that were revoked after it.
+    if cx.member.membership_view().config().voters.iter().eq([&cx.member.id()]) {
+        let rotated = tokio::time::timeout(ROTATION_WAIT_MAX, wait_for_new_keys(cx));
+        if let Err(ended) = exit.unless_ended(rotated).await {
+            return ended;
+        }
     }
     let certificate = no_quorum::warn_while_waiting(cx, credentials.first_certificate(cx));
     let serving = match exit.unless_stopped(certificate).await {

@@ -204,7 +204,7 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
         cluster.member_mut("n2")?.kill().await?;
 
         let founder = cluster.member("n1")?;
-        let expelled = json_of(founder, &["expel", "n2"]).await?;
+        let expelled = json_of(founder, &["expel", "n2", "--disk-is-safe"]).await?;
         assert_eq!(expelled["hadKeys"], false);
         assert_eq!(expelled["mayHaveKeys"], true);
         assert_eq!(expelled["imagesUnchecked"], true);

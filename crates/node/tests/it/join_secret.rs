@@ -95,22 +95,40 @@ fn machines_with_one_secret_form_one_cluster() {
         second.kill().await?;
         std::fs::remove_dir_all(second.data_dir())?;
         second.up()?;
-        waits(&second, &format!("engenho expel {}", second.name)).await?;
-        let said = founder.cli(&["expel", &second.name]).await?.ok()?;
-        ensure!(said.contains("is still valid"), "{said}");
+        waits(&second, &format!("engenho expel {} --disk-is-safe", second.name)).await?;
+        let said = founder.cli(&["expel", &second.name, "--disk-is-safe"]).await?.ok()?;
+        ensure!(said.contains("stays valid"), "{said}");
         second.ready(READY).await?;
 
-        founder.cli(&["ticket", "revoke", id]).await?.ok()?;
+        // Then it is stolen, with the secret and perhaps the keys. A slow rotation is in progress.
+        let before = cluster.root().join("before.kubeconfig");
+        std::fs::copy(founder.kubeconfig(), &before)?;
+        founder.cli(&["rotate", "ca", "--grace", "1h", "--yes"]).await?.ok()?;
+        founder.cli(&["ticket"]).await?.ok()?;
+        second.kill().await?;
+        let expelled = founder.cli(&["expel", &second.name, "-o", "json"]).await?.ok()?;
+        let expelled: Value = serde_json::from_str(&expelled)?;
+        assert_eq!(expelled["revokedJoinSecrets"], serde_json::json!([id]));
+        assert_eq!(
+            expelled["reissue"].to_string(),
+            r#"["tickets","joinSecrets","kubeconfigs","serviceAccountTokens","snapshotPassphrase","secrets"]"#
+        );
+        let keys = founder.cli(&["keys", "status"]).await?.ok()?;
+        ensure!(
+            keys.contains("ca, service-account-key, encryption-key: completed"),
+            "{keys}"
+        );
         founder.kill().await?;
         founder.up()?;
         founder.ready(READY).await?;
+        let stolen = engenho_harness::ApiClient::from_kubeconfig(&before)?;
+        stolen.get("/api/v1/secrets").await?.want(401)?;
         let mut late = MemberProcess::new(binary(), cluster.root(), "late");
         (late.flags, late.environment) = (founder.flags.clone(), founder.environment.clone());
         late.up()?;
         ensure!(late.exit(READY).await?.code() == Some(4) && late.log_tail(5).contains("has revoked"));
 
         // The reinstalled founder creates no second cluster, although nobody answers.
-        second.kill().await?;
         founder.kill().await?;
         std::fs::remove_dir_all(founder.data_dir())?;
         founder.up()?;

@@ -167,7 +167,7 @@ async fn an_expelled_member_is_refused(cluster: &mut Cluster) -> anyhow::Result<
         .iter()
         .find(|member| member.name != expelled)
         .context("no other member")?;
-    acting.cli(&["expel", &expelled]).await?.ok()?;
+    acting.cli(&["expel", &expelled, "--disk-is-safe"]).await?.ok()?;
     acting
         .until(
             "the member is expelled",

@@ -225,7 +225,8 @@ impl Upgrades {
             };
             ensure!(
                 Instant::now() < deadline,
-                "{} is not healthy: start it, or remove it with `engenho expel`",
+                "{} is not healthy: start it, or remove it with `engenho expel`, \
+                 with --disk-is-safe if its disk is destroyed or still yours",
                 member.name
             );
             tokio::time::sleep(TICK / 5).await;

@@ -13,6 +13,10 @@ use crate::id::{ClusterId, Hash32, MemberId};
 const PREFIX: &str = "engenho1";
 /// Version of the encoded fields.
 const VERSION: u8 = 1;
+/// Version of a ticket with an anchor, which follows the other fields.
+const ANCHORED_VERSION: u8 = 2;
+/// First format level at which tickets have an anchor. Every binary that can join such a cluster reads them.
+pub const ANCHOR_LEVEL: u32 = crate::format::CUSTODY;
 const CHECKSUM_BYTES: usize = 4;
 /// Number of bytes of a secret that identify its issuer.
 const ISSUER_BYTES: usize = 8;
@@ -35,8 +39,8 @@ pub(crate) static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
 
 /// A join ticket: member addresses, the cluster id and issuer key to expect there, and the join secret.
 ///
-/// The text is `engenho1` followed by the base32 of a version byte (1), the fields in Borsh, and the first four bytes
-/// of their BLAKE3 hash. The checksum only detects typing errors; it is not a security measure.
+/// The text is `engenho1` followed by the base32 of a version byte, the fields in Borsh, and the first four bytes of
+/// their BLAKE3 hash. The checksum only detects typing errors; it is not a security measure.
 #[derive(Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Ticket {
     /// The cluster to join.
@@ -52,6 +56,10 @@ pub struct Ticket {
     pub expires_ms: u64,
     /// True if the joining member becomes a witness.
     pub witness: bool,
+    /// Hash of the block that issued the ticket. The peer's chain must contain it, so a former control member cannot
+    /// present one that ends before its removal. `None` below [`ANCHOR_LEVEL`].
+    #[borsh(skip)]
+    pub anchor: Option<Hash32>,
 }
 
 /// Error parsing or validating a ticket.
@@ -71,7 +79,8 @@ pub enum TicketError {
     Damaged,
     /// The ticket was made by another version of engenho.
     #[error(
-        "the ticket has format {version}, this engenho reads format {VERSION}: use the version that the cluster runs"
+        "the ticket has format {version}, this engenho reads formats up to {ANCHORED_VERSION}: use the version that the \
+         cluster runs"
     )]
     UnsupportedVersion {
         /// Format of the ticket.
@@ -107,10 +116,13 @@ impl Ticket {
     /// Encodes the ticket as text. There is no `Display`, so that a secret is never logged by accident.
     pub fn encode(&self) -> Result<String, TicketError> {
         self.validate()?;
-        let mut bytes = vec![VERSION];
+        let mut bytes = vec![self.anchor.map_or(VERSION, |_| ANCHORED_VERSION)];
         borsh::to_writer(&mut bytes, self).map_err(|error| TicketError::Invalid {
             problem: error.to_string(),
         })?;
+        if let Some(anchor) = self.anchor {
+            bytes.extend_from_slice(&anchor.0);
+        }
         let checksum = blake3::derive_key(CHECKSUM_CONTEXT, &bytes);
         bytes.extend_from_slice(&checksum[..CHECKSUM_BYTES]);
         Ok(format!("{PREFIX}{}", BASE32.encode(&bytes)))
@@ -185,14 +197,19 @@ impl FromStr for Ticket {
             return Err(TicketError::Damaged);
         }
         let (version, fields) = bytes.split_first().ok_or(TicketError::Damaged)?;
-        if *version != VERSION {
-            return Err(TicketError::UnsupportedVersion { version: *version });
-        }
+        let (fields, anchor) = match *version {
+            VERSION => (fields, None),
+            ANCHORED_VERSION => {
+                let (fields, anchor) = fields.split_last_chunk::<32>().ok_or(TicketError::Damaged)?;
+                (fields, Some(Hash32(*anchor)))
+            }
+            version => return Err(TicketError::UnsupportedVersion { version }),
+        };
         let ticket: Self = borsh::from_slice(fields).map_err(|error| TicketError::Invalid {
             problem: error.to_string(),
         })?;
         ticket.validate()?;
-        Ok(ticket)
+        Ok(Self { anchor, ..ticket })
     }
 }
 
@@ -205,6 +222,7 @@ impl fmt::Debug for Ticket {
             .field("secret", &"(hidden)")
             .field("expires_ms", &self.expires_ms)
             .field("witness", &self.witness)
+            .field("anchor", &self.anchor)
             .finish()
     }
 }
@@ -223,6 +241,7 @@ mod tests {
             secret: [0xee; 32],
             expires_ms: 1_700_000_000_000,
             witness: false,
+            anchor: Some(Hash32([3; 32])),
         }
     }
 
@@ -256,8 +275,8 @@ mod tests {
             assert_eq!(parse(&mistyped), TicketError::Damaged, "mistyped at {at}");
         }
         assert_eq!(
-            parse(&raw(&[2, 1, 2, 3])),
-            TicketError::UnsupportedVersion { version: 2 }
+            parse(&raw(&[3, 1, 2, 3])),
+            TicketError::UnsupportedVersion { version: 3 }
         );
         assert!(matches!(parse(&raw(&[1, 1, 2, 3])), TicketError::Invalid { .. }));
         assert_eq!(format!("\n {text} \n").parse(), Ok(ticket()));
@@ -328,6 +347,27 @@ mod tests {
     }
 
     #[test]
+    fn ticket_without_an_anchor_has_the_first_format() {
+        let ticket = Ticket {
+            addresses: vec!["h:1".into()],
+            expires_ms: 7,
+            anchor: None,
+            ..ticket()
+        };
+        let fields: [&[u8]; 6] = [
+            &[1],
+            &[1; 32],
+            &[2; 32],
+            b"\x01\0\0\0\x03\0\0\0h:1",
+            &[0xee; 32],
+            &[7, 0, 0, 0, 0, 0, 0, 0, 0],
+        ];
+        let text = raw(&fields.concat());
+        assert_eq!(ticket.encode().unwrap(), text);
+        assert_eq!(text.parse(), Ok(ticket));
+    }
+
+    #[test]
     fn debug_hides_the_secret() {
         let text = format!("{:?}", ticket());
         assert!(text.contains("(hidden)") && !text.contains("238") && !text.contains("eeee"));
@@ -337,11 +377,14 @@ mod tests {
         #[test]
         fn ticket_round_trips(
             cluster: [u8; 32], issuer: [u8; 32], secret: [u8; 32], expires_ms: u64, witness: bool,
+            anchor: Option<[u8; 32]>,
             ports in prop::collection::vec(1..=u16::MAX, 1..=16),
         ) {
             let addresses = ports.iter().map(|port| format!("10.1.2.3:{port}")).collect();
-            let ticket =
-                Ticket { cluster: ClusterId(cluster), issuer: MemberId(issuer), addresses, secret, expires_ms, witness };
+            let ticket = Ticket {
+                cluster: ClusterId(cluster), issuer: MemberId(issuer), addresses, secret, expires_ms, witness,
+                anchor: anchor.map(Hash32),
+            };
             let text = ticket.encode().unwrap();
             prop_assert!(text.len() <= TICKET_TEXT_BYTES_MAX);
             prop_assert_eq!(text.parse::<Ticket>(), Ok(ticket));
@@ -364,7 +407,9 @@ mod tests {
             let _ = text.parse::<Ticket>();
             let _ = format!("{PREFIX}{text}").parse::<Ticket>();
             let _ = raw(&bytes).parse::<Ticket>();
-            let _ = raw(&[vec![VERSION], bytes].concat()).parse::<Ticket>();
+            for version in [VERSION, ANCHORED_VERSION] {
+                let _ = raw(&[vec![version], bytes.clone()].concat()).parse::<Ticket>();
+            }
         }
     }
 }

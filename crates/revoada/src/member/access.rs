@@ -1,10 +1,10 @@
 //! Access changes: tickets, member classes and certificates.
 
-use revoada_core::chain::AccessChange;
+use revoada_core::chain::{AccessChange, Block, Event};
 use revoada_core::command::MeshCommand;
 use revoada_core::join_secret::{self, JoinSecret, Registration};
-use revoada_core::ticket::{Ticket, new_secret};
-use revoada_core::{Class, format};
+use revoada_core::ticket::{ANCHOR_LEVEL, Ticket, new_secret};
+use revoada_core::{Class, Hash32, format};
 
 use super::{AdminError, Member};
 
@@ -38,9 +38,8 @@ impl Member {
             })
             .await?;
         self.await_view(|membership| {
-            let is_it = |block: &revoada_core::chain::Block| {
-                matches!(&block.event, revoada_core::chain::Event::Access { change: recorded, .. } if *recorded == change)
-            };
+            let is_it =
+                |block: &Block| matches!(&block.event, Event::Access { change: recorded, .. } if *recorded == change);
             membership.state().blocks().iter().skip(height as usize).any(is_it)
         })
         .await;
@@ -70,6 +69,7 @@ impl Member {
             secret: new_secret(&self.shared.me, &*self.shared.options.entropy),
             expires_ms,
             witness,
+            anchor: None,
         };
         ticket
             .validate()
@@ -96,7 +96,24 @@ impl Member {
                 })
                 .await?;
         }
-        Ok(ticket)
+        let anchor = self.anchor_of(secret_hash)?;
+        Ok(Ticket { anchor, ..ticket })
+    }
+
+    /// Returns the hash of the block that issued a ticket, if the format level has anchors. No other block will do: an
+    /// earlier one may precede an expulsion, and a later one may be withheld from the ticket's holder.
+    fn anchor_of(&self, ticket: Hash32) -> Result<Option<Hash32>, AdminError> {
+        let view = self.membership_view();
+        if view.state().level() < ANCHOR_LEVEL {
+            return Ok(None);
+        }
+        match view.issuing_block(&|issued| *issued == ticket) {
+            Some(block) => Ok(Some(block.hash())),
+            None => Err(AdminError::Refused(
+                "this member is too far behind the leader to issue a ticket: try again, or use another control member"
+                    .to_owned(),
+            )),
+        }
     }
 
     /// Records a join secret. Does nothing if it is recorded already, and fails if it was revoked.

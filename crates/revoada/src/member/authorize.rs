@@ -124,7 +124,7 @@ impl Shared {
     pub(super) fn authorize<T>(&self, request: &Request<T>, call: Call<'_>) -> Result<MemberId, Status> {
         let caller = request.extensions().get::<RpcPeer>();
         if let Some(RpcPeer(peer)) = caller {
-            self.record_load(*peer, Load::Calls);
+            self.charge(*peer, Load::Calls)?;
         }
         match caller {
             Some(RpcPeer(peer)) if self.allows(*peer, call) => Ok(*peer),

@@ -33,6 +33,7 @@ use tonic::{Code, Request, Response, Status};
 use self::holder::{Ends, INVALID_TICKET, OLD_TICKET};
 pub use self::rendezvous::{Arrival, Rendezvous, RendezvousError};
 pub(super) use self::tunnel::Joins;
+use super::join_proof::vouched_control_members;
 use super::{Member, Shared};
 use crate::gossip::MEMBERS_MAX;
 use crate::membership::MembershipView;
@@ -319,7 +320,8 @@ async fn client_over(stream: MeshStream) -> Result<JoinClient, tonic::transport:
 }
 
 /// Verifies a peer other than the issuer, and returns its class. It must present a chain that starts with the ticket's
-/// genesis and admits its key. A control member also needs a seal that it cannot have made itself.
+/// genesis and admits its key. A control member's must also contain the ticket's anchor, and either that or a seal that it
+/// cannot have made itself must cover its admission.
 async fn prove(
     client: &mut JoinClient,
     ends: Ends,
@@ -359,9 +361,17 @@ async fn prove(
                 server.short()
             )));
         };
-        if class != Class::Control
-            || super::join_proof::vouched_control_members(&bundle, params.ticket.issuer).contains(&server)
-        {
+        if class != Class::Control {
+            return Ok(class);
+        }
+        let vouched = vouched_control_members(&bundle, params.ticket.issuer, params.ticket.anchor);
+        let vouched = vouched.ok_or_else(|| {
+            wrong(format!(
+                "its chain lacks the block that issued the ticket, so the key {} that answered may be a former member's",
+                server.short()
+            ))
+        })?;
+        if vouched.contains(&server) {
             return Ok(class);
         }
         if round == PROOFS_MAX && proof.is_truncated {
@@ -536,7 +546,8 @@ impl JoinService {
                 Ok(MeshOutcome::Refused(MeshRefusal::NameTaken { name, member })) if join_secret.is_some() => {
                     return Err(refused(format!(
                         "the name {name} belongs to member {}, and only an operator can tell whether its disk is gone: \
-                         run `engenho expel {name}` on a member if this machine replaces it, or choose another --name",
+                         run `engenho expel {name} --disk-is-safe` on a member if this machine replaces it and the old \
+                         disk is destroyed or still yours, or choose another --name",
                         member.short()
                     )));
                 }

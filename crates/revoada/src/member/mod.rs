@@ -14,6 +14,7 @@ mod disk_probe;
 mod divergence;
 mod election_timeout;
 mod erase;
+mod expulsion;
 mod failover;
 mod faults;
 mod file;

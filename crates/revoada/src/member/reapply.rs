@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use revoada_core::chain::{AccessChange, Block};
+use revoada_core::chain::{AccessChange, Block, Event};
 use revoada_core::rotation::Step;
 use revoada_core::state::MeshState;
 use revoada_core::{Class, Hash32};
@@ -186,6 +186,28 @@ impl Member {
         })
     }
 
+    /// Waits until a key rotation without a grace period that a restore has started is complete.
+    pub async fn wait_for_reapplied_rotation(&self) {
+        let is_under_way = |view: &Arc<crate::MembershipView>| {
+            let is_request = |block: &&Block| {
+                matches!(
+                    block.event,
+                    Event::Access {
+                        change: AccessChange::KeyRotation {
+                            step: Step::Request { .. }
+                        },
+                        ..
+                    }
+                )
+            };
+            let request = view.state().blocks().iter().rfind(is_request);
+            let rotation = view.state().rotations().under_way();
+            rotation.is_some_and(|rotation| rotation.grace_s == 0)
+                && request.is_some_and(|block| block.reason == REASON)
+        };
+        let _ = self.watch_membership_view().wait_for(|view| !is_under_way(view)).await;
+    }
+
     /// Handles [`METHOD_SUPERSEDED`].
     pub fn accept_superseded(&self, payload: &[u8]) -> Result<(), String> {
         self.require_control().map_err(|error| error.to_string())?;
@@ -265,7 +287,11 @@ impl Member {
             Revocation::Certificate(serial) => AccessChange::CertificateRevoked { serial },
             Revocation::Ticket(ticket) => AccessChange::TicketRevoked { ticket },
             Revocation::Rotate { keys, grace_s } => {
-                if self.membership_view().state().rotations().under_way().is_some() {
+                if let Some(rotation) = self.membership_view().state().rotations().under_way() {
+                    if rotation.grace_s > grace_s {
+                        let step = Step::Finish;
+                        self.change_access(AccessChange::KeyRotation { step }, REASON).await?;
+                    }
                     return Err(AdminError::Refused("another key rotation is in progress".to_owned()));
                 }
                 let step = Step::Request { keys, grace_s };

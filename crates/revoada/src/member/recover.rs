@@ -25,7 +25,10 @@ const DEADLINE: Duration = Duration::from_secs(30);
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The cluster has a quorum, so no recovery is needed.
-    #[error("the cluster has a quorum: nothing is lost; use `engenho expel` to remove a dead member")]
+    #[error(
+        "the cluster has a quorum: nothing is lost; use `engenho expel` to remove a dead member, \
+         with --disk-is-safe if its disk is destroyed or still yours"
+    )]
     HasQuorum,
     /// This member has no replica, and so no state to recover from.
     #[error("this member has no replica: run `engenho recover` on a voter or standby that survived")]

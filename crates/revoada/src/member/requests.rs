@@ -1,5 +1,5 @@
 //! This member's own requests: their ids, the limits on proposals and their retries, and the batch of reads.
-//! Also the count of its peers' requests.
+//! Also the rate limits on its peers' requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,7 +7,7 @@ use revoada_core::MemberId;
 use revoada_core::command::RequestId;
 use tokio::sync::Semaphore;
 
-use super::flood::FloodDetector;
+use super::flood::RateLimiter;
 use super::propose::IN_FLIGHT_MAX;
 use super::read::ReadBatcher;
 use super::retry_pacer::RetryPacer;
@@ -20,7 +20,7 @@ pub(crate) struct Requests {
     pub(super) proposals: Semaphore,
     pub(super) retries: RetryPacer,
     pub(super) reads: ReadBatcher,
-    pub(super) floods: FloodDetector,
+    pub(super) limits: RateLimiter,
 }
 
 impl Requests {
@@ -32,7 +32,7 @@ impl Requests {
             proposals: Semaphore::new(IN_FLIGHT_MAX),
             retries: RetryPacer::default(),
             reads: ReadBatcher::default(),
-            floods: FloodDetector::default(),
+            limits: RateLimiter::default(),
         }
     }
 

@@ -50,6 +50,7 @@ impl pb::peer_server::Peer for PeerService {
         let mut command =
             Command::decode(&request.get_ref().command).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let peer = self.shared.authorize(&request, Call::Propose(&command))?;
+        self.shared.charge(peer, Load::LogEntries)?;
         let mut request = request.into_inner();
         // Tickets and cooldowns expire by the time in each command, so an untrusted member's time is replaced.
         if let Command::Mesh { at_ms, .. } = &mut command
@@ -72,9 +73,6 @@ impl pb::peer_server::Peer for PeerService {
             }
             None => Attempt::NotLeader(None),
         };
-        if matches!(attempt, Attempt::Done { .. }) {
-            self.shared.record_load(peer, Load::LogEntries);
-        }
         Ok(Response::new(reply_of(attempt)))
     }
 

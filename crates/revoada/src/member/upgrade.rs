@@ -92,7 +92,9 @@ impl Member {
                     continue;
                 }
                 Support::TooOld(version) => {
-                    format!("runs engenho {version}: install this version there first, or run `engenho expel {name}`")
+                    format!(
+                        "runs engenho {version}: install this version there first, or run `engenho expel {name} --disk-is-safe`"
+                    )
                 }
                 Support::Absent => format!(
                     "does not answer: start it, run `engenho expel {name}` if it is gone or stolen, or run \

@@ -6,8 +6,8 @@ use revoada_core::key::SecretKey;
 use super::*;
 
 const SERIAL: &str = "41414141414141414141414141414141";
-const TICKET: Hash32 = Hash32([7; 32]);
-const CA: KeyKinds = KeyKinds {
+pub(crate) const TICKET: Hash32 = Hash32([7; 32]);
+pub(crate) const CA: KeyKinds = KeyKinds {
     ca: true,
     service_account: false,
     encryption: false,
@@ -17,11 +17,11 @@ fn key(n: u8) -> SecretKey {
     SecretKey::from_bytes(&[n; 32])
 }
 
-fn id(n: u8) -> MemberId {
+pub(crate) fn id(n: u8) -> MemberId {
     key(n).member_id()
 }
 
-fn apply(state: &mut MeshState, command: MeshCommand) {
+pub(crate) fn apply(state: &mut MeshState, command: MeshCommand) {
     let index = state.applied().map_or(1, |at| at.index + 1);
     let outcome = state.apply(LogPosition { index, term: 1 }, 1, id(1), &command);
     outcome.into_result().unwrap();
@@ -32,7 +32,7 @@ fn access(state: &mut MeshState, change: AccessChange) {
     apply(state, MeshCommand::Access { change, reason });
 }
 
-fn issue(state: &mut MeshState, ticket: Hash32, class: Class) {
+pub(crate) fn issue(state: &mut MeshState, ticket: Hash32, class: Class) {
     let change = AccessChange::TicketIssued {
         ticket,
         class,
@@ -42,7 +42,7 @@ fn issue(state: &mut MeshState, ticket: Hash32, class: Class) {
     access(state, change);
 }
 
-fn admit(state: &mut MeshState, n: u8, secret_hash: Hash32) {
+pub(crate) fn admit(state: &mut MeshState, n: u8, secret_hash: Hash32) {
     let command = MeshCommand::Admit {
         member: id(n),
         name: format!("n{n}"),
@@ -52,16 +52,16 @@ fn admit(state: &mut MeshState, n: u8, secret_hash: Hash32) {
     apply(state, command);
 }
 
-fn expel(state: &mut MeshState, n: u8) {
+pub(crate) fn expel(state: &mut MeshState, n: u8) {
     let (member, reason) = (id(n), String::new());
     apply(state, MeshCommand::Expel { member, reason });
 }
 
-fn set_class(state: &mut MeshState, n: u8, class: Class) {
+pub(crate) fn set_class(state: &mut MeshState, n: u8, class: Class) {
     access(state, AccessChange::Class { member: id(n), class });
 }
 
-fn rotate(state: &mut MeshState, steps: &[Step]) {
+pub(crate) fn rotate(state: &mut MeshState, steps: &[Step]) {
     for step in steps {
         access(state, AccessChange::KeyRotation { step: *step });
     }
@@ -72,7 +72,7 @@ fn revoke(state: &mut MeshState) {
 }
 
 /// Returns a cluster of the control members 1 to 3 and the node 4, with one unused ticket.
-fn saved() -> MeshState {
+pub(crate) fn saved() -> MeshState {
     let mut state = MeshState::default();
     let genesis = Genesis {
         founder: id(1),
@@ -216,6 +216,7 @@ fn untrusted_blocks_count_up_to_a_seal_that_a_control_member_signed() {
             seals,
             spent_tickets: vec![TICKET],
             cluster,
+            lost_from: None,
         };
         claim.verified(&new).map(|proven| proven.outstanding(&new, 1).len())
     };
@@ -262,4 +263,34 @@ fn release_key_changes_are_applied_again() {
     assert_eq!(Superseded::between(&first, &repaired), None);
     let chosen = with(&without, keys(&[old], &[]), "asked for by ana");
     assert_eq!(lost(&without).release_keys(&chosen), None);
+}
+
+#[test]
+fn restore_without_later_blocks_ends_every_credential_of_the_snapshot_once() {
+    let mut state = saved();
+    let certificate = |serial: &str| AccessChange::CertificateIssued {
+        serial: serial.into(),
+        user: "ana".into(),
+        groups: Vec::new(),
+        expires_ms: 1_000,
+    };
+    access(&mut state, certificate(SERIAL));
+    let lost = Superseded::lost(&state).unwrap();
+    let mut state = recovered(state, &[1, 2, 3, 4]);
+    issue(&mut state, Hash32([8; 32]), Class::Control);
+    access(&mut state, certificate(&"42".repeat(16)));
+    let keys = ALL_KEYS;
+    assert_eq!(
+        lost.outstanding(&state, 0),
+        [
+            Revocation::Certificate(SERIAL.into()),
+            Revocation::Ticket(TICKET),
+            Revocation::Rotate { keys, grace_s: 0 }
+        ]
+    );
+    assert_eq!(lost.clone().verified(&state), None, "a node cannot claim it");
+    revoke(&mut state);
+    access(&mut state, AccessChange::TicketRevoked { ticket: TICKET });
+    rotate(&mut state, &[Step::Request { keys, grace_s: 0 }]);
+    assert_eq!(lost.outstanding(&state, 0), []);
 }

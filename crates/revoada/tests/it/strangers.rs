@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use foundation::Wait;
 use hyper_util::rt::TokioIo;
-use revoada::member::join_checked;
+use revoada::member::{AbsentMembers, join_checked};
 use revoada::quic::QuicJoinDialer;
 use revoada::{JoinDialer, JoinError, JoinParams, RequestedName};
 use revoada_core::Class;
 use revoada_core::chain::{Block, Bundle, Event, verify_bundle};
 use revoada_core::env::Clock;
-use revoada_core::ticket::Ticket;
+use revoada_core::ticket::{ANCHOR_LEVEL, Ticket};
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::it::harness::{Node, VERSION, key, wait};
@@ -231,4 +231,51 @@ async fn ticket_from_before_an_expulsion_shows_no_later_block_and_still_admits()
     let mut both = through(&newer, &ticket);
     both.addresses.extend(ticket.addresses);
     Node::admitted(&QuicJoinDialer, 243, &both, VERSION).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ticket_is_sent_only_to_a_member_whose_chain_has_its_anchor() {
+    let root = tempfile::tempdir().unwrap();
+    let issuer = Node::found(root.path(), 245).await;
+    let earlier = node_ticket(&issuer, 1).await;
+    assert_eq!(earlier.anchor, None);
+    let raised = issuer.member.raise_level_to(ANCHOR_LEVEL, AbsentMembers::Refuse);
+    assert_eq!(raised.await.unwrap(), ANCHOR_LEVEL);
+    let other = Node::join(root.path(), 246, &issuer.ticket().await).await.unwrap();
+    let ticket = node_ticket(&issuer, 1).await;
+    assert!(ticket.anchor.is_some());
+
+    let of_another_chain = Ticket {
+        anchor: Some(revoada_core::Hash32([1; 32])),
+        ..ticket.clone()
+    };
+    let (_, refusal) = ask(&other, 247, &of_another_chain).await;
+    assert!(refusal.to_string().contains("lacks the block that issued"), "{refusal}");
+    for (caller, ticket) in [(247, ticket), (248, earlier)] {
+        let ticket = through(&other, &ticket);
+        Node::admitted(&QuicJoinDialer, caller, &ticket, VERSION).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_revokes_the_tickets_of_an_expulsion_whose_command_has_died() {
+    let root = tempfile::tempdir().unwrap();
+    let leader = Node::found(root.path(), 249).await;
+    let ticket = node_ticket(&leader, 5).await;
+    let node = Node::join(root.path(), 250, &ticket).await.unwrap();
+    let expelled = leader
+        .member
+        .expel(node.key.member_id(), "disk not accounted for; stolen");
+    expelled.await.unwrap();
+    let later = node_ticket(&leader, 1).await;
+    assert_eq!(leader.member.exposure().tickets, [ticket.secret_hash()]);
+
+    let following = leader.member.clone().follow_expulsions();
+    leader.member.supervise("exposed credentials", following);
+    Wait::new("the revocation", Duration::from_secs(60))
+        .until_true(|| leader.member.exposure().tickets.is_empty())
+        .await
+        .unwrap();
+    assert_learns(false, &leader, 251, &ticket).await;
+    assert_learns(true, &leader, 251, &later).await;
 }

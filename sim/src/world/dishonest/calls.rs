@@ -308,6 +308,7 @@ impl ByzantineMember {
                 secret: [0xf0; 32],
                 expires_ms: u64::MAX,
                 witness: false,
+                anchor: None,
             },
             name: RequestedName {
                 name: FORGED.into(),

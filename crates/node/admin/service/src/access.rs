@@ -1,6 +1,8 @@
 //! Admin API handlers that list and revoke tickets and kubeconfigs, and change member classes.
 
-use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, KubeconfigRow, TicketRow};
+use engenho_admin::access::{
+    AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest, KubeconfigRow, TicketRow,
+};
 use engenho_admin::api::{Failure, FailureKind};
 use engenho_apiserver::is_restricted_node_label;
 use engenho_member::api::member_name;
@@ -8,8 +10,9 @@ use engenho_member::revocation::is_revoked;
 use engenho_pki::{ClientSubject, IssuedCertificate, Serial};
 use revoada::member::AbsentMembers;
 use revoada::{AdminError, Member};
-use revoada_core::Class;
 use revoada_core::chain::{AccessChange, Event, is_serial};
+use revoada_core::rotation::KeyKinds;
+use revoada_core::{Class, MemberId};
 
 /// Minimum length of an ID prefix that selects a ticket or a kubeconfig.
 const ID_DIGITS_MIN: usize = 6;
@@ -99,6 +102,28 @@ pub async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<A
     member.change_access(change, &reason()).await?;
     Ok(AccessReply {
         raised_level: !was_recorded,
+    })
+}
+
+/// Expels a member, and reports the credentials that end with it.
+pub async fn expel(member: &Member, id: MemberId, request: &ExpelRequest) -> Result<ExpelReply, AdminError> {
+    // The operator's text goes last, because a long reason is truncated.
+    let reason = match member.records_access() {
+        true => format!("{}: {}", reason_at(member), request.reason),
+        false => request.reason.clone(),
+    };
+    let mut revoked = lists(member).tickets;
+    let rotated = match request.disk_is_safe {
+        true => member.expel(id, &reason).await.map(|()| KeyKinds::default())?,
+        false => member.expel_and_revoke(id, &reason).await?,
+    };
+    let kept = lists(member).tickets;
+    revoked.retain(|row| kept.iter().all(|other| other.id != row.id));
+    Ok(ExpelReply {
+        images_unchecked: false,
+        revoked,
+        kept,
+        rotated,
     })
 }
 

@@ -36,6 +36,7 @@ pub async fn status(member: &Member, rotator: &Rotator) -> Result<KeysStatus> {
             since_ms: rotation.since_ms,
             grace_seconds: rotation.grace_s,
         }),
+        exposed: member.exposure().has_keys(),
         waiting_for: names(&behind.replicas),
         behind: names(&behind.others),
     })

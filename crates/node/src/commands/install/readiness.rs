@@ -117,7 +117,7 @@ fn name_warning(name: &str, host: &str, members: &[(&str, &str)]) -> Option<Stri
     (suffix.parse::<u32>().is_ok() && !matches!(*state, "alive" | "unhealthy")).then(|| {
         format!(
             "this member is named {name}, because the cluster has a member {host}, which is {state}: if this machine \
-             replaces it, run `engenho expel {host}`"
+             replaces it, run `engenho expel {host}`, with --disk-is-safe if the old disk is destroyed or still yours"
         )
     })
 }

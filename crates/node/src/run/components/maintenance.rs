@@ -33,6 +33,7 @@ impl Maintenance {
         let both = join(Arc::clone(&snapshots).run(), Arc::clone(&upgrades).lead());
         cx.supervise("snapshots and upgrades", both.map(drop).boxed());
         cx.supervise("undone revocations", cx.member.clone().follow_superseded());
+        cx.supervise("exposed credentials", cx.member.clone().follow_expulsions());
         Self { snapshots, upgrades }
     }
 

@@ -66,7 +66,7 @@ fn members_and_blocks_are_listed_watched_and_read_only() {
         until(|event| event["type"] == "ADDED").await?;
         cluster.members[2].kill().await?;
         until(|event| event["type"] == "MODIFIED" && event["object"]["status"]["state"] == "dead").await?;
-        cli(&cluster.members[1], "expel n3").await?.ok()?;
+        cli(&cluster.members[1], "expel n3 --disk-is-safe").await?.ok()?;
         until(|event| event["type"] == "DELETED").await?;
         cluster.finish().await
     });

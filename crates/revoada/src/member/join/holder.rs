@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use revoada_core::chain::{AccessChange, ChainError, ChainState, Event};
+use revoada_core::chain::{ChainError, ChainState};
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::LogPosition;
 use revoada_core::join_secret::JoinSecret;
@@ -192,7 +192,7 @@ impl Shared {
             if let Some(ticket) = tickets.iter().find(|ticket| is_held(&ticket.id)) {
                 return Ok(Caller::Holder(ticket.id));
             }
-            if issuing_block(&membership, is_held).is_some() {
+            if membership.issuing_block(is_held).is_some() {
                 return Err(Denial::Ended);
             }
             if !matches!(tokio::time::timeout_at(deadline, watch.changed()).await, Ok(Ok(()))) {
@@ -206,20 +206,9 @@ impl Shared {
     }
 }
 
-/// Returns the index of the block that issued a ticket. A ticket issued below format level 3 has none.
-fn issuing_block(membership: &MembershipView, is_held: &dyn Fn(&Hash32) -> bool) -> Option<u64> {
-    membership.state().blocks().iter().find_map(|block| match &block.event {
-        Event::Access {
-            change: AccessChange::TicketIssued { ticket, .. },
-            ..
-        } if is_held(ticket) => Some(block.index),
-        _ => None,
-    })
-}
-
 /// Returns the index of the first block that expelled or fenced a member after the ticket was issued.
 fn first_ban_after(membership: &MembershipView, ticket: Hash32) -> Option<u64> {
-    let issued = issuing_block(membership, &|issued| *issued == ticket)?;
+    let issued = membership.issuing_block(&|issued| *issued == ticket)?.index;
     let chain = membership.chain();
     let bans = chain.expelled().values().chain(chain.fenced().values());
     bans.map(|ban| ban.block).filter(|ban| *ban > issued).min()

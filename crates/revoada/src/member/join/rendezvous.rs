@@ -249,6 +249,7 @@ impl Rendezvous {
                 secret: [0; 32],
                 expires_ms: join_secret::EXPIRES_MS,
                 witness: false,
+                anchor: None,
             },
             name: self.name.clone(),
             witness: self.witness,

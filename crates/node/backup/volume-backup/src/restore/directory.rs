@@ -133,5 +133,8 @@ impl LocalNode {
 }
 
 fn elsewhere(node: &str) -> String {
-    format!("its volume is on node {node}; run the command there, or `engenho expel {node}` if that machine is lost")
+    format!(
+        "its volume is on node {node}; run the command there, or `engenho expel {node}` if that machine is lost, \
+         with --disk-is-safe if its disk is destroyed or still yours"
+    )
 }
