@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use k8s_openapi::api::core::v1::Pod;
+use engenho_mounts::Volumes;
+use engenho_volume_api::DRIVER;
 
 /// The image of a sized volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +25,10 @@ pub trait VolumeStore: Send + Sync {
     fn images(&self) -> Vec<VolumeImage>;
     /// Frees at least `bytes` by giving up snapshots. Returns false if it cannot.
     async fn reclaim(&self, bytes: u64) -> bool;
-    /// Returns its CSI driver, if the pod has mounted a volume whose device has failed.
-    async fn driver_to_remount(&self, _pod: &Pod) -> Option<String> {
-        None
+    /// Returns whether one of its volumes is set up for a pod.
+    fn is_used_by(&self, pod_uid: &str, volumes: &Volumes) -> bool {
+        volumes.pod_uses_driver(pod_uid, DRIVER)
     }
+    /// Returns whether a pod has mounted a volume whose device has failed, or the reason why that is unknown.
+    async fn has_failed_device(&self, pod_uid: &str) -> Result<bool, String>;
 }

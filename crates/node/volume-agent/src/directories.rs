@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context;
 use engenho_datapath::{Client, Users};
 use engenho_host::paths::Paths;
 use engenho_replica_store::Store;
 
-/// The longest time for which a frozen data path delays the start of a container.
+/// Time allowed for the data path to report its devices.
 const STATUS_MAX: Duration = Duration::from_secs(2);
 
 /// The directories of a member's data path.
@@ -48,15 +49,17 @@ impl Directories {
         engenho_sync::run_blocking(measure).await.unwrap_or(0)
     }
 
-    /// Returns whether the data path, if it answers, has a failed device that is published to a pod.
-    pub async fn has_failed_device(&self, pod_uid: &str) -> bool {
+    /// Returns whether the data path has a failed device that is published to a pod.
+    ///
+    /// # Errors
+    /// The data path does not answer, or the mounts cannot be read.
+    pub async fn has_failed_device(&self, pod_uid: &str) -> anyhow::Result<bool> {
         let client = self.client();
-        let Ok(Ok(status)) = tokio::time::timeout(STATUS_MAX, client.watch(0)).await else {
-            return false;
-        };
+        let answer = tokio::time::timeout(STATUS_MAX, client.watch(0)).await;
+        let status = answer.context("the volume data path does not answer")??;
         let devices = status.volumes.values().filter_map(|volume| volume.device.as_ref());
         let failed = Vec::from_iter(devices.filter(|device| device.failed).map(|device| &*device.path));
-        !failed.is_empty() && Users::of(failed, Path::new("/")).is_ok_and(|users| users.contains(pod_uid))
+        Ok(!failed.is_empty() && Users::of(failed, Path::new("/"))?.contains(pod_uid))
     }
 
     /// Returns whether the data path has stored the record of a volume.

@@ -345,7 +345,7 @@ impl PodWorker {
                     }
                     self.kill_container(&id, part, reason, message).await
                 }
-                Action::Start { .. } if Box::pin(self.requests_remount()).await => false,
+                Action::Start { .. } if !Box::pin(self.confirm_volumes()).await => false,
                 Action::Start {
                     part,
                     attempt,

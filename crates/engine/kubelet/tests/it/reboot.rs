@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use engenho_kubelet::{VolumeImage, VolumeStore};
-use k8s_openapi::api::core::v1::Pod;
+use engenho_mounts::Volumes;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::it::{Fixture, pod, until};
@@ -76,10 +76,10 @@ async fn remount_restarts_pods_and_fails_those_that_cannot_restart() {
     kubelet.stop().await;
 }
 
-/// A store with one volume. It works again once its failure was reported.
+/// A store with one volume. It gives its answers from the last to the first, and then the volume works.
 struct FailingStore {
     directory: PathBuf,
-    has_failed: AtomicBool,
+    answers: Mutex<Vec<Result<bool, String>>>,
 }
 
 #[async_trait::async_trait]
@@ -100,18 +100,21 @@ impl VolumeStore for FailingStore {
         false
     }
 
-    async fn driver_to_remount(&self, _: &Pod) -> Option<String> {
-        let has_failed = self.has_failed.swap(false, Ordering::SeqCst);
-        has_failed.then(|| "csi.example.com".to_owned())
+    fn is_used_by(&self, _: &str, _: &Volumes) -> bool {
+        true
+    }
+
+    async fn has_failed_device(&self, _: &str) -> Result<bool, String> {
+        self.answers.lock().pop().unwrap_or(Ok(false))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn container_does_not_restart_on_a_failed_volume() {
+async fn container_does_not_restart_on_a_failed_or_unknown_volume() {
     let Some(mut fixture) = Fixture::new() else { return };
     let store = Arc::new(FailingStore {
         directory: fixture.path("volumes"),
-        has_failed: AtomicBool::new(false),
+        answers: Mutex::default(),
     });
     fixture.volume_store = Some(store.clone());
     let kubelet = fixture.start();
@@ -121,7 +124,7 @@ async fn container_does_not_restart_on_a_failed_volume() {
         pod("web", json!({"restartPolicy": "Always", "containers": containers})),
     );
     until("the pod is ready", || fixture.is_ready("web")).await;
-    store.has_failed.store(true, Ordering::SeqCst);
+    *store.answers.lock() = vec![Ok(true), Err("no answer".to_owned())];
     fixture.runtime.exit(&fixture.runtime.running()["a#0"], 137);
     until("the container runs again", || {
         fixture.runtime.running().contains_key("a#1")

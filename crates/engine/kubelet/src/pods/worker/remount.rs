@@ -2,6 +2,7 @@
 //! anew and applies the restart policy. The pod's emptyDirs stay.
 
 use engenho_podspec::status::Failure;
+use engenho_volume_api::DRIVER;
 
 use super::{Next, PodWorker};
 use crate::clock;
@@ -10,22 +11,38 @@ use crate::pods::state::InterruptOn;
 
 /// Reason of the Event, and of the failure of a pod that cannot restart.
 const REASON: &str = "VolumeFailed";
-/// Key in `Retries`.
+/// Keys in `Retries`.
 const REMOUNT: &str = "/remount";
+const CONFIRM: &str = "/confirm-volumes";
 
 impl PodWorker {
-    /// Requests a remount if a volume has failed, and returns whether it did. No container may start then, because
-    /// another node may run the pod's replacement. The driver's own request can come later than a restart.
-    pub(super) async fn requests_remount(&mut self) -> bool {
-        let store = self.deps.volume_store.clone();
-        let Some(store) = store.filter(|_| !self.termination.is_terminating()) else {
-            return false;
+    /// Returns whether the pod's sized and replicated volumes are known to work. No container may start otherwise,
+    /// because another node may run the pod's replacement. Requests a remount of a failed volume, since the driver's
+    /// own request can come later than a restart. If the state is unknown, it waits until the next attempt is due.
+    pub(super) async fn confirm_volumes(&mut self) -> bool {
+        let deps = self.deps.clone();
+        let Some(store) = &deps.volume_store else {
+            return true;
         };
-        let Some(driver) = store.driver_to_remount(&self.pod).await else {
-            return false;
-        };
-        self.inbox.wakeup().set_remount(Some(&driver));
-        true
+        if self.termination.is_terminating() || !store.is_used_by(&self.uid, &deps.volumes) {
+            return true;
+        }
+        match store.has_failed_device(&self.uid).await {
+            Ok(has_failed) => {
+                self.retries.reset(CONFIRM);
+                if has_failed {
+                    self.inbox.wakeup().set_remount(Some(DRIVER));
+                }
+                !has_failed
+            }
+            Err(problem) => {
+                let message = format!("containers wait until the state of their volumes is known: {problem}");
+                deps.recorder.warning(&self.pod, "FailedMount", message);
+                let retry = clock::until(self.retries.next_retry_ms(CONFIRM));
+                self.interruptible(InterruptOn::Termination, retry).await;
+                false
+            }
+        }
     }
 
     /// Stops the pod and releases its volumes of a CSI driver. It replaces every sync until it has succeeded.
