@@ -253,16 +253,6 @@ impl Snapshots {
         retention::ensure_abandoned(&self.series(), &saved, silence, self.member.clock().unix_ms())
     }
 
-    /// Like [`Snapshots::save_automatic`], unless the directory is shared with the original of a restored cluster.
-    async fn save_scheduled(&self) -> Result<()> {
-        let abandoned = self.ensure_abandoned(list(&self.config.dir).unwrap_or_default());
-        if abandoned.is_err() {
-            self.record_result(&abandoned);
-            return abandoned;
-        }
-        self.save_automatic().await
-    }
-
     /// Creates the directory, and returns the path of a snapshot that is saved now.
     fn new_path(&self, name: fn(&Series, u64) -> String) -> Result<PathBuf> {
         let dir = &self.config.dir;
@@ -271,6 +261,7 @@ impl Snapshots {
     }
 
     async fn save_and_prune(&self) -> Result<()> {
+        self.ensure_abandoned(list(&self.config.dir).unwrap_or_default())?;
         let path = self.new_path(Series::name)?;
         let passphrases = self.passphrases().await?;
         let passphrase = passphrases.first().clone();
@@ -509,7 +500,7 @@ impl Snapshots {
                 });
                 if is_urgent || (due <= now && self.is_newest_older_than(interval)) {
                     // A failure is logged and becomes an alarm.
-                    match self.save_scheduled().await {
+                    match self.save_automatic().await {
                         Ok(()) => wanted = None,
                         Err(_) => not_before = Instant::now() + pause,
                     }
