@@ -1,6 +1,6 @@
 //! Rules for pods and their controllers.
 
-use engenho_apimachinery::json::{at, int, items, text};
+use engenho_apimachinery::json::{at, fields, int, items, text};
 use engenho_apimachinery::json_selector::format_labels;
 use serde_json::Value;
 
@@ -131,7 +131,14 @@ pub fn check_pod_spec(plan: &Plan, edit: &mut Edit<'_>) {
     for software in software::of(spec) {
         report_overlap(edit, spec, software);
     }
+    let mut limits = containers(spec).flat_map(|container| fields(&container["resources"]["limits"]));
+    let requests_gpus = limits.any(|(name, _)| name.starts_with("nvidia.com/"));
     match text(&spec["runtimeClassName"]) {
+        "" if requests_gpus => edit.warn(
+            "runtime-class",
+            "pods that request NVIDIA GPUs have no RuntimeClass, and the embedded runtime's default handler gives none",
+            "set `runtimeClassName: nvidia` on them and on the device plugin, or use containerd with `--runtime cri:SOCKET`",
+        ),
         "" | "runc" | "wasi" | "tlisp" => {}
         "nvidia" => edit.note(
             "runtime-class",

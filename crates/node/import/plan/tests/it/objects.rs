@@ -44,6 +44,7 @@ copy Job a/done status: {startTime: t, conditions: [{type: Complete, status: 'Tr
 ~status-reset!runs-again Job a/half status: {startTime: t, active: 1, succeeded: 2}
 ~status-reset StatefulSet a/web status: {readyReplicas: 1, availableReplicas: 1, currentRevision: r}
 ~devices-released ResourceClaim a/gpu status: {allocation: {}}
+copy!runtime-class DaemonSet a/cuda spec: {template: {spec: {containers: [{resources: {limits: {nvidia.com/gpu: '1'}}}]}}}
 copy!host-path!local-image!runtime-class!volume-type DaemonSet a/agent spec: {template: {spec: {runtimeClassName: kata,
   containers: [{imagePullPolicy: Never}], volumes: [{hostPath: {path: /run/k3s/containerd}}, {iscsi: {}}]}}}";
 
