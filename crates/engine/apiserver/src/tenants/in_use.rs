@@ -1,30 +1,37 @@
 //! The grants that keep the pods and workloads of tenants allowed after an upgrade or an import.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_authz::Identity;
 use engenho_podsecurity::Level;
 
-use super::plan::{self, ACCOUNTS, ENFORCE, Limits, POD_KINDS};
+use super::plan::{self, ACCOUNTS, ENFORCE, Limits};
 use crate::base::object;
 use crate::context::extension::Loopback;
 use crate::grants::{self, Grant};
 use crate::protocol::status::Status;
 
-/// Returns the missing grants of the namespaces that have tenants. No object records who wrote it, so all of theirs count.
+/// Returns the missing grants of the namespaces that have tenants, or in which their ServiceAccounts create pods. No object
+/// records who wrote it, so all of theirs count.
 pub fn missing_grants(server: &Loopback) -> Result<Vec<Grant>, Status> {
     let rbac = server.0.deps.authorizer.rbac();
     let config = super::config(&server.0);
     let mut missing = Vec::new();
-    for namespace in grants::objects(server, "", "namespaces")? {
+    let namespaces = Vec::from_iter(grants::objects(server, "", "namespaces")?);
+    let homes = namespaces
+        .iter()
+        .filter(|namespace| super::has_tenants(&rbac, namespace));
+    let homes = BTreeSet::from_iter(homes.map(object::name));
+    for namespace in &namespaces {
         let limits = Limits {
             version: server.0.features().version(),
             config: &config,
             rbac: &rbac,
-            namespace: &namespace,
+            namespace,
             user: &Identity::default(),
         };
-        if super::has_tenants(&rbac, &namespace) && !limits.are_lifted() {
+        let name = object::name(namespace);
+        if (homes.contains(name) || rbac.has_pod_creator_from(name, &homes)) && !limits.are_lifted() {
             missing.extend(of_namespace(server, &limits)?);
         }
     }
@@ -36,10 +43,10 @@ fn of_namespace(server: &Loopback, limits: &Limits<'_>) -> Result<Option<Grant>,
     // A namespace that enforces a level already refuses to create such a pod again.
     let was_open = limits.enforced().level == Level::Privileged;
     let mut accounts = BTreeMap::new();
-    for (group, plural, pointer) in POD_KINDS {
+    for (group, plural, pointer) in plan::runnable_kinds() {
         let listed = server.list(&super::prefix(group, plural, namespace))?;
         for stored in listed.filter_map(Result::ok) {
-            let Some(pod) = stored.pointer(pointer).filter(|_| !plan::is_history(plural, &stored)) else {
+            let Some(pod) = stored.pointer(pointer) else {
                 continue;
             };
             let user = format!("{plural}/{}", object::name(&stored));

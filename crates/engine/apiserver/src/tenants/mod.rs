@@ -268,7 +268,7 @@ fn privileged_reader(context: &Context, limits: &Limits<'_>, name: &str) -> Resu
     // Only objects that have it as a `name` or `secretName` are decoded.
     let needle = format!("ame\":\"{name}\"");
     let finder = memchr::memmem::Finder::new(&needle);
-    for (group, plural, pointer) in POD_KINDS {
+    for (group, plural, pointer) in plan::runnable_kinds() {
         for kv in context
             .storage()
             .list(&prefix(group, plural, &context.info.namespace))?

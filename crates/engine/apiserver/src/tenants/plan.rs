@@ -124,10 +124,12 @@ pub fn granted_accounts(namespace: &Value) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|name| !name.is_empty())
 }
 
-/// Returns whether an object only keeps an earlier revision of a workload.
-pub fn is_history(plural: &str, stored: &Value) -> bool {
-    let is_owned = !object::owner_references(stored).is_empty();
-    plural == "controllerrevisions" || (plural == "replicasets" && is_owned && stored["spec"]["replicas"] == 0)
+/// Returns the kinds that run pods, or that a tenant can make run them. That includes an old ReplicaSet, which she can
+/// scale up, but not a ControllerRevision, which returns only through a write of its workload's template.
+pub fn runnable_kinds() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+    POD_KINDS
+        .into_iter()
+        .filter(|(_, plural, _)| *plural != "controllerrevisions")
 }
 
 /// Returns the ServiceAccount of a pod or pod template.

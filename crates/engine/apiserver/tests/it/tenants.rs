@@ -262,6 +262,25 @@ async fn upgrade_grants_what_tenants_use_and_nothing_else() {
 }
 
 #[tokio::test]
+async fn upgrade_grants_a_namespace_in_which_an_account_of_tenants_creates_pods() {
+    let world = World::with_tenant(&["team", "jobs", "read"]).await;
+    let runner = account("team", "runner");
+    world
+        .set("kube-system", "annotations", grants::STATE, grants::PENDING)
+        .await;
+    world.bind(&admin(), "jobs", "spawn", &runner).await;
+    world.bind(&admin(), "read", "view", &runner).await;
+    assert!(world.admits(&runner, "jobs", on_host()).await);
+    assert!(world.admits(&admin(), "read", on_host()).await);
+
+    let server = world.api.loopback();
+    let missing = tenants::missing_grants(&server).unwrap();
+    assert_eq!(missing.len(), 1, "{missing:?}");
+    grants::record(&server, &missing, 1).await.unwrap();
+    assert!(world.admits(&runner, "jobs", on_host()).await);
+}
+
+#[tokio::test]
 async fn replacing_kube_system_keeps_the_limits() {
     let world = World::with_tenant(&["team"]).await;
     world

@@ -1,10 +1,11 @@
 //! Queries about rights that end at a namespace, and ServiceAccounts whose rights do not.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use super::{Binding, Caller, Policy, Rule, Subject, SubjectKind, Visit};
 use crate::attributes::{Attributes, Identity};
-use crate::authn::{SERVICE_ACCOUNTS, service_account_user};
+use crate::authn::{SERVICE_ACCOUNTS, service_account_of, service_account_user};
 use crate::privilege::{atoms, covers};
 use crate::rule::PolicyRule;
 use crate::symbols::{EMPTY, STAR, Symbol};
@@ -68,6 +69,22 @@ impl Policy {
                     && !COMPONENTS.iter().any(|prefix| name.starts_with(prefix))
                     && !self.authorize(&administration(self.identity_of(subject))).allowed()
             })
+        })
+    }
+
+    /// Returns whether a RoleBinding of the namespace names a ServiceAccount of one of `homes` that may create pods there,
+    /// and is no administrator.
+    pub fn has_pod_creator_from(&self, namespace: &str, homes: &BTreeSet<&str>) -> bool {
+        let set = self.symbols.find(namespace).and_then(|scope| self.bindings.get(&scope));
+        let bindings = set.into_iter().flat_map(|set| set.bindings.iter());
+        bindings.flat_map(|binding| binding.subjects.iter()).any(|subject| {
+            let mut creation = administration(self.identity_of(subject));
+            let home = service_account_of(&creation.identity.user);
+            if !home.is_some_and(|(home, _)| homes.contains(home)) || self.authorize(&creation).allowed() {
+                return false;
+            }
+            namespace.clone_into(&mut creation.namespace);
+            self.authorize(&creation).allowed()
         })
     }
 
