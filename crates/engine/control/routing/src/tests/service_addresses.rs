@@ -317,3 +317,17 @@ async fn upgrade_grants_exactly_the_frontends_in_use() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn choice_of_the_built_in_balancer_hides_no_request_to_the_administrators() {
+    let world = cluster().await;
+    let built_in = "engenho.io/node-load-balancer";
+    patch(&world, "/api/v1/namespaces/kube-system", annotated(built_in, "false")).await;
+    let path = format!("{TEAM}/services?dryRun=All");
+    for (address, expected) in [("", ""), (LAN, "no Node")] {
+        let mut sent = service("new", balanced(8080));
+        sent["metadata"]["annotations"] = json!({built_in: "true", "kube-vip.io/loadbalancerIPs": address});
+        let message = send_as(&world, "edit", "POST", &path, sent.clone()).await;
+        assert_outcome(&message, expected, &sent);
+    }
+}

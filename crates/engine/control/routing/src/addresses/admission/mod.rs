@@ -60,12 +60,18 @@ impl Admitter for ServiceAddresses {
 impl ServiceAddresses {
     async fn service_refusal(&self, write: &Write<'_>, new: &Value, old: &Value) -> Result<Option<String>, Status> {
         let server = write.server();
+        let namespace = object::namespace(new);
         let exposure = |service| -> Result<Exposure, Status> {
             let balancer = match self.has_load_balancer {
                 true => balancer_of(&server, service)?,
                 false => Balancer::Other,
             };
-            Ok(Exposure::of(service, balancer))
+            let mut exposure = Exposure::of(service, balancer);
+            // The administrator's load balancer ignores the annotation with which a Service chooses the built-in one.
+            if balancer != Balancer::Other && balancer_default(&server, namespace)?.as_deref() == Some("false") {
+                exposure.extend(Exposure::of(service, Balancer::Other));
+            }
+            Ok(exposure)
         };
         let added = Vec::from_iter(exposure(new)?.beyond(&exposure(old)?).take(FRONTENDS_MAX + 1));
         if added.is_empty() || !is_tenant(write).await? {
@@ -78,7 +84,6 @@ impl ServiceAddresses {
         }
         let storage = server.storage();
         storage.linearize().await.map_err(|error| storage.read_status(&error))?;
-        let namespace = object::namespace(new);
         let granted = Granted::parse(&annotation(&server, namespace, GRANT)?.unwrap_or_default());
         let addresses = read_addresses(&server)?;
         let writes_status = new["status"]["loadBalancer"]["ingress"] != old["status"]["loadBalancer"]["ingress"];
@@ -164,17 +169,18 @@ fn balancer_of(server: &Loopback, service: &Value) -> Result<Balancer, Status> {
     let own = service["metadata"]["annotations"][NODE_BALANCER_ANNOTATION].as_str();
     let enabled = own
         .map(str::to_owned)
-        .or(annotation(
-            server,
-            object::namespace(service),
-            NODE_BALANCER_ANNOTATION,
-        )?)
-        .or(annotation(server, SYSTEM, NODE_BALANCER_ANNOTATION)?);
+        .or(balancer_default(server, object::namespace(service))?);
     Ok(match enabled.as_deref() {
         Some("false") => Balancer::Other,
         _ if class.is_none() && pool_setting(server)?.is_some() => Balancer::Pool,
         _ => Balancer::Nodes,
     })
+}
+
+/// Returns the value of the built-in load balancer's annotation for the Services of a namespace that have none.
+fn balancer_default(server: &Loopback, namespace: &str) -> Result<Option<String>, Status> {
+    let own = annotation(server, namespace, NODE_BALANCER_ANNOTATION)?;
+    Ok(own.or(annotation(server, SYSTEM, NODE_BALANCER_ANNOTATION)?))
 }
 
 fn read_addresses(server: &Loopback) -> Result<Addresses, Status> {

@@ -164,6 +164,11 @@ impl Exposure {
         exposure
     }
 
+    /// Adds the addresses that the same Service has with another load balancer.
+    pub fn extend(&mut self, other: Self) {
+        self.addresses.extend(other.addresses);
+    }
+
     /// Returns the frontends that `old` lacks.
     pub fn beyond(&self, old: &Self) -> impl Iterator<Item = (Source, Frontend)> {
         let all = Vec::from_iter(self.ports.iter().copied());
