@@ -76,8 +76,12 @@ fn needed(spec: &Value, gpu_classes: &BTreeSet<String>) -> Vec<&'static str> {
     let containers = Vec::from_iter(items(&spec["initContainers"]).iter().chain(items(&spec["containers"])));
     let has_gpus = |container: &Value| requests_gpus(container) || manages_devices(spec, container);
     // The images' variables are unknown. In a pod that gets GPUs in another way, the other containers are helpers.
+    // A privileged container is no sign of that, because it may only set a sysctl or run a VPN.
+    let is_gpu_user = |container: &Value| {
+        requests_gpus(container) || (has_gpus(container) && container["securityContext"]["privileged"] != true)
+    };
     let relies_on_images =
-        gpu_classes.contains(text(&spec["runtimeClassName"])) && !containers.iter().any(|one| has_gpus(one));
+        gpu_classes.contains(text(&spec["runtimeClassName"])) && !containers.iter().any(|one| is_gpu_user(one));
     let shares = |container: &Value| {
         let own = items(&container["env"])
             .iter()
@@ -134,6 +138,11 @@ mod tests {
             ),
             ("nvidia", json!([{"resources": {"claims": [{"name": "gpu"}]}}]), None),
             ("nvidia", json!([{"securityContext": {"privileged": true}}]), None),
+            (
+                "nvidia",
+                json!([{"securityContext": {"privileged": true}}, {}]),
+                Some(GPU_SHARING),
+            ),
             ("nvidia", mount("plugins"), None),
             ("", label(json!({"level": "s0:c1"})), Some(NO_SELINUX_LABELS)),
             ("", label(json!({"level": "s0", "type": "spc_t"})), None),
