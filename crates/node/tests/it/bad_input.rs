@@ -90,8 +90,17 @@ fn bad_input_is_rejected_and_the_member_keeps_serving() {
         member.cli(&["status", "-o", "nonsense"]).await?.refused(2)?;
         let refusal = member.cli(&["up", "--pod-encryption", "yes"]).await?.refused(2)?;
         ensure!(refusal.contains("on, off"), "{refusal}");
-        let with_cni = ["up", "--pod-encryption", "on", "--cni", "/etc/cni/net.d"];
-        let refusal = member.cli(&with_cni).await?.refused(2)?;
+        let unused = dir(&cluster.root().join("unused"));
+        let with_cni = [
+            "up",
+            "--data-dir",
+            &unused,
+            "--pod-encryption",
+            "on",
+            "--cni",
+            "/etc/cni/net.d",
+        ];
+        let refusal = run_cli(binary(), &with_cni).await?.refused(2)?;
         ensure!(refusal.contains("--cni replaces it"), "{refusal}");
         member.cli(&["no-such-command"]).await?.refused(2)?;
         member.cli(&["chain", "show", "999999"]).await?.refused(1)?;
