@@ -122,7 +122,8 @@ fn files_are_reloaded_until_finalize_stores_the_values_of_each_member() {
         first.get("/api").await?.want(401)?;
         second.get("/api").await?.want(200)?;
         let elsewhere = joined.api_as(Access::Token("second-token".to_owned()))?;
-        elsewhere.get("/api").await?.want(401)?;
+        // Until it has a replica, it passes the token on to the first member.
+        until_status(&elsewhere, "/api", 401).await?;
 
         member.cli(&["config", "adopt", "token-auth-file"]).await?.ok()?;
         first.get("/api").await?.want(200)?;

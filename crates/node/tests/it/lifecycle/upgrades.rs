@@ -113,13 +113,15 @@ fn previous_release_is_replaced_one_member_at_a_time() {
         require_all(&cluster.members[0].api()?, LOADS, &record).await?;
         verify(&cluster.members[1]).await?;
         await_equal_hashes(&cluster).await?;
+        // The previous release could not read a later ticket, and so would not ask the cluster.
+        let ticket = cluster.members[0].ticket(1).await?;
         let finalized = cli_json(&cluster.members[0], &["upgrade", "finalize", "--yes"]).await?;
         ensure!(
             finalized["formatLevel"] == revoada_core::format::SUPPORTED.max,
             "{finalized}"
         );
         let mut late = MemberProcess::new(&previous, cluster.root(), "late");
-        late.join(&cluster.members[0].ticket(1).await?, false)?;
+        late.join(&ticket, false)?;
         if supports_all_levels {
             late.ready(READY).await?;
             cluster.members.push(late);
