@@ -23,11 +23,11 @@ report_skips() {
   done
 }
 
-# summarize_failures: reduces the output of report_skips to the start of each failure, followed by the names of the failed
+# summarize_failures: reduces the output of report_skips to the start of each panic or error, followed by the names of the failed
 # tests and binaries. A log that is cut to its end then still has them.
 summarize_failures() {
-  awk '/^---- .* stdout ----$/ { left = 25 }
-    /^(failures:|stack backtrace:|Stack backtrace:)$/ { left = 0 }
+  awk '/^thread .* panicked at |^Error: / { left = 15 }
+    /^(failures:|[Ss]tack backtrace:|---- .* stdout ----)$/ { left = 0 }
     left-- > 0 { print substr($0, 1, 300) }
     /^test .* FAILED$|^error: test failed/ { names = names $0 "\n" }
     END { printf "%s", names }'
