@@ -14,12 +14,6 @@ pub trait Progress: Send + Sync + 'static {
     /// Reports that the API is ready at `url`, `elapsed` after the start.
     fn ready(&self, url: &str, elapsed: Duration);
 
-    /// Ends the start of a member that takes commands, but whose API is not ready for this reason.
-    fn started(&self, reason: &str) {
-        self.step(&format!("started without the API: {reason}"));
-        notify(&[NotifyState::Ready]);
-    }
-
     /// Reports that the member is shutting down.
     fn stopping(&self) {
         notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);

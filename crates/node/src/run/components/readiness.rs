@@ -14,9 +14,6 @@ use super::{Context, Credentials, Endpoint};
 /// Time for which a member whose replica is a closed copy looks for another replica's API server.
 const COPY_WAIT: Duration = Duration::from_secs(3);
 
-/// Prints the ready line.
-type Announce = Box<dyn FnOnce() + Send>;
-
 /// An endpoint that has become ready and has not been announced yet.
 pub struct Readiness {
     certificates: Arc<Certificates>,
@@ -61,22 +58,12 @@ impl Readiness {
         let (member, ending) = (&cx.member, &cx.ending);
         let is_open = self.router.is_open();
         member.set_api_ready(is_open);
-        let progress = Arc::clone(&cx.progress);
-        let url = cx.host.reached_at().1;
-        let announce: Announce = Box::new(move || progress.ready(&url, started.elapsed()));
-        let unannounced = if is_open {
-            announce();
-            None
-        } else {
-            cx.progress
-                .started("this member reaches no open replica; see `engenho status`");
-            Some(announce)
-        };
+        cx.progress.ready(&cx.host.reached_at().1, started.elapsed());
         let renewal = self.certificates.run(member.clone(), self.admin_due_ms, ending.clone());
         member.supervise("certificates", renewal);
         member.supervise(
             "readiness",
-            follow_readiness(member.clone(), self.router, unannounced, ending.clone()),
+            follow_readiness(member.clone(), self.router, is_open, ending.clone()),
         );
         let moving = move_watches(member.clone(), Arc::clone(&cx.kubelet));
         cx.supervise("watch failover", Box::pin(moving));
@@ -95,14 +82,8 @@ fn is_out_of_space(error: &anyhow::Error) -> bool {
         .any(revoada_log::is_out_of_space)
 }
 
-/// Gossips whether this member's endpoint can reach an API server. Calls `unannounced` once it can.
-async fn follow_readiness(
-    member: Member,
-    router: Arc<ApiRouter>,
-    mut unannounced: Option<Announce>,
-    stop: CancellationToken,
-) {
-    let mut ready = unannounced.is_none();
+/// Gossips whether this member's endpoint can reach an API server.
+async fn follow_readiness(member: Member, router: Arc<ApiRouter>, mut ready: bool, stop: CancellationToken) {
     let (mut peer_states, mut phase) = (member.watch_peer_states(), member.watch_phase());
     loop {
         // The local API server opens and closes without a notification, so this also polls.
@@ -117,9 +98,6 @@ async fn follow_readiness(
         if now != ready {
             member.set_api_ready(now);
             ready = now;
-        }
-        if let Some(announce) = unannounced.take_if(|_| ready) {
-            announce();
         }
     }
 }

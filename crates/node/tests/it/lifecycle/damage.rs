@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, MemberProcess, eventually};
@@ -212,24 +211,19 @@ fn copied_voter_waits_for_the_others_or_a_recovery() {
             member.up()?;
         }
         for member in &mut cluster.members {
-            eventually("the start has ended", READY, async || {
-                let log = fs::read_to_string(member.log())?;
-                let (_, last_start) = log.rsplit_once("waiting for the API server").unwrap_or_default();
-                ensure!(last_start.contains("started without the API"), "{last_start}");
-                Ok(())
-            })
-            .await?;
+            member.ready(READY).await?;
             until_copies(member, 3).await?;
-            ensure!(member.ready(Duration::ZERO).await.is_err(), "a closed copy is ready");
         }
         cluster.members[0].cli(&["recover", "--yes"]).await?.refused(4)?;
         if cluster.members[1].cli(&["recover", "--yes"]).await?.ok().is_err() {
             cluster.members[2].cli(&["recover", "--yes"]).await?.ok()?;
         }
         cluster.settled(READY).await?;
-        for member in &mut cluster.members {
-            member.ready(READY).await?;
-            member.api()?.get(&config_maps("last")).await?.want(200)?;
+        for member in &cluster.members {
+            eventually("the last write is served", READY, async || {
+                member.api()?.get(&config_maps("last")).await?.want(200)
+            })
+            .await?;
         }
         cluster.finish().await
     });
