@@ -228,11 +228,6 @@ python_program trestle compliance-trestle==5.2.2 || say "trestle cannot be insta
 python_program ruff ruff==0.17.8
 python_program mypy mypy==2.5.0
 if [ "${1:-}" = guests ]; then python_program componentize-py componentize-py==0.25.1; fi
-# No distribution has it. Optimised, as even its own dev profile asks, it would compile for longer than it runs.
-if [ "${1:-}" = semver ]; then
-  cargo install --quiet --debug --locked --root "$tools/semver" cargo-semver-checks@0.51.0 \
-    --config 'profile.dev.debug = false' --config 'profile.dev.package."*".opt-level = 0' >&2
-fi
 
 # Debian 12's Nix is too old for current package sets. Debian 13's runs with its own loader and libraries.
 if [ "${1:-}" = nix ] && fresh "$tools/nix" "$suite"; then

@@ -29,7 +29,7 @@ fuzz_target!(
         let Ok(spec) = serde_json::from_slice::<Value>(bytes) else { return };
         let pod = json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec});
         let Ok(pod) = serde_json::from_value(pod) else { return };
-        let node = NodeSettings::default();
+        let node = NodeSettings::new(engenho_features::Features::V1_34);
         let context = PodContext::new(&pod, &node);
         let Some(spec) = context.pod.spec.as_ref().filter(|_| check_size(&pod).is_ok()) else { return };
         let _ = admit(&pod, &[], &Default::default(), &node);

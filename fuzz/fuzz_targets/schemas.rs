@@ -47,7 +47,7 @@ fuzz_target!(
         if !Validator::new(features).create(group, "v1", plural, &crd).is_empty() {
             return;
         }
-        let compiled = Definition::compile_for_version(&crd, features.version()).expect("failed to compile a CRD with accepted names");
+        let compiled = Definition::compile(&crd, features.version()).expect("failed to compile a CRD with accepted names");
         assert_eq!(compiled.resources().len(), 1);
         let version = compiled.version("v1").expect("the CRD has no version v1");
         let object = |spec| json!({"apiVersion": "g.example/v1", "kind": "A", "metadata": {"name": "a"}, "spec": spec});

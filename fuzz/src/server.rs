@@ -89,14 +89,10 @@ impl Server {
         let options = Options {
             // There is no other writer, so waiting for a later revision is pointless.
             consensus_timeout_ms: 5,
-            ..Options::default()
+            ..Options::new(engenho_features::Features::V1_34)
         };
         let api = ApiServer::new(Deps {
-            authorizer: Arc::new(StoreAuthorizer::for_cluster(
-                store.clone(),
-                Arc::default(),
-                options.features,
-            )),
+            authorizer: Arc::new(StoreAuthorizer::new(store.clone(), Arc::default(), options.features)),
             store: StoreClient::new(store, consensus),
             clock: Arc::new(FixedClock),
             entropy: Arc::new(CountingEntropy::default()),

@@ -23,7 +23,3 @@ pub use engenho_proxy as proxy;
 pub use engenho_runtime as runtime;
 pub use engenho_store as store;
 pub use engenho_typed as typed;
-
-mod compat;
-#[allow(deprecated)]
-pub use compat::*;

@@ -4,8 +4,9 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use engenho_engine::{network, runtime};
+use engenho_cni as network;
 use engenho_pods::{cri_socket, dns, kubelet_marker};
+use engenho_runtime as runtime;
 use engenho_upgrade::trial;
 use engenho_volume_agent::datapath;
 

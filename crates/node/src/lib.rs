@@ -4,7 +4,6 @@
 mod allocator;
 pub mod cli;
 pub mod commands;
-mod compat;
 mod container;
 mod entry_points;
 mod envtest;
@@ -20,8 +19,6 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use self::allocator::Allocator;
-#[allow(deprecated)]
-pub use self::compat::{admin, snapshot, upgrade};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {

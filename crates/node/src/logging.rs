@@ -1,7 +1,5 @@
 //! Logging setup: text or JSON on standard error, a reloadable filter, and a ring buffer for support bundles.
 
-mod renamed_targets;
-
 use std::collections::VecDeque;
 use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
@@ -141,7 +139,7 @@ fn filter(text: &str) -> Result<EnvFilter, CommandError> {
             "warn,openraft=error,iroh=error,noq=error,netwatch=error,engenho={level},revoada={level},\
              foundation={level},jiff=error,{SPAN_TARGET}=off,{REPORTED_BY_CALLER}"
         ),
-        Err(_) => renamed_targets::translate(text),
+        Err(_) => text.to_owned(),
     };
     EnvFilter::try_new(&directives).map_err(|error| {
         CommandError::usage(
@@ -201,20 +199,6 @@ mod tests {
         for level in ["info", "trace"] {
             assert!(!enables(level, SPAN_TARGET, Level::DEBUG), "{level}");
         }
-    }
-
-    #[test]
-    fn filters_with_old_crate_names_still_match() {
-        let old = "warn,engenho_agent=debug,engenho_control_frame::cache=debug";
-        assert!(enables(old, "engenho_kubelet::pods", Level::DEBUG));
-        assert!(enables(old, "engenho_controller_runtime::cache", Level::DEBUG));
-        assert!(!enables(old, "engenho_controller_runtime::reconciler", Level::DEBUG));
-
-        let old = "engenho_node::run::agent=trace,engenho_node=info,engenho_backup=warn";
-        assert!(enables(old, "engenho_pods", Level::TRACE));
-        assert!(enables(old, "engenho_images", Level::INFO));
-        assert!(!enables(old, "engenho_images", Level::DEBUG));
-        assert!(!enables(old, "engenho_backup", Level::INFO));
     }
 
     #[test]

@@ -19,9 +19,6 @@ pub use crate::raft::state_snapshot::StateSnapshot;
 use crate::raft::storage::{Replay, Storage};
 use crate::superseded::{Revocation, Superseded};
 
-#[allow(deprecated)]
-pub use crate::compat::{StateImage, read_known};
-
 /// Time that an export waits for this replica to catch up with the leader.
 const CATCH_UP: Duration = Duration::from_secs(10);
 

@@ -33,9 +33,6 @@ use crate::membership::MembershipView;
 use crate::raft::state_snapshot::StateHash;
 use crate::watermark::Watermark;
 
-#[allow(deprecated)]
-pub use crate::compat::{Everyone, Heard, Pulse, Twin};
-
 /// Maximum number of members. A message lists every process that ran in the last five minutes, and holds 559. This
 /// leaves room for a rolling upgrade.
 pub const MEMBERS_MAX: usize = 250;

@@ -5,7 +5,6 @@
 
 pub mod backup;
 mod blocking;
-mod compat;
 pub mod exposure;
 pub mod gossip;
 pub mod member;
@@ -20,8 +19,6 @@ mod watermark;
 #[path = "../tests/it/main.rs"]
 mod it;
 
-#[allow(deprecated)]
-pub use compat::{Everyone, Heard, JoinIntent, Known, NameWish, Pulse, RaftFigures, known};
 pub use gossip::{Announcement, HeartbeatPayload, PeerState, PeerStates};
 pub use member::{
     AdminError, Alarm, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinParams, Joined,

@@ -29,7 +29,6 @@ const EXTENDED_MS: u64 = 45_000;
 
 /// The true state of a disk. A slow disk works.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskState {
     /// It finishes writes.
     #[default]
@@ -44,7 +43,6 @@ pub enum DiskState {
 
 /// One machine at one time.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct MachineSample {
     /// True while its process runs.
     pub is_running: bool,
@@ -86,7 +84,6 @@ impl MachineSample {
 
 /// All machines at one time.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Sample {
     /// Time of the observation.
     pub at: Timestamp,

@@ -15,9 +15,6 @@ use revoada_core::state::MeshState;
 
 use crate::record::{Applied, Change, RECOVER, RESTORE, Record, Timestamp};
 
-#[allow(deprecated)]
-pub use crate::compat::Facts;
-
 /// Longest gap between commits that still counts as committing continuously, in milliseconds.
 const FLOW_MS: u64 = 5_000;
 

@@ -35,9 +35,6 @@ use std::fmt;
 use crate::history::History;
 use crate::record::{Record, Timestamp};
 
-#[allow(deprecated)]
-pub use crate::compat::Broken;
-
 /// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {

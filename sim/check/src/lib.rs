@@ -2,7 +2,6 @@
 //!
 //! This crate is pure: it takes a [`Record`](record::Record) and returns the first violation of each invariant.
 
-mod compat;
 mod display;
 pub mod founding;
 pub mod health;
@@ -16,6 +15,3 @@ mod timeline;
 
 pub use invariants::{NAMES, Violation, check_all};
 pub use timeline::timeline;
-
-#[allow(deprecated)]
-pub use compat::{Broken, facts};

@@ -10,11 +10,6 @@ use revoada_core::MemberId;
 use revoada_core::state::MeshState;
 use revoada_core::view::RaftView;
 
-#[allow(deprecated)]
-pub use crate::compat::{
-    Dishonesty, FaultNote, Final, Leading, LogImage, Picture, Power, RaftNote, Refusal, Seen, SeenKind, Stamp,
-};
-
 /// Logical and simulated time of an observation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp {

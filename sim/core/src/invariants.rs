@@ -11,9 +11,6 @@ use revoada_core::model::{Model, ModelEvent};
 
 use crate::fault::Fault;
 
-#[allow(deprecated)]
-pub use crate::compat::{Broken, Watch};
-
 /// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {

@@ -5,7 +5,6 @@
 //! involved. [`history::run`] runs one seed; the `sim` binary runs many and prints the replay command for the first
 //! that violates an [invariant](invariants).
 
-mod compat;
 pub mod fault;
 pub mod history;
 pub mod invariants;

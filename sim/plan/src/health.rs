@@ -6,7 +6,6 @@ use crate::plan::{Plan, Target};
 
 /// A fault that only the health model can detect. Each lasts until all faults end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum HealthFault {
     /// The disk finishes no write. [`Action::DiskHeal`](crate::Action::DiskHeal) also ends this.
     HangDisk(Target),
@@ -20,7 +19,6 @@ pub enum HealthFault {
 
 /// The health faults of a plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HealthPlan {
     /// The faults in order, on the clock of [`Plan::steps`]. At the same time, such a step comes first.
     pub faults: Vec<(u64, HealthFault)>,

@@ -2,8 +2,6 @@
 //!
 //! Imports are found textually: every path that starts at `crate::`, or reaches the crate root through `super::`. Such
 //! a path must name a module, because a re-export from the crate root would hide the dependency.
-//!
-//! The `compat` module is exempt. It aliases items of every layer, and each layer re-exports its old names from there.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -18,9 +16,6 @@ const LAYERED: [&str; 4] = [
     "crates/engine/kubelet/src",
     "crates/engine/network/gateway/src",
 ];
-
-/// The module that holds a crate's deprecated aliases.
-const COMPAT: &str = "compat";
 
 /// For each module, the modules it imports, each with the file and line of the first such import.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, (&'a Path, usize)>>;
@@ -52,7 +47,6 @@ fn check_crate(root: &Path, files: &[File]) -> Vec<Violation> {
                         .entry(target)
                         .or_insert((file.path.as_path(), line));
                 }
-                None if name == COMPAT => {}
                 None => found.push(Violation {
                     path: file.path.clone(),
                     line,
@@ -77,13 +71,12 @@ fn check_crate(root: &Path, files: &[File]) -> Vec<Violation> {
     found
 }
 
-/// Returns the top-level module of a source file and the file's module depth. Returns `None` for the crate root and for
-/// `compat`.
+/// Returns the top-level module of a source file and the file's module depth. Returns `None` for the crate root.
 fn locate<'a>(root: &Path, path: &'a Path) -> Option<(&'a str, usize)> {
     let relative = path.strip_prefix(root).ok()?.to_str()?.strip_suffix(".rs")?;
     let relative = relative.strip_suffix("/mod").unwrap_or(relative);
     let module = relative.split('/').next()?;
-    (relative != "lib" && module != COMPAT).then(|| (module, relative.split('/').count()))
+    (relative != "lib").then(|| (module, relative.split('/').count()))
 }
 
 /// Returns the first segment of every path from the crate root, with its line.
@@ -228,16 +221,6 @@ mod tests {
                 "src/c/inner.rs:2: import cycle: c -> a -> b -> c",
             ]
         );
-    }
-
-    #[test]
-    fn deprecated_aliases_in_compat_are_exempt() {
-        let found = violations(&[
-            ("a.rs", "pub use crate::compat::OldA;"),
-            ("b.rs", "use crate::a::A;\npub use super::compat::OldB;"),
-            ("compat.rs", "pub type OldA = crate::a::A;\npub type OldB = crate::B;"),
-        ]);
-        assert_eq!(found, Vec::<String>::new());
     }
 
     #[test]

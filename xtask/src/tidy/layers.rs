@@ -25,16 +25,14 @@ const RULES: [Rule; 5] = [
             let names = |path| source::has_word(code, path, "");
             imports("Api") || imports("runtime") || names("kube::Api") || names("kube::runtime")
         },
-        // A released signature.
-        exempt: &["crates/engine/kubelet/mounts/src/compat.rs"],
+        exempt: &[],
         message: "kube's `Api` and watcher compile each kind's codec again: use `engenho-client`",
     },
     Rule {
         is_broken: |line, _| line.contains("watch=true") || line.contains("(\"watch\", \"true\")"),
-        // The last two recognise the requests of others.
+        // The last recognises the requests of others.
         exempt: &[
             "crates/engine/client/src/informer",
-            "crates/engine/typed/src/response.rs",
             "crates/node/images/src/watch_encoding.rs",
         ],
         message: "watch loop written by hand: use `engenho_client::Api::watch`",

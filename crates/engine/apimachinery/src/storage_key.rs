@@ -161,7 +161,6 @@ pub fn upstream(key: &str) -> String {
 
 /// The segments of an object's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Segments<'a> {
     /// API group, or `core`.
     pub group: &'a str,

@@ -40,7 +40,6 @@ pub struct Page {
 
 /// The response to a request for a page.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Rendered {
     /// HTTP status code.
     pub code: u16,

@@ -25,7 +25,6 @@ use crate::strategy::{self, convert};
 pub const HOLD_KEY: &str = storage_key::IMPORT_HOLD;
 
 /// An object that is ready to be stored.
-#[non_exhaustive]
 pub struct Prepared {
     /// The object in its storage form.
     pub object: Value,
@@ -84,7 +83,7 @@ pub fn release(server: &Loopback, resource: &Arc<Resource>, stored: &Value) -> R
 /// Fails for an object that no cluster would keep. Returns a warning for one that may be older than a rule.
 fn validate(context: &Context, object: &Value) -> Result<Option<String>, Status> {
     let (resource, name) = (&context.resource, object::name(object));
-    let errors = meta::validate_with(object, resource, context.features());
+    let errors = meta::validate(object, resource, context.features());
     if !errors.is_empty() {
         return Err(context.invalid(name, &errors));
     }

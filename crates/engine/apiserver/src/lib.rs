@@ -37,8 +37,6 @@ pub mod grants;
 pub mod tenants;
 
 // Per-kind behaviour.
-#[deprecated(note = "use `engenho_strategy::Strategy`")]
-pub mod kinds;
 mod strategy;
 
 // Request context and shared server state.
@@ -62,9 +60,6 @@ pub mod storage;
 mod base;
 mod protocol;
 
-// Deprecated aliases of renamed items.
-mod compat;
-
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]
 mod it;
@@ -76,10 +71,6 @@ pub use authorizer::{
 };
 pub use base::{object, projection};
 pub use bootstrap::{bootstrap, bootstrap_node_controller, roles};
-#[allow(deprecated)]
-pub use compat::{
-    Door, DoorDeps, DoorMetrics, DoorOptions, FilesError, SealError, SealPolicy, Sealer, door, repeat, seal,
-};
 pub use context::heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
 pub use context::observers::Observers;
 pub use context::{extension, heartbeat};

@@ -3,8 +3,6 @@
 use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
-#[allow(deprecated)]
-pub use crate::compat::{objects, objects_of};
 use crate::embedded::{PerVersion, slot};
 
 static TABLES: PerVersion<&str> = crate::include_tables!("../data", "boot.txt");
@@ -44,21 +42,5 @@ mod tests {
                 assert!(object["metadata"].get("uid").is_none());
             }
         }
-    }
-
-    #[test]
-    #[allow(deprecated)]
-    fn objects_of_filters_by_api_version_and_kind() {
-        let names = |version, kind| -> Vec<String> {
-            objects_of(version, kind)
-                .map(|of| of["metadata"]["name"].as_str().unwrap_or_default().to_owned())
-                .collect()
-        };
-        assert_eq!(
-            names("v1", "Namespace"),
-            ["default", "kube-node-lease", "kube-public", "kube-system"]
-        );
-        assert!(names("rbac.authorization.k8s.io/v1", "ClusterRole").contains(&"cluster-admin".to_owned()));
-        assert_eq!(names("v1", "ClusterRole").len(), 0);
     }
 }

@@ -42,12 +42,6 @@ pub struct Catalog {
     versions: BTreeMap<(Str, Str), GroupVersion>,
 }
 
-impl Default for Catalog {
-    fn default() -> Self {
-        Self::empty(KubernetesVersion::V1_34)
-    }
-}
-
 impl Catalog {
     pub(crate) fn empty(kubernetes: KubernetesVersion) -> Self {
         Self {

@@ -21,9 +21,6 @@ pub const VERSIONS: usize = KubernetesVersion::KNOWN.len();
 /// One value for each known version, at its [`slot`].
 pub type PerVersion<T> = [T; VERSIONS];
 
-#[deprecated(since = "0.3.0", note = "pass the cluster's version")]
-pub const IMPLIED: KubernetesVersion = KubernetesVersion::V1_34;
-
 /// Returns the position of a version in [`KubernetesVersion::KNOWN`], which lists every value of the type.
 #[inline]
 pub const fn slot(kubernetes: KubernetesVersion) -> usize {

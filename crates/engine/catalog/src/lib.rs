@@ -9,7 +9,6 @@
 
 pub mod boot;
 pub mod catalog;
-mod compat;
 pub mod declarations;
 pub mod discovery;
 #[doc(hidden)]
@@ -28,8 +27,6 @@ pub mod version;
 mod it;
 
 pub use catalog::{Catalog, Group, GroupVersion};
-#[allow(deprecated)]
-pub use compat::GroupKind;
 pub use engenho_features::KubernetesVersion;
 pub use resource::{GroupVersionKind, Resource, Subresource, Verb, VerbSet};
 pub use schema::{ListKind, MapKind, Node, PatchStrategy, Schema, SchemaType};

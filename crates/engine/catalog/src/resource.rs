@@ -8,9 +8,6 @@ use engenho_apimachinery::storage_key;
 use crate::Str;
 use crate::schema::{Dialect, Node, Schema, SchemaType, definitions};
 
-#[allow(deprecated)]
-pub use crate::compat::GroupKind;
-
 /// An API verb, in discovery order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]

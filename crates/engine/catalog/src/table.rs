@@ -3,8 +3,6 @@
 use engenho_features::KubernetesVersion;
 
 use crate::Str;
-#[allow(deprecated)]
-pub use crate::compat::{columns, fields};
 use crate::embedded::{PerVersion, slot};
 
 static TABLES: PerVersion<&str> = crate::include_tables!("../data", "columns.txt");

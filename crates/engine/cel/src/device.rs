@@ -180,7 +180,7 @@ impl Selector {
     ///
     /// # Errors
     /// Fails if the expression does not compile or its result cannot be a bool.
-    pub fn compile_with(expression: &str, features: Features) -> Result<Self, SelectorError> {
+    pub fn compile(expression: &str, features: Features) -> Result<Self, SelectorError> {
         let environment = environment(features.enabled(Feature::DRAConsumableCapacity));
         Self::checked(compile_new(expression, &environment.with_features(features)))
     }
@@ -188,7 +188,7 @@ impl Selector {
     /// Compiles a stored expression, accepting everything that earlier releases accepted.
     ///
     /// # Errors
-    /// As [`Selector::compile_with`].
+    /// As [`Selector::compile`].
     pub fn compile_stored(expression: &str) -> Result<Self, SelectorError> {
         Self::checked(compile(expression, &STORED_ENVIRONMENT))
     }
@@ -270,7 +270,7 @@ mod tests {
     }
 
     fn matches(expression: &str, device: &Device) -> Result<bool, String> {
-        let result = Selector::compile_with(expression, Features::V1_34).and_then(|selector| selector.matches(device));
+        let result = Selector::compile(expression, Features::V1_34).and_then(|selector| selector.matches(device));
         result.map_err(|why| why.to_string())
     }
 
@@ -290,12 +290,7 @@ mod tests {
             "device.attributes['dra.example.com'].?slot.orValue(3) == 3",
         ] {
             assert_eq!(matches(expression, &gpu()), Ok(true), "{expression}");
-            assert!(
-                Selector::compile_with(expression, Features::V1_34)
-                    .unwrap()
-                    .estimated_cost()
-                    < 200
-            );
+            assert!(Selector::compile(expression, Features::V1_34).unwrap().estimated_cost() < 200);
         }
         assert_eq!(matches("device.attributes[device.driver].cores < 2", &gpu()), Ok(false));
     }
@@ -303,7 +298,7 @@ mod tests {
     #[test]
     fn stored_selectors_accept_more_than_new_ones() {
         let expression = "cel.bind(x, [2, 1], x.sort() == [1, 2])";
-        assert!(Selector::compile_with(expression, Features::V1_34).is_err());
+        assert!(Selector::compile(expression, Features::V1_34).is_err());
         assert!(Selector::compile_stored(expression).unwrap().matches(&gpu()).unwrap());
     }
 
@@ -332,11 +327,7 @@ mod tests {
 
     #[test]
     fn cost_is_estimated_and_limited() {
-        let cost = |expression: &str| {
-            Selector::compile_with(expression, Features::V1_34)
-                .unwrap()
-                .estimated_cost()
-        };
+        let cost = |expression: &str| Selector::compile(expression, Features::V1_34).unwrap().estimated_cost();
         assert_eq!(cost("true"), 0);
         assert_eq!(cost("device.attributes['dra.example.com'].name"), 4);
         assert_eq!(cost("device.attributes['dra.example.com'].name.contains('x')"), 11);
@@ -354,9 +345,9 @@ mod tests {
             "device.allowMultipleAllocations",
             "[device.driver, 'e'].sort()[0] == 'd'",
         ] {
-            assert!(Selector::compile_with(expression, Features::V1_34).is_err());
+            assert!(Selector::compile(expression, Features::V1_34).is_err());
             assert!(Selector::compile_stored(expression).is_ok());
-            let selector = Selector::compile_with(expression, features).unwrap();
+            let selector = Selector::compile(expression, features).unwrap();
             assert_eq!(selector.matches(&shared), Ok(true));
             assert_eq!(selector.matches(&gpu()), Ok(false));
         }

@@ -30,7 +30,7 @@ impl Dialect {
 }
 
 /// Declared variables and their types.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Environment {
     pub(crate) variables: BTreeMap<String, Type>,
     /// Types of the policy's composited variables, which are the fields of `variables`.
@@ -40,6 +40,19 @@ pub struct Environment {
     /// Enables `Object`, `JSONPatch` and `jsonpatch.escapeKey`.
     pub(crate) patch_types: bool,
     features: Features,
+}
+
+impl Default for Environment {
+    /// Has the libraries that every served version has.
+    fn default() -> Self {
+        Self {
+            variables: BTreeMap::new(),
+            composed: None,
+            bind_macro: false,
+            patch_types: false,
+            features: Features::for_version(KubernetesVersion::KNOWN[0]),
+        }
+    }
 }
 
 impl Environment {
@@ -106,7 +119,7 @@ impl Environment {
         self.with_composed()
     }
 
-    /// Sets the cluster's version, which decides the libraries that new expressions may use. The default is 1.34.
+    /// Sets the cluster's version, which decides the libraries that new expressions may use. The default is the oldest.
     #[must_use]
     pub fn with_features(mut self, features: Features) -> Self {
         self.features = features;

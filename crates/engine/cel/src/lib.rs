@@ -10,7 +10,6 @@
 mod authorizer;
 mod bindings;
 mod check;
-mod compat;
 mod convert;
 mod declarations;
 pub mod device;
@@ -51,8 +50,6 @@ mod tests;
 
 pub use authorizer::{Attributes, Authorizer, Decision, GroupCheck, Identity, PathCheck, ResourceCheck, Target};
 pub use bindings::Bindings;
-#[allow(deprecated)]
-pub use compat::Question;
 pub use environment::Environment;
 pub use error::{CompileError, EvalError, Issue};
 pub use estimate::{max_cardinality, max_elements, min_serialized_bytes};

@@ -24,7 +24,6 @@ pub enum PatchType {
 
 /// The reason why a value is not a patch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MutationError {
     /// An initialiser is not named after the field that it is assigned to.
     #[error(

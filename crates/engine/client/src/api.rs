@@ -20,7 +20,6 @@ const STATUS: Option<&str> = Some("status");
 
 /// A change to an object.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum Patch<'a> {
     /// A JSON merge patch (RFC 7396).
     Merge(&'a Value),

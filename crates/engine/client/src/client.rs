@@ -28,7 +28,6 @@ const FAILURE_BYTES_MAX: usize = 16 << 20;
 
 /// A request body, by content type.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Payload {
     /// An object.
     Json(String),

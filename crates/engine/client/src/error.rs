@@ -11,7 +11,6 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A failed request or watch.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The API server refused the request.
     #[error("ApiError: {0}")]
@@ -77,7 +76,6 @@ impl Error {
 
 /// The API server's reason for a refusal.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Status {
     /// HTTP status.
     pub code: u16,

@@ -13,7 +13,6 @@ const NAMESPACES: &str = "io.engenho.carried.namespaces";
 
 /// The history of an image in another runtime's store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Carried {
     /// The image's name.
     pub name: Reference,

@@ -41,7 +41,6 @@
 mod audience;
 mod blocking;
 mod carried;
-mod compat;
 mod digest;
 mod download;
 mod error;
@@ -79,8 +78,6 @@ mod window;
 mod it;
 
 pub use carried::Carried;
-#[allow(deprecated)]
-pub use compat::{CollectPolicy, Collected, NoDigest, NoReference};
 pub use digest::{Digest, Hasher, InvalidDigest};
 pub use error::ContentError;
 pub use gc::{GcPolicy, GcResult, Usage};

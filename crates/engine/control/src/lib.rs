@@ -4,7 +4,6 @@
 //! machine rejects writes that are still in flight when leadership ends. The informer cache, work queues and clients
 //! are in `controller-runtime/`. Most controllers are in sibling crates, grouped by subject.
 
-mod compat;
 mod controllers;
 mod scheduler;
 
@@ -12,8 +11,6 @@ mod scheduler;
 #[path = "../tests/it/main.rs"]
 mod it;
 
-#[allow(deprecated)]
-pub use compat::{AgentHealth, NodeFacts, SchedulerFigures, frame};
 pub use controllers::{ControllerSet, Controllers, Extension, FakeNodes, Settings, StandaloneControllers};
 pub use engenho_controller_runtime as runtime;
 pub use engenho_controller_runtime::{

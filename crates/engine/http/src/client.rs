@@ -24,7 +24,6 @@ const UPLOAD_PIECE_BYTES: usize = 16 << 10;
 
 /// Settings of a [`Client`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The server certificates to accept.
     pub trust: Trust,

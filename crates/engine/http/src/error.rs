@@ -6,7 +6,6 @@ const URL_REMEDY: &str = "use http:// or https://, not SOCKS, and percent-encode
 
 /// Failure to set up a client, or of a request. It never includes a URL, which can hold credentials.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     #[error("failed to read {}: {cause}", path.display())]
     Read { path: PathBuf, cause: std::io::Error },
@@ -49,7 +48,6 @@ pub enum Error {
 
 /// The reason why a proxy did not pass a request on.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProxyFailure {
     #[error("it requires a valid user name and password (407)")]
     Credentials,
@@ -190,7 +188,6 @@ impl TlsFailure {
 
 /// The settings with which a user mends TLS failures. Each completes a sentence that begins with "set".
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Remedies {
     /// The setting for a CA.
     pub ca: &'static str,

@@ -22,7 +22,6 @@ const BUNDLE_CERTIFICATES_MAX: usize = 1_000;
 /// A certificate that the user gave is accepted as a CA, and as the server's own. One in the host's trust store is
 /// accepted only as a CA.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum Trust {
     /// The host's trust store, which is read anew for each client, and these certificates. Both may be empty, so that
     /// a host without CAs can use plain HTTP.

@@ -4,7 +4,6 @@
 //! `controls.yaml` lists the controls. `checks` decides the automated ones, and `objects` collects evidence for them.
 
 mod checks;
-mod compat;
 mod facts;
 mod objects;
 mod oscal;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use engenho_apimachinery::json::{items, text, texts};
 use engenho_apimachinery::storage_key;
 use engenho_features::KubernetesVersion;
-use engenho_podsecurity::{Level, LevelVersion, Version, evaluate_at};
+use engenho_podsecurity::{Level, LevelVersion, Version, evaluate};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -133,7 +133,7 @@ impl Findings {
             (Topic::BelowRestricted, Level::Restricted),
         ] {
             let version = Version::Latest;
-            let violations = evaluate_at(cluster, LevelVersion { level, version }, metadata, spec);
+            let violations = evaluate(cluster, LevelVersion { level, version }, metadata, spec);
             if !violations.is_empty() {
                 self.note(topic, format!("{pod}: {}", violations.reasons()));
             }

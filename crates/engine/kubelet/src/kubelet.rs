@@ -91,11 +91,7 @@ impl Kubelet {
     ///
     /// # Errors
     /// A failure that retrying does not fix, such as an unusable directory.
-    pub fn start(setup: impl Into<KubeletSetup>) -> Result<Self, KubeletError> {
-        Self::launch(setup.into())
-    }
-
-    fn launch(mut options: KubeletSetup) -> Result<Self, KubeletError> {
+    pub fn start(mut options: KubeletSetup) -> Result<Self, KubeletError> {
         options.tuning.drop_disabled(options.settings.features);
         options.settings.cpu_period_us = options.tuning.cpu_period_us.or(options.settings.cpu_period_us);
         let (tasks, stop) = (TaskTracker::new(), options.stop.clone());

@@ -32,7 +32,6 @@ mod blocking;
 mod cgroups;
 mod checkpoint;
 mod clock;
-mod compat;
 mod config;
 mod devices;
 mod disk;
@@ -80,10 +79,6 @@ mod volume_store;
 mod it;
 
 pub use cgroups::stop_slice;
-#[allow(deprecated)]
-pub use compat::{
-    Agent, AgentError, AgentHandle, AgentOptions, KubeletOptions, Least, Marks, NodeFacts, Rotation, Soft,
-};
 pub use config::{ConfigError, KubeletConfig};
 pub use devices::DeviceCount;
 pub use disk_state::DiskCharges;

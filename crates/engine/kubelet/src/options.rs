@@ -21,7 +21,6 @@ use crate::shutdown::ShutdownGrace;
 use crate::volume_store::VolumeStore;
 
 /// Options for [`Kubelet::start`](crate::Kubelet::start).
-#[non_exhaustive]
 pub struct KubeletSetup {
     /// API client, authenticated as `system:node:NAME`.
     pub client: Client,

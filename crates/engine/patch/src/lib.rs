@@ -21,7 +21,6 @@
 //!
 //! Schemas of both built-in kinds and CRDs are accessed through [`schema::SchemaNode`].
 
-mod compat;
 pub mod converter;
 pub mod decode;
 pub mod defaults;
@@ -45,8 +44,6 @@ pub mod typecheck;
 #[path = "../tests/it/main.rs"]
 mod it;
 
-#[allow(deprecated)]
-pub use compat::restore;
 pub use decode::{DecodeError, Decoded};
 pub use error::PatchError;
 pub use managed::{Applied, ApplyError, FieldManager, FieldSet};

@@ -8,7 +8,6 @@ use std::fmt::{self, Write as _};
 /// The identity and labels of an object, for code that decodes only a part of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Metadata {
     pub name: String,
     /// Empty for a cluster-scoped object.
@@ -348,30 +347,9 @@ pub fn set_name(object: &mut Value, name: &str) {
     set(object, "name", name.into());
 }
 
-/// Sets `metadata.namespace`.
-pub fn set_namespace(object: &mut Value, namespace: &str) {
-    set(object, "namespace", namespace.into());
-}
-
 /// Sets `metadata.uid`.
 pub fn set_uid(object: &mut Value, uid: &str) {
     set(object, "uid", uid.into());
-}
-
-/// Sets `metadata.resourceVersion`.
-pub fn set_resource_version(object: &mut Value, version: &str) {
-    set(object, "resourceVersion", version.into());
-}
-
-/// Sets `metadata.creationTimestamp` (RFC 3339, whole seconds).
-pub fn set_creation_timestamp(object: &mut Value, time: &str) {
-    set(object, "creationTimestamp", time.into());
-}
-
-/// Sets `metadata.deletionTimestamp` and `metadata.deletionGracePeriodSeconds`.
-pub fn set_deletion(object: &mut Value, time: &str, grace_period_seconds: i64) {
-    set(object, "deletionTimestamp", time.into());
-    set(object, "deletionGracePeriodSeconds", grace_period_seconds.into());
 }
 
 /// Sets `metadata.generation`.

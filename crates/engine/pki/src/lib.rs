@@ -7,7 +7,6 @@
 
 mod bundle;
 pub mod ca;
-mod compat;
 pub mod csr;
 pub mod der;
 pub mod encryption;
@@ -22,8 +21,6 @@ mod trust;
 
 pub use bundle::BundleVerifier;
 pub use ca::{CLOCK_MIN_MS, CaError, ClusterCa};
-#[allow(deprecated)]
-pub use compat::{AnyServer, SealerError, SealingKey, SealingKeys, SecretSealer, private, request, sealer};
 pub use csr::{CertificateRequest, RequestPolicy, SignedCertificate, Usage};
 pub use encryption::{CipherError, EncryptionKey, EncryptionKeys, KeysError, SecretEncryptor};
 pub use insecure::InsecureVerifier;

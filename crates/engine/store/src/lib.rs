@@ -8,7 +8,6 @@
 mod client;
 mod command;
 mod compaction;
-mod compat;
 mod history;
 mod lease;
 mod left_right;
@@ -32,8 +31,6 @@ pub use command::{
     Compare, CompareResult, CompareTarget, DecodeError, NestedTxn, Op, StoreCommand, Txn, splice_revision,
 };
 pub use compaction::{COMPACTION_WINDOW, RevisionSample, RevisionSamples, plan_compaction};
-#[allow(deprecated)]
-pub use compat::{ANSWER_BYTES_MAX, Previous, Settled};
 pub use history::HistoryCloser;
 pub use lease::{LeaseClock, LeaseInfo};
 pub use model::{Event, EventKind, KeyRange, KeyValue, PreviousVersion, RangeRequest, RangeResponse};

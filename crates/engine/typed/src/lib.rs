@@ -19,7 +19,6 @@ mod kinds;
 mod partial;
 mod pod_codec;
 mod repair;
-pub mod response;
 mod scan;
 #[cfg(feature = "testing")]
 pub mod testing;

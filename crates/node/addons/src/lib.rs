@@ -2,7 +2,6 @@
 //! replicas, applied by the leader, and pruned some time after they are removed.
 
 mod apply;
-mod compat;
 mod folder;
 pub mod manifest;
 mod objects;
@@ -30,8 +29,6 @@ use k8s_openapi::api::core::v1::Secret;
 use revoada::Member;
 use tokio::time::Instant;
 
-#[allow(deprecated)]
-pub use self::compat::run;
 use self::folder::{Folder, Listing};
 use self::prune::{Now, Pruner};
 use self::sync::Syncer;

@@ -76,7 +76,7 @@ impl Attestation {
         let (context, member) = (manager.context().clone(), self.member.clone());
         let client = context.privileged_client("revoada").client().clone();
         let ((heights, height), mut views) = (watch::channel(0), member.watch_membership_view());
-        manager.add_named_task("chain height watch", |stop| async move {
+        manager.add_task("chain height watch", |stop| async move {
             while let Some(Ok(())) = stop.run_until_cancelled(views.changed()).await {
                 let now = views.borrow().chain().height();
                 heights.send_if_modified(|height| std::mem::replace(height, now) != now);

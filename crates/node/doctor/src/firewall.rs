@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use engenho_admin::{SOCKET_NAME, ShortPath};
-use engenho_engine::network::{self, Options};
+use engenho_cni::{self as network, Options};
 use engenho_host::addresses;
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
 use engenho_pods::OpenPorts;

@@ -6,11 +6,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use engenho_engine::cri::{Client, Runtime as _, RuntimeError};
-use engenho_engine::network::{Encryption, ExternalCni, Options};
-use engenho_engine::{network, proxy, runtime};
+use engenho_cni as network;
+use engenho_cni::{Encryption, ExternalCni, Options};
+use engenho_cri::{Client, Runtime as _, RuntimeError};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
+use engenho_proxy as proxy;
+use engenho_runtime as runtime;
 
 use super::{Check, CheckOptions, Level, firewall};
 

@@ -20,7 +20,7 @@ const MEMORY_FAIL_BYTES: u64 = 128 << 20;
 /// Maximum clock skew that certificates and tickets tolerate.
 const SKEW_MS_MAX: u64 = 5 * 60 * 1000;
 /// Earliest plausible time: 2025-01-01.
-const CLOCK_MIN_S: u64 = engenho_engine::pki::CLOCK_MIN_MS / 1000;
+const CLOCK_MIN_S: u64 = engenho_pki::CLOCK_MIN_MS / 1000;
 
 /// Runs the host checks.
 pub fn checks(default_name: &str) -> Vec<Check> {

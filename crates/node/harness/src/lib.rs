@@ -8,7 +8,6 @@
 
 mod api;
 mod cluster;
-mod compat;
 pub mod etcd;
 pub mod images;
 mod kubectl;
@@ -36,6 +35,3 @@ pub use samples::Samples;
 pub use status::{MemberRow, StatusReport};
 pub use testbed::{Direction, Host, NetNamespace, NetnsTestbed, Uplink};
 pub use wait::{POLL_INTERVAL, eventually, eventually_every, scaled};
-
-#[allow(deprecated)]
-pub use compat::{Ground, Record, Space, Watching};

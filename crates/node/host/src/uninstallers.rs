@@ -235,7 +235,6 @@ fn guard_state(result: io::Result<bool>) -> String {
 
 /// The directories of a member that an uninstaller must not reach.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct MemberData {
     /// The kubelet's directory, if the member has pods.
     pub kubelet: Option<PathBuf>,

@@ -38,7 +38,7 @@ impl Destination {
     ) -> LocalBoxFuture<'_, anyhow::Result<Self>> {
         Box::pin(async move {
             let api = kube::Client::try_from(context.load().await?)?;
-            let client = Client::new(api.clone());
+            let client = Client::new(api.clone().into());
             let facts = client.facts().await.map_err(failure)?;
             let node = local
                 .filter(|local| local.cluster == facts.cluster)

@@ -40,7 +40,6 @@ struct Rules {
 
 /// The result of a pass, in numbers of objects.
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Copied {
     /// The number of the pass, from 1.
     pub number: u64,

@@ -38,7 +38,6 @@ const CONCURRENT_PROBES: usize = 16;
 
 /// The answers of one URL before the change and now. An answer is an HTTP status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Answer {
     site: Site,
     scheme: String,

@@ -4,6 +4,3 @@ pub use engenho_announce::{
     ContractReport, KubeletReport, NodeAnnouncement, OwnAddresses, POD_ENCRYPTION_LEVEL, PodKey, StaticPodReferences,
     TrafficReport,
 };
-
-#[allow(deprecated)]
-pub use crate::compat::{AgentReport, Extra, Own};

@@ -55,9 +55,6 @@ use super::proxy_certificates::ProxyCertificates;
 use super::settings::{ClusterSettings, minor_version};
 use super::{etcd, kubernetes};
 
-#[allow(deprecated)]
-pub use crate::compat::{Coding, Gate, Local, Node, Shared};
-
 /// Timeout for the response headers of a forwarded request. It is longer than the request timeout, which includes
 /// webhook calls. Gossip detects a dead peer sooner.
 const RESPONSE_HEADER_TIMEOUT: Duration = Duration::from_secs(65);
@@ -161,7 +158,7 @@ pub struct LocalApi {
     /// The running controllers, while this member is the leader.
     controllers: RwLock<Option<Controllers>>,
     /// The features of the latest API server.
-    pub(super) features: watch::Sender<Features>,
+    pub(super) features: watch::Sender<Option<Features>>,
     /// See [`Self::hold_until`].
     released: OnceLock<CancellationToken>,
 }
@@ -372,7 +369,7 @@ async fn open(
         return Ok(());
     }
     let mut slot = local.server.write();
-    local.features.send_replace(cluster.features);
+    local.features.send_replace(Some(cluster.features));
     if let Some(servers) = slot.as_mut().filter(|servers| Arc::ptr_eq(&servers.store, &store)) {
         // Requests in flight finish on the old server. Watches end, and resume on the new one.
         std::mem::replace(&mut servers.api, server).drain();

@@ -22,9 +22,6 @@ use tower::ServiceExt;
 use super::announce::NodeAnnouncement;
 use super::api::{LocalApi, MeshApi};
 
-#[allow(deprecated)]
-pub use crate::compat::Entrance;
-
 const MOVE_DEADLINE: Duration = Duration::from_secs(5);
 /// Time for which a connection waits for the service of this member's own replica.
 const STARTUP_DEADLINE: Duration = Duration::from_secs(10);

@@ -49,7 +49,7 @@ pub async fn run(
     local: Arc<LocalApi>,
     stores: Arc<Stores>,
     key_store: Arc<KeyStore>,
-    mut settings: Settings,
+    settings: Settings,
     held: Option<Extension>,
     dead_machines: watch::Receiver<BTreeSet<MemberId>>,
     stop: CancellationToken,
@@ -71,7 +71,7 @@ pub async fn run(
             && (held.is_none() || matches!(stop.run_until_cancelled(api.storage().linearize()).await, Some(Ok(()))))
         {
             let is_held = hold::is_held(&api);
-            settings.features = api.options().features;
+            let served_features = Some(api.options().features);
             let mut features = local.features.subscribe();
             let ending = stop.child_token();
             let tasks = TaskTracker::new();
@@ -114,7 +114,7 @@ pub async fn run(
                 // Restart the controllers with the new trust bundles.
                 _ = keys.changed() => {}
                 // Restart them on the API server of a new Kubernetes version.
-                _ = features.wait_for(|now| *now != settings.features) => {}
+                _ = features.wait_for(|now| *now != served_features) => {}
                 _ = ending.run_until_cancelled(hold_changed) => {}
             }
             local.set_controllers(None);

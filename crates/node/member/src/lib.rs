@@ -8,7 +8,6 @@ pub mod announce;
 pub mod api;
 pub mod certificates;
 pub mod clock;
-mod compat;
 pub mod etcd;
 mod hold;
 mod host_probes;
@@ -35,9 +34,6 @@ use tokio_util::sync::CancellationToken;
 
 use self::api::{LocalApi, NodeServices, Stores};
 use self::keys::KeyStore;
-
-#[allow(deprecated)]
-pub use self::compat::material;
 
 /// The Kubernetes version of a new cluster. [`settings::ClusterSettings`] has that of a running one.
 pub const KUBERNETES_VERSION: &str = KubernetesVersion::DEFAULT.release();

@@ -1,6 +1,5 @@
 //! The operating system's clock and randomness.
 
-use anyhow::Result;
 use revoada_core::env::{Clock, Entropy};
 
 /// The system's wall clock.
@@ -17,13 +16,6 @@ impl Clock for OsClock {
 /// The system's random bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsEntropy;
-
-impl OsEntropy {
-    /// Fills `out` with random bytes, or returns an error if the system's random source fails.
-    pub fn fill_checked(&self, out: &mut [u8]) -> Result<()> {
-        getrandom::fill(out).map_err(|error| anyhow::anyhow!("failed to read the system's random source: {error}"))
-    }
-}
 
 impl Entropy for OsEntropy {
     fn fill(&self, out: &mut [u8]) {

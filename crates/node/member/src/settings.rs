@@ -64,7 +64,6 @@ pub(crate) fn is_from_creation(first: Option<&ApplicationConfig>) -> bool {
 
 /// The settings of a cluster. The default is that of a cluster that records none.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterSettings {
     /// The version, with `gates` applied.
     pub features: Features,

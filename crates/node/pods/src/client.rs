@@ -4,8 +4,8 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use engenho_apiserver::{Identity, body, send_as};
 use engenho_client::Client;
-use engenho_engine::apiserver::{Identity, body, send_as};
 use engenho_images::watch_encoding;
 use http::{HeaderValue, Request, header};
 use hyper::body::Bytes;
@@ -67,7 +67,7 @@ pub fn node(name: &str) -> Identity {
 /// `system:masters` until the format level guarantees that the leader has created its read-only role.
 pub fn network(member: &revoada::Member) -> Identity {
     Identity {
-        user: engenho_engine::apiserver::roles::NETWORK.into(),
+        user: engenho_apiserver::roles::NETWORK.into(),
         groups: Vec::from_iter((!member.records_access()).then(|| "system:masters".into())),
         ..Identity::default()
     }

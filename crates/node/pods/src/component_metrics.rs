@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_client::{Client, Watch, WatchEvent};
-use engenho_engine::control::Component;
-use engenho_engine::kubelet::{MetricsSource, Server};
+use engenho_control::Component;
+use engenho_kubelet::{MetricsSource, Server};
 use engenho_member::tls;
 use foundation::task;
 use k8s_openapi::api::core::v1::Service;

@@ -15,8 +15,8 @@ const TYPE: &str = "HostProblem";
 /// Returns the problems that are checked only once, because only a reboot fixes them.
 pub fn lasting_problems(runtime: &Runtime) -> Vec<String> {
     match runtime {
-        Runtime::Embedded => engenho_engine::runtime::missing_controllers(),
-        Runtime::Cri(_) => engenho_engine::runtime::missing_controllers_for_cri(),
+        Runtime::Embedded => engenho_runtime::missing_controllers(),
+        Runtime::Cri(_) => engenho_runtime::missing_controllers_for_cri(),
         Runtime::None => Vec::new(),
     }
 }

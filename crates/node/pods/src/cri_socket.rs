@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
-use engenho_engine::content::{Images, ImagesOptions, read_registries};
-use engenho_engine::network::Network;
-use engenho_engine::runtime::{Embedded, EmbeddedOptions, NetworkError, PodNetwork, SandboxNetwork};
+use engenho_cni::Network;
+use engenho_content::{Images, ImagesOptions, read_registries};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
+use engenho_runtime::{Embedded, EmbeddedOptions, NetworkError, PodNetwork, SandboxNetwork};
 use engenho_streaming::CriServer;
 use foundation::input;
 use foundation::task;

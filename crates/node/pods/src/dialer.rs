@@ -3,12 +3,12 @@
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use engenho_engine::apiserver::outbound::{Destination, Https, Outbound, OutboundError};
-use engenho_engine::apiserver::{Body, body};
-use engenho_engine::peers::Recipients;
+use engenho_apiserver::outbound::{Destination, Https, Outbound, OutboundError};
+use engenho_apiserver::{Body, body};
 use engenho_images::watch_encoding;
 use engenho_member::api::{NodeServices, ResponseEncoder, session};
 use engenho_member::passthrough::Terminator;
+use engenho_peers::Recipients;
 use foundation::task;
 use http::{HeaderValue, Request, Response, header};
 use revoada::Member;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_client::Client;
-use engenho_engine::dns::{Dns, DnsSetup, StandIn};
+use engenho_dns::{Dns, DnsSetup, StandIn};
 use engenho_member::settings::DEFAULT_DOMAIN;
 use foundation::helper::Starts;
 use foundation::task;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use ed25519_dalek::{SigningKey, VerifyingKey};
-use engenho_engine::network::{EncryptedPeer, EncryptionMode, Keyring, Network, Peer};
+use engenho_cni::{EncryptedPeer, EncryptionMode, Keyring, Network, Peer};
 use engenho_member::announce::{NodeAnnouncement, POD_ENCRYPTION_LEVEL, PodKey};
 use revoada_core::MemberId;
 use revoada_core::key::{self, SecretKey};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use engenho_engine::network::{CNI_CHAINED, CniInstall, ExternalCni, Options};
+use engenho_cni::{CNI_CHAINED, CniInstall, ExternalCni, Options};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use foundation::file;

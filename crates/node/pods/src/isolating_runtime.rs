@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_engine::cri::{Client, Duplex, Events, InfoSubject, Runtime, RuntimeError, Session, v1};
-use engenho_engine::network::AddressClaims;
-use engenho_engine::podspec::CONFIG_SOURCE;
-use engenho_engine::proxy::Proxy;
+use engenho_cni::AddressClaims;
+use engenho_cri::{Client, Duplex, Events, InfoSubject, Runtime, RuntimeError, Session, v1};
+use engenho_podspec::CONFIG_SOURCE;
+use engenho_proxy::Proxy;
 
 use crate::claims::Claims;
 use crate::network;

@@ -6,7 +6,6 @@
 mod api_wait;
 mod claims;
 mod client;
-mod compat;
 mod component_metrics;
 mod condition;
 mod config;
@@ -38,22 +37,22 @@ mod volume_agent;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_engine::dns::Dns;
-use engenho_engine::kubelet::{Kubelet, KubeletConfig, KubeletHandle};
-use engenho_engine::network::Network;
-use engenho_engine::proxy::Proxy;
-use engenho_engine::runtime::Embedded;
+use engenho_cni::Network;
+use engenho_dns::Dns;
 use engenho_host::announcer::Announcer;
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use engenho_host::warnings::Warnings;
 use engenho_images::ImageService;
+use engenho_kubelet::{Kubelet, KubeletConfig, KubeletHandle};
 use engenho_member::announce::KubeletReport;
 use engenho_member::api::ApiRouter;
 use engenho_member::certificates::Certificates;
 use engenho_member::keys::ClusterInfo;
 use engenho_member::kubernetes;
 use engenho_member::revocation::ChainRevocations;
+use engenho_proxy::Proxy;
+use engenho_runtime::Embedded;
 use futures_util::future::BoxFuture;
 use revoada::Member;
 use rustls::server::ResolvesServerCert;
@@ -61,8 +60,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use self::client::clients;
-#[allow(deprecated)]
-pub use self::compat::node_clients;
 pub use self::component_metrics::ComponentMetrics;
 pub use self::config::NetworkConfig;
 pub use self::dialer::EgressDialer;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use engenho_engine::network::{Encryption, MeshTunnel, Network};
-use engenho_engine::proxy::Proxy;
+use engenho_cni::{Encryption, MeshTunnel, Network};
 use engenho_host::addresses;
 use engenho_host::reach::Reach;
 use engenho_host::udp_proxy::{UdpProxy, WIREGUARD_CHANNEL};
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::ports::api_address;
+use engenho_proxy::Proxy;
 use revoada_core::MemberId;
 use revoada_mesh::LinkReport;
 use tokio::time::Instant;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use engenho_engine::network::{Attachment, Network, PortMapping, Protocol};
-use engenho_engine::podspec::CONFIG_SOURCE;
-use engenho_engine::proxy::{Proxy, Reserved};
-use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
+use engenho_cni::{Attachment, Network, PortMapping, Protocol};
+use engenho_podspec::CONFIG_SOURCE;
+use engenho_proxy::{Proxy, Reserved};
+use engenho_runtime::{self as runtime, NetworkError, PodNetwork, SandboxNetwork};
 use revoada::Member;
 use tokio::sync::watch;
 

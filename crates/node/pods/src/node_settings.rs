@@ -6,13 +6,13 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
-use engenho_engine::apimachinery::quantity::Quantity;
-use engenho_engine::apimachinery::quantity::amounts::Amounts;
-use engenho_engine::cri::v1::CgroupDriver;
-use engenho_engine::kubelet::Signal;
-use engenho_engine::pki::first_service_address;
-use engenho_engine::podspec::{CgroupVersion, NodeSettings, allocatable, parse_resolv_conf};
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
+use engenho_cri::v1::CgroupDriver;
+use engenho_kubelet::Signal;
 use engenho_member::settings::ClusterSettings;
+use engenho_pki::first_service_address;
+use engenho_podspec::{CgroupVersion, NodeSettings, allocatable, parse_resolv_conf};
 use foundation::input;
 
 use super::KubeletDeps;
@@ -135,7 +135,7 @@ fn thermal_counters() -> Vec<String> {
 }
 
 /// Returns the host's resolvers and search domains.
-pub fn host_dns() -> engenho_engine::cri::v1::DnsConfig {
+pub fn host_dns() -> engenho_cri::v1::DnsConfig {
     parse_resolv_conf(&resolvers())
 }
 

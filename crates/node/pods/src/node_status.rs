@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use engenho_client::Patch;
-use engenho_engine::apimachinery::quantity::Quantity;
-use engenho_engine::apimachinery::quantity::amounts::{self, Amounts};
-use engenho_engine::kubelet::{KubeletHandle, NodeStatusReport};
-use engenho_engine::podspec::{NodeSettings, allocatable_changes};
+use engenho_kubelet::{KubeletHandle, NodeStatusReport};
 use engenho_member::announce::{KubeletReport, StaticPodReferences};
+use engenho_podspec::{NodeSettings, allocatable_changes};
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use engenho_apimachinery::guest::HANDLER_LABEL;
 use engenho_apimachinery::storage_key;
-use engenho_engine::apimachinery::guest::HANDLER_LABEL;
-use engenho_engine::control::runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
-use engenho_engine::runtime::{guest, nvidia};
+use engenho_control::runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
 use engenho_host::runtime::Runtime;
+use engenho_runtime::{guest, nvidia};
 use serde_json::json;
 
 pub(crate) const PREFIX: &str = storage_key::RUNTIME_CLASSES;
@@ -24,15 +24,7 @@ pub fn labels(runtime: &Runtime) -> Vec<(String, String)> {
 }
 
 /// Creates the RuntimeClass of each handler that a member has. It never changes an existing one.
-pub struct Installer(pub ControllerContext);
-
-/// Returns the reconciler that does the work of [`Installer`].
-pub fn reconciler(context: ControllerContext) -> impl Reconciler {
-    ClassReconciler(context)
-}
-
-/// A separate type, because [`Installer`] implements `Controller`, which has items of the same names.
-pub(crate) struct ClassReconciler(pub(crate) ControllerContext);
+pub struct ClassReconciler(pub ControllerContext);
 
 impl Reconciler for ClassReconciler {
     const NAME: &'static str = "runtime-classes";

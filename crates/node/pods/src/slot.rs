@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use engenho_client::WatchGroup;
-use engenho_engine::cri::Runtime as PodRuntime;
-use engenho_engine::dns::Counters;
-use engenho_engine::kubelet::{KubeletHandle, Server};
-use engenho_engine::network::PodRoutes;
-use engenho_engine::proxy::{Avoided, Proxy, Reserved};
+use engenho_cni::PodRoutes;
+use engenho_cri::Runtime as PodRuntime;
+use engenho_dns::Counters;
+use engenho_kubelet::{KubeletHandle, Server};
+use engenho_proxy::{Avoided, Proxy, Reserved};
 use engenho_volume_agent::Agent;
 use ipnet::IpNet;
 use parking_lot::{Mutex, RwLock};
@@ -99,7 +99,7 @@ impl KubeletSlot {
     }
 
     /// Subscribes to the correction of EndpointSlices, which exists while the pods' readiness cannot be recorded.
-    pub fn slice_amendment(&self) -> watch::Receiver<engenho_engine::dns::SliceAmendment> {
+    pub fn slice_amendment(&self) -> watch::Receiver<engenho_dns::SliceAmendment> {
         self.no_quorum.amendment.subscribe()
     }
 

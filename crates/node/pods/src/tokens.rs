@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_engine::kubelet::KubeletHandle;
+use engenho_kubelet::KubeletHandle;
 use engenho_member::keys::ClusterInfo;
 use tokio::sync::watch;
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_engine::kubelet::{VolumeImage, VolumeStore};
-use engenho_engine::network::WIREGUARD_INTERFACE;
-use engenho_engine::volumes::local_path::Inventory;
+use engenho_cni::WIREGUARD_INTERFACE;
 use engenho_host::addresses;
+use engenho_kubelet::{VolumeImage, VolumeStore};
+use engenho_mounts::local_path::Inventory;
 use engenho_replica_store::Store;
 use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, FORMAT_LEVEL, Host, KubeletShare};
 use futures_util::future::BoxFuture;

@@ -98,7 +98,6 @@ pub struct ChainExportArgs {
 
 /// Parses a time. The result is the end of its second, because `chain log` prints whole seconds.
 fn time(text: &str) -> Result<u64, &'static str> {
-    let unix_ms =
-        engenho_engine::apimachinery::time::parse(text).ok_or("expected a time such as 2026-03-01T14:30:00Z")?;
+    let unix_ms = engenho_apimachinery::time::parse(text).ok_or("expected a time such as 2026-03-01T14:30:00Z")?;
     Ok(unix_ms / 1000 * 1000 + 999)
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use engenho_engine::features::{Features, GateOverrides, KubernetesVersion};
+use engenho_features::{Features, GateOverrides, KubernetesVersion};
 use engenho_member::settings::parse_version;
 
 use super::values;

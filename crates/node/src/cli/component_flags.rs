@@ -2,7 +2,7 @@
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgMatches, Args, ValueEnum};
-use engenho_engine::content::{InvalidReference, Reference};
+use engenho_content::{InvalidReference, Reference};
 
 use super::node_flags::CONTROL_PLANE;
 use super::{Component, EffectiveConfig};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use engenho_engine::apimachinery::quantity::Quantity;
-use engenho_engine::catalog::{Catalog, KubernetesVersion};
-use engenho_engine::content::{Registries, read_registries};
-use engenho_engine::etcd::EtcdOptions;
+use engenho_apimachinery::quantity::Quantity;
+use engenho_catalog::{Catalog, KubernetesVersion};
+use engenho_content::{Registries, read_registries};
+use engenho_etcd::EtcdOptions;
 use engenho_images::{ContentConfig, Sharing};
 use engenho_member::keys::Protection;
 
@@ -73,7 +73,7 @@ pub struct ImageFlags {
 
     /// Image to exclude from garbage collection; repeatable
     #[arg(long, value_name = "REF", value_delimiter = ',')]
-    pub pin_image: Vec<engenho_engine::content::Reference>,
+    pub pin_image: Vec<engenho_content::Reference>,
 }
 
 impl ImageFlags {

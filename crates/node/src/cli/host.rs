@@ -178,7 +178,7 @@ pub struct DevArgs {
     pub lb_pool: Vec<String>,
     /// Kubernetes version of a new cluster, such as 1.36 [default: see `engenho version`]
     #[arg(long, value_name = "VERSION", value_parser = engenho_member::settings::parse_version)]
-    pub kubernetes_version: Option<engenho_engine::features::KubernetesVersion>,
+    pub kubernetes_version: Option<engenho_features::KubernetesVersion>,
     #[command(flatten)]
     pub fake: FakeFlags,
     #[command(flatten)]

@@ -78,9 +78,6 @@ pub(crate) use volume_claims::ClaimTask;
 pub use volume_replicas::ReplicaCommand;
 pub(crate) use volume_task::VolumeTask;
 
-#[allow(deprecated)]
-pub use crate::compat::{Effective, Key, Stop};
-
 /// Global flags.
 #[derive(Debug, Clone, Args)]
 pub struct Common {
@@ -504,7 +501,7 @@ pub struct ImageImportArgs {
 
     /// Name to give the image, for a layout without one, such as that of `cosign save`
     #[arg(long, value_name = "REF")]
-    pub tag: Option<engenho_engine::content::Reference>,
+    pub tag: Option<engenho_content::Reference>,
     #[command(flatten)]
     pub output: OutputFlag,
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use engenho_apiconfig::authentication::AuthenticationFiles;
 use engenho_apiconfig::file::read_text;
-use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
-use engenho_engine::kubelet::{CredentialProvider, KubeletConfig};
+use engenho_control::{FakeNodes, SchedulerConfig, Settings};
 use engenho_host::failure::FailureKind;
 use engenho_host::runtime::Runtime;
+use engenho_kubelet::{CredentialProvider, KubeletConfig};
 use engenho_pods::{EncryptionSetting, NetworkConfig};
 use ipnet::IpNet;
 

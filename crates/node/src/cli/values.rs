@@ -7,8 +7,6 @@ use std::str::FromStr;
 use engenho_host::runtime::Runtime;
 use ipnet::IpNet;
 
-#[allow(deprecated)]
-pub use crate::compat::{Cidr, Wanted};
 use crate::run::config::Taint;
 
 /// `on` or `off`.
@@ -248,7 +246,7 @@ pub fn absolute_path(text: &str) -> Result<PathBuf, String> {
 /// Parses the value of `--cni`.
 pub(crate) fn cni(text: &str) -> Result<PathBuf, String> {
     match text {
-        engenho_engine::network::CNI_CHAINED => Ok(text.into()),
+        engenho_cni::CNI_CHAINED => Ok(text.into()),
         _ => absolute_path(text).map_err(|why| format!("{why} or `chained`")),
     }
 }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use engenho_engine::apiserver::audit_chain::Verifier;
+use engenho_apiserver::audit_chain::Verifier;
 use serde_json::{Value, json};
 
 use super::print_json;
@@ -113,7 +113,7 @@ fn verdict(verifier: &Verifier, broken: Option<&InvalidLine>) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use engenho_engine::apiserver::audit_chain::{Head, append};
+    use engenho_apiserver::audit_chain::{Head, append};
 
     use super::*;
 

@@ -10,8 +10,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use engenho_engine::volumes::Protected;
 use engenho_host::paths::Paths;
+use engenho_mounts::Protected;
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 
 use crate::output::clean;

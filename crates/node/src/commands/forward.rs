@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use engenho_admin::Target;
 use engenho_admin::remote::KubeContext;
-use engenho_engine::pki::Kubeconfig;
 use engenho_http::{Client, Identity, Options, Proxies, Trust, pem};
+use engenho_pki::Kubeconfig;
 use foundation::task;
 use futures_util::future::select_ok;
 use serde_json::Value;
@@ -173,7 +173,7 @@ async fn relay(client: TcpStream, mut current: watch::Receiver<Option<SocketAddr
     };
     let _ = client.set_nodelay(true).and(member.set_nodelay(true));
     tokio::select! {
-        () = engenho_engine::apiserver::outbound::relay::relay(client, member) => {}
+        () = engenho_apiserver::outbound::relay::relay(client, member) => {}
         _ = current.changed() => {}
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use engenho_admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
 use engenho_admin::{Client, ClientError, Target};
-use engenho_engine::content::Reference;
+use engenho_content::Reference;
 use serde_json::json;
 
 use super::image_stream::{self, Spool};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use engenho_engine::content::irreplaceable_images;
+use engenho_content::irreplaceable_images;
 use engenho_host::paths::Paths;
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use engenho_admin::api::KubeconfigRequest;
 use engenho_admin::{Client, Target};
-use engenho_engine::pki::{Kubeconfig, write_private};
+use engenho_pki::{Kubeconfig, write_private};
 use serde_json::json;
 
 use super::kubeconfig_file::Document;
@@ -182,7 +182,7 @@ fn merge(access: &Kubeconfig, path: &Path, user: Option<SudoUser>) -> Result<(),
 
 #[cfg(test)]
 mod tests {
-    use engenho_engine::pki::{ClientSubject, ClusterCa};
+    use engenho_pki::{ClientSubject, ClusterCa};
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use data_encoding::BASE64;
-use engenho_engine::pki::{IssuedCertificate, Kubeconfig};
+use engenho_pki::{IssuedCertificate, Kubeconfig};
 use serde_json::Value;
 
 /// A parsed kubeconfig.

@@ -177,8 +177,8 @@ fn version(args: &VersionArgs) -> Result<(), CommandError> {
     match args.output.output {
         Output::Json => {
             let mut version = json!(release);
-            version["runtimeHandlers"] = engenho_engine::runtime::guest::handlers().collect();
-            let served = engenho_engine::features::KubernetesVersion::SERVED.iter();
+            version["runtimeHandlers"] = engenho_runtime::guest::handlers().collect();
+            let served = engenho_features::KubernetesVersion::SERVED.iter();
             version["kubernetesVersions"] = served.map(ToString::to_string).collect();
             print_json(&version)
         }

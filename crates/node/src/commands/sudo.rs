@@ -229,7 +229,7 @@ mod tests {
             write(
                 Some(SudoUser { uid: 1234, gid: 1234 }),
                 &at(name),
-                move |path| Ok(engenho_engine::pki::write_private(path, text.as_bytes())?),
+                move |path| Ok(engenho_pki::write_private(path, text.as_bytes())?),
                 |pinned| Ok(pinned.read()? + text),
             )
         };

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use engenho_admin::Target;
 use engenho_admin::volumes::VolumeBackup;
-use engenho_engine::volumes::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, VolumeState};
 use engenho_host::failure::FailureKind;
 use engenho_host::paths::Paths;
+use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, VolumeState};
 use foundation::task::Thread;
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use engenho_admin::api::FullStatus;
 use engenho_admin::remote::KubeContext;
 use engenho_admin::volumes::{BackupVerification, VolumeBackup};
 use engenho_admin::{Client, Target};
-use engenho_engine::volumes::local_path::Inventory;
+use engenho_mounts::local_path::Inventory;
 use engenho_volume_backup::catalog::Backup;
 use engenho_volume_backup::lineage::Catalog;
 use engenho_volume_backup::restore::{Kept, Recovery, is_damage, later_record};

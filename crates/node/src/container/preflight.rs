@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use engenho_doctor::{Check, Level};
-use engenho_engine::runtime;
 use engenho_host::VERSION;
+use engenho_runtime as runtime;
 use foundation::input;
 use foundation::mountinfo::Mount;
 use rustix::fs::{Access, access};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use engenho_engine::features::KubernetesVersion;
+use engenho_features::KubernetesVersion;
 use engenho_member::settings::{served, served_versions};
 use foundation::{Wait, file, input};
 use rustix::fs::Access;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use engenho_engine::apiserver::outbound::{self, Call, Destination, Outbound};
-use engenho_engine::apiserver::{Body, ServeOptions, body, serve_stream};
+use engenho_apiserver::outbound::{self, Call, Destination, Outbound};
+use engenho_apiserver::{Body, ServeOptions, body, serve_stream};
 use foundation::{Wait, task};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use rustix::fs::Access;

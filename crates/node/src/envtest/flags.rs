@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use engenho_engine::apimachinery::duration;
+use engenho_apimachinery::duration;
 
 use crate::output::CommandError;
 

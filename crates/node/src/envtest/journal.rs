@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use engenho_engine::store::{Store, StoreClient};
+use engenho_store::{Store, StoreClient};
 use foundation::file::{self, Staged};
 use foundation::input::MIB;
 use parking_lot::Mutex;
@@ -215,7 +215,7 @@ impl Consensus for Journal {
 
 #[cfg(test)]
 mod tests {
-    use engenho_engine::store::{KeyRange, Op, RangeRequest, StoreOptions, Txn};
+    use engenho_store::{KeyRange, Op, RangeRequest, StoreOptions, Txn};
 
     use super::*;
 

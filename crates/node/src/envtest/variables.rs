@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engenho_engine::control::{ControllerSet, FakeNodes};
+use engenho_control::{ControllerSet, FakeNodes};
 
 use crate::output::CommandError;
 

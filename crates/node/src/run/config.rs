@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use engenho_apiconfig::authentication::AuthenticationFiles;
-use engenho_engine::kubelet::KubeletConfig;
 pub use engenho_host::runtime::Runtime;
 pub use engenho_images::{ContentConfig, Sharing};
+use engenho_kubelet::KubeletConfig;
 pub use engenho_pods::NetworkConfig;
 use revoada_core::ticket::Ticket;
 
@@ -105,7 +105,7 @@ pub struct RunConfig {
     /// Raft election timeout and lease reads.
     pub timing: revoada::Timing,
     /// Settings of the controllers.
-    pub control: engenho_engine::control::Settings,
+    pub control: engenho_control::Settings,
     /// Leaves `metrics.k8s.io` to metrics-server.
     pub without_metrics_api: bool,
     /// True with `--profile hardened`.
@@ -145,5 +145,5 @@ pub struct EtcdConfig {
     /// Serves the TCP address without TLS.
     pub insecure: bool,
     /// Options of the etcd service.
-    pub options: engenho_engine::etcd::EtcdOptions,
+    pub options: engenho_etcd::EtcdOptions,
 }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_engine::apiserver::Revocations;
-use engenho_engine::authz::identity_from_certificate;
+use engenho_apiserver::Revocations;
+use engenho_authz::identity_from_certificate;
 use engenho_host::listen;
 use engenho_member::etcd::EtcdProxy;
 use engenho_member::revocation::ChainRevocations;
@@ -54,7 +54,7 @@ pub async fn listen(
         move |(stream, _)| {
             local
                 .clone()
-                .serve(Box::new(engenho_engine::kubelet::grpc::Lenient::new(stream)))
+                .serve(Box::new(engenho_kubelet::grpc::Lenient::new(stream)))
         },
     );
     if let Some(tcp) = tcp {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use engenho_attest::Attestation;
-use engenho_engine::control::Component;
+use engenho_control::Component;
 use engenho_host::process_metrics;
 use engenho_images::ImageService;
 use engenho_member::api::{LocalApi, Stores};

@@ -28,9 +28,6 @@ pub(crate) use self::exit::Removed;
 pub use self::host::listens_at;
 pub use self::startup::run;
 
-#[allow(deprecated)]
-pub use crate::compat::{Ended, addresses, agent, content, data_dir, identity, kubeconfig};
-
 /// The commit that this binary was built from, or `unknown`.
 pub const COMMIT: &str = env!("ENGENHO_COMMIT");
 

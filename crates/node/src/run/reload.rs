@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use engenho_apiconfig::authentication::Authentication;
 use engenho_apiconfig::{admission, audit, authorization, file};
-use engenho_engine::apiserver::outbound::{Https, Outbound};
+use engenho_apiserver::outbound::{Https, Outbound};
 use engenho_host::warnings::Warnings;
 use engenho_images::ImageService;
 use tokio::signal::unix::Signal;
@@ -21,8 +21,6 @@ use super::components::{Context, Pods, ReloadableConfig};
 use super::config::{LiveConfig, Mode, RunConfig};
 use super::host::HostMonitor;
 use crate::cli::{self, Command, ConfigKey, EffectiveConfig, ParseError};
-#[allow(deprecated)]
-pub use crate::compat::Source;
 use crate::output::CommandError;
 use crate::settings::document::without_memory_paths;
 use crate::settings::overlay::{Loaded, Overlay};

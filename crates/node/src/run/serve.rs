@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use engenho_engine::peers::Socket;
+use engenho_peers::Socket;
 use revoada_mesh::QuicMesh;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;

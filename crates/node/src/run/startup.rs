@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use engenho_engine::peers::Socket;
 use engenho_host::address_book::read_book;
 use engenho_host::addresses::MemberAddresses;
 use engenho_host::announcer::Announcer;
@@ -22,6 +21,7 @@ use engenho_member::keys::KeyStore;
 use engenho_member::kubernetes;
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings, minor_version};
+use engenho_peers::Socket;
 use foundation::file;
 use revoada::quic::serve_joins;
 use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust, MembershipView};

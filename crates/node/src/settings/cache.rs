@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use engenho_engine::pki::{EncryptionKey, EncryptionKeys, SecretEncryptor};
 use engenho_keywrap::{DataKey, Envelope, Provider};
 use engenho_member::os::OsEntropy;
+use engenho_pki::{EncryptionKey, EncryptionKeys, SecretEncryptor};
 use foundation::{file, input};
 use revoada_core::ClusterId;
 use revoada_core::env::Entropy;

@@ -6,8 +6,8 @@ use std::process::{Output, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use engenho_engine::pki::{ClientSubject, ClusterCa, ServingNames};
 use engenho_harness::{ApiClient, eventually, free_port};
+use engenho_pki::{ClientSubject, ClusterCa, ServingNames};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};

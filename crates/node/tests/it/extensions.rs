@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use engenho_engine::apiserver::listener::server_config;
-use engenho_engine::apiserver::{Body, ServeOptions, body, serve_stream};
-use engenho_engine::pki::{ClusterCa, ServingCertificate, ServingNames};
+use engenho_apiserver::listener::server_config;
+use engenho_apiserver::{Body, ServeOptions, body, serve_stream};
 use engenho_harness::{Access, ApiClient, Cluster, eventually};
 use engenho_member::os::OsClock;
+use engenho_pki::{ClusterCa, ServingCertificate, ServingNames};
 use http::{Method, Request, Response, StatusCode};
 use revoada_core::env::Clock;
 use serde_json::{Value, json};

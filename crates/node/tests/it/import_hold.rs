@@ -10,7 +10,8 @@ use crate::support::{READY, SETTLED, binary, large};
 
 async fn client(member: &MemberProcess) -> Result<Client> {
     let (path, name) = (member.kubeconfig(), None);
-    Ok(Client::new(KubeContext { path, name }.load().await?.try_into()?))
+    let api = kube::Client::try_from(KubeContext { path, name }.load().await?)?;
+    Ok(Client::new(api.into()))
 }
 
 async fn pods(member: &MemberProcess) -> Result<usize> {

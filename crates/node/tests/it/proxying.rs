@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use engenho_engine::apiserver::{Body, ServeOptions, body, serve_stream};
+use engenho_apiserver::{Body, ServeOptions, body, serve_stream};
 use engenho_harness::{ApiClient, Cluster, eventually};
 use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;

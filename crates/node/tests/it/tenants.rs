@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use engenho_engine::apimachinery::json::{items, text};
+use engenho_apimachinery::json::{items, text};
 use engenho_harness::{ApiClient, Cluster, eventually};
 use http::{HeaderMap, HeaderValue};
 use serde_json::{Value, json};

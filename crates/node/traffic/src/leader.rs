@@ -31,10 +31,6 @@ pub struct Leader {
     stored: StoredSource,
 }
 
-// The released type had these auto traits, which newer private fields lack.
-impl std::panic::UnwindSafe for Leader {}
-impl std::panic::RefUnwindSafe for Leader {}
-
 impl Leader {
     /// Returns the source of routes for the time when no member leads.
     pub fn stored(&self) -> &StoredSource {
@@ -87,7 +83,7 @@ impl Leader {
                 contracts.set_contracts(&Default::default());
             }
             leader.feed.send_replace(Some(Arc::clone(&feed)));
-            manager.add_named_task("traffic host tracker", |stop| async move {
+            manager.add_task("traffic host tracker", |stop| async move {
                 stop.run_until_cancelled(hosts::follow(member, known, nodes)).await;
                 leader
                     .feed

@@ -7,7 +7,6 @@
 
 mod avoided;
 mod awaited;
-mod compat;
 mod delta_queue;
 mod follower;
 mod hosts;
@@ -30,8 +29,6 @@ pub use engenho_routing::{Pool, ServiceAddresses};
 pub use engenho_vip::{COMMAND as VIP_COMMAND, main as vip_main};
 
 pub use self::avoided::avoid_endpoints;
-#[allow(deprecated)]
-pub use self::compat::{KEEPER_COMMAND, RouteFigures, keeper_main};
 pub use self::follower::{FollowerDeps, follow};
 pub use self::leader::{Leader, METHOD_POLL, METHOD_REPORT};
 pub use self::stored::{METHOD_STORED, StoredSource};

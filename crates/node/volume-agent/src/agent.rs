@@ -54,7 +54,6 @@ pub trait Host: Send + Sync {
 }
 
 /// The agent's dependencies.
-#[non_exhaustive]
 pub struct AgentSetup {
     /// Name of the Node.
     pub node: String,
@@ -79,7 +78,7 @@ pub struct AgentSetup {
 impl AgentSetup {
     /// Returns a setup with the usual data path and port, whose warnings nobody reads.
     pub fn new(
-        client: impl Into<engenho_client::Client>,
+        client: engenho_client::Client,
         node: String,
         directories: Directories,
         kubelet_dir: PathBuf,
@@ -87,7 +86,7 @@ impl AgentSetup {
     ) -> Self {
         Self {
             node,
-            client: client.into(),
+            client,
             data_path: directories.client(),
             directories,
             port: crate::PORT,
@@ -155,8 +154,7 @@ pub struct VolumeMetrics {
 impl Agent {
     /// Creates an agent that serves nothing until it [runs](Self::run). Call it before the kubelet starts, because it
     /// removes a killed agent's socket.
-    pub fn new(setup: impl Into<AgentSetup>) -> Arc<Self> {
-        let options = setup.into();
+    pub fn new(options: AgentSetup) -> Arc<Self> {
         csi::remove_stale_socket(&options);
         let closing = closing::load(&options.directories.run);
         Arc::new(Self {

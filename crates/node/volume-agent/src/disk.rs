@@ -44,7 +44,6 @@ fn marker(directories: &Directories) -> Result<Option<Identity>, Error> {
 
 /// The absence of the disk that held the images.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct MissingDisk {
     /// The finding.
     pub problem: String,

@@ -25,7 +25,6 @@
 mod abandoned;
 mod agent;
 mod closing;
-mod compat;
 mod csi;
 mod directories;
 mod disk;
@@ -49,8 +48,6 @@ mod worker;
 
 pub use abandoned::hung_devices;
 pub use agent::{Agent, AgentSetup, Host, Metrics, VolumeMetrics};
-#[allow(deprecated)]
-pub use compat::Options;
 pub use directories::Directories;
 pub use disk::{MissingDisk, missing_disk};
 pub use engenho_datapath as datapath;

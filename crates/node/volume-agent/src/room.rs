@@ -4,7 +4,6 @@ use engenho_replica_store::Space;
 
 /// The kubelet's part of the disk of the volumes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KubeletShare {
     /// The free space below which the node has disk pressure.
     pub threshold_bytes: u64,

@@ -13,9 +13,6 @@ use bytes::Bytes;
 use crate::command::RequestId;
 use crate::id::MemberId;
 
-#[allow(deprecated)]
-pub use crate::compat::ApplicationImage;
-
 /// A boxed future, which keeps the traits object-safe and independent of any runtime.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 

@@ -45,7 +45,6 @@ pub struct JoinSecret {
 
 /// Error parsing a join secret. No variant contains the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum JoinSecretError {
     /// The text is empty.
     #[error("it is empty")]
@@ -76,7 +75,6 @@ pub enum Side {
 /// The public part of a join secret that one cluster records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Registration {
     /// The secret's public key, which is its id among the tickets.
     pub id: Hash32,

@@ -6,7 +6,6 @@
 pub mod chain;
 mod class;
 pub mod command;
-mod compat;
 pub mod consensus;
 pub mod dedupe;
 pub mod env;

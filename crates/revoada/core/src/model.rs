@@ -24,9 +24,6 @@ use crate::state::{MeshOutcome, MeshRefusal, MeshState};
 use crate::transition::{Phase, PhaseClock, ProgressView, Step, TransitionSpec, next_step};
 use crate::view::{Liveness, Observation, View};
 
-#[allow(deprecated)]
-pub use crate::compat::Happening;
-
 /// Interval of the leader loop, in milliseconds.
 pub const TICK_MS: u64 = 100;
 

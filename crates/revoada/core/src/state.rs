@@ -153,11 +153,6 @@ impl MeshState {
         self.ended.iter()
     }
 
-    /// Returns the number of tickets that are valid at `at_ms`.
-    pub fn tickets_valid(&self, at_ms: u64) -> u32 {
-        self.tickets.valid(at_ms)
-    }
-
     /// Returns the log position of the last applied command, or `None` before the first.
     pub fn applied(&self) -> Option<LogPosition> {
         (self.applied_index > 0).then_some(LogPosition {

@@ -12,9 +12,6 @@ use crate::role::Role;
 use crate::state::MeshState;
 use crate::transition::Transition;
 
-#[allow(deprecated)]
-pub use crate::compat::Cooling;
-
 /// The failure detector's state for a member. `since_ms` is the start of that state, on the clock of [`View::now_ms`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]

@@ -8,7 +8,6 @@
 //! - At most one frame, the last of the last segment, is written but not yet fsynced.
 //! - After the first failed write or fsync, nothing is written until the log is reopened.
 
-mod compat;
 mod disk;
 mod error;
 mod files;
@@ -34,8 +33,6 @@ mod writer;
 #[path = "../tests/it/main.rs"]
 mod it;
 
-#[allow(deprecated)]
-pub use compat::{Done, Drain};
 pub use disk::{Disk, DiskFile, OpenMode};
 pub use error::{DamagedEntry, DamagedSnapshot, OpenError, Poisoned, is_out_of_space};
 pub use files::{read_file, write_file};

@@ -9,9 +9,6 @@ use std::sync::Arc;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use parking_lot::{Condvar, Mutex};
 
-#[allow(deprecated)]
-pub use crate::compat::Lottery;
-
 const SECTOR: usize = 512;
 
 /// A fault injected at the `n`th mutating operation (write, allocate, set_len, sync, create, rename, remove, sync_dir).

@@ -100,7 +100,6 @@ impl Discovery {
     /// Runs until the mesh shuts down.
     pub(crate) async fn run(mut self) {
         let stop = self.mesh.stopped().clone();
-        let mesh = self.mesh.clone();
         let mut refresh = tokio::time::interval(REFRESH);
         let mut tick = tokio::time::interval(self.config.interval.min(Duration::from_secs(1)));
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -114,7 +113,6 @@ impl Discovery {
                         self.send();
                     }
                 }
-                () = mesh.beacon_wanted() => self.send(),
                 received = receive(self.v4.as_ref(), &mut v4) => self.received(received, &v4),
                 received = receive(self.v6.as_ref(), &mut v6) => self.received(received, &v6),
             }

@@ -22,7 +22,6 @@ pub enum LinkPath {
 
 /// The state of the link to a connected peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LinkReport {
     /// The peer.
     pub peer: MemberId,
@@ -56,7 +55,6 @@ impl LinkReport {
 
 /// Counters of the traffic that this member has relayed for others since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RelayStats {
     /// Bytes forwarded.
     pub forwarded_bytes: u64,

@@ -13,7 +13,6 @@ const PATHS_LISTED: usize = 6;
 
 /// One finding about an unhealthy member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct HealthStatus {
     /// The member.
     pub member: MemberId,

@@ -31,7 +31,6 @@ pub enum PathKind {
 /// The link from this member to a connected peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct LinkStatus {
     /// The peer.
     pub member: MemberId,
@@ -49,7 +48,6 @@ pub struct LinkStatus {
 
 /// A relay that no other member could take over from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SoleRelay {
     /// The relay.
     pub relay: MemberId,

@@ -91,9 +91,6 @@ use crate::raft::replica::{Replica, ReplicaError};
 use crate::raft::timing::{Deadlines, Timing};
 use crate::rpc::RpcClient;
 
-#[allow(deprecated)]
-pub use crate::compat::{JoinIntent, NameWish, RaftFigures};
-
 /// Creates the engine's state machine each time a replica opens, and is notified when the replica closes.
 pub trait ApplicationFactory: Send + Sync + 'static {
     /// Creates an empty state machine, which may keep its own files in `dir`.

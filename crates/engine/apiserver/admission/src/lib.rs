@@ -8,7 +8,6 @@
 mod amounts;
 mod certificates;
 mod claim_resize;
-mod compat;
 mod error;
 mod in_use_protection;
 mod ingress_class;
@@ -36,8 +35,6 @@ mod properties;
 use serde_json::Value;
 
 pub use certificates::{Attributes, Authorization};
-#[allow(deprecated)]
-pub use compat::{Gates, Refusal};
 pub use error::AdmissionError;
 pub use lookup::Lookup;
 pub use node_fit::{ResizeDenial, validate_resize};

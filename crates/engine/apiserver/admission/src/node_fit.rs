@@ -13,7 +13,6 @@ use crate::{AdmissionError, Lookup, Operation, Outcome, Request};
 
 /// A 403 Forbidden for a resize. Autoscalers read its cause to tell that a retry is pointless.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ResizeDenial {
     /// The reason of the Status cause.
     pub cause: &'static str,

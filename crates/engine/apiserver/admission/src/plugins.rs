@@ -5,7 +5,6 @@ macro_rules! plugins {
     (default: $($on:ident),+; optional: $($off:ident),+;) => {
         /// An admission plugin that engenho implements.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Plugin {
             $($on,)+
             $($off,)+

@@ -116,7 +116,7 @@ let _ = validate_last(&request, &object, old.as_ref(), &stored);
         let _ = authorization(&request, &object, old.as_ref());
         let _ = token_authorization(&request, &object, &stored);
         let _ = quota::plan(&request, &object, old.as_ref(), &stored);
-        let _ = quota::used_with(&other, group, plural, [&object].into_iter(), &quota::ExtendedResources::new(Features::V1_34));
+        let _ = quota::used(&other, group, plural, [&object].into_iter(), &quota::ExtendedResources::new(Features::V1_34));
         let _ = request.shown_name(&object);
     }
 }

@@ -27,7 +27,7 @@ impl Operation {
 }
 
 /// Feature gates of admission plugins.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeatureGates {
     /// `PodTopologyLabelsAdmission`: pods get the zone and region labels of their node.
     pub pod_topology_labels: bool,

@@ -11,9 +11,6 @@
 
 use std::fmt;
 
-#[allow(deprecated)]
-pub use crate::compat::Fault;
-
 /// The BLAKE3 key derivation context.
 pub const CONTEXT: &str = "engenho audit log line v1";
 

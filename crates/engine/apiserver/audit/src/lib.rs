@@ -2,7 +2,6 @@
 //! over the lines of the audit log.
 
 pub mod chain;
-mod compat;
 mod event;
 mod policy;
 

@@ -3,7 +3,7 @@
 //! Decisions are computed from a compiled [`Policy`] and plain data. This crate reads no clock, file or socket.
 //!
 //! - [`Policy`]: compiled RBAC roles and bindings; [`Policy::authorize`] evaluates a request.
-//! - [`authorize_node_for_version`]: the Node authorizer, which uses the [`NodeGraph`].
+//! - [`authorize_node`]: the Node authorizer, which uses the [`NodeGraph`].
 //! - [`structured`]: AuthorizationConfiguration, which defines the authorizer chain.
 //! - [`union`]: combines the decisions of several authorizers.
 //! - [`privilege`]: privilege escalation prevention for roles and bindings.
@@ -14,7 +14,6 @@
 pub mod aggregate;
 pub mod attributes;
 pub mod authn;
-mod compat;
 pub mod graph;
 mod node;
 mod objects;
@@ -30,10 +29,8 @@ pub mod union;
 pub use aggregate::{AggregateError, Aggregated, aggregate};
 pub use attributes::{Attributes, Decision, Identity, Verdict};
 pub use authn::{CertificateError, TokenFileError, TokenTable, identity_from_certificate, service_account_identity};
-#[allow(deprecated)]
-pub use compat::authorize_node;
 pub use graph::NodeGraph;
-pub use node::{NODE_RULES_UNKNOWN, authorize_node_for_version, node_name};
+pub use node::{NODE_RULES_UNKNOWN, authorize_node, node_name};
 pub use policy::{Policy, SHARED_BY, SkippedObject, administration};
 pub use privilege::{EscalationError, RbacWrite, rbac_escalation_allowed, rbac_escalation_question};
 pub use review::{NonResourceRule, ResourceRule, RuleReview};

@@ -55,11 +55,7 @@ fn no(reason: impl Into<String>) -> Decision {
 
 /// Authorizes a node's request. Returns no opinion for other users. `related` queries the graph for the requesting
 /// node.
-pub fn authorize_node_for_version(
-    kubernetes: KubernetesVersion,
-    attributes: &Attributes,
-    related: Related<'_>,
-) -> Decision {
+pub fn authorize_node(kubernetes: KubernetesVersion, attributes: &Attributes, related: Related<'_>) -> Decision {
     let Some(node) = node_name(&attributes.identity) else {
         return no("");
     };
@@ -276,7 +272,7 @@ mod tests {
 
     /// Authorizes a request from a node that has no pods.
     fn authorize_without_pods(attributes: &Attributes) -> Decision {
-        authorize_node_for_version(KubernetesVersion::V1_34, attributes, &|_, _, _| false)
+        authorize_node(KubernetesVersion::V1_34, attributes, &|_, _, _| false)
     }
 
     #[test]
@@ -325,7 +321,7 @@ mod tests {
             let asked = ask("system:node:n1", verb, group, resource, namespace, name);
             let knows = |v: Vertex, ns: &str, n: &str| (v, ns, n) == (vertex, namespace, name);
             assert_eq!(
-                authorize_node_for_version(KubernetesVersion::V1_34, &asked, &knows),
+                authorize_node(KubernetesVersion::V1_34, &asked, &knows),
                 Decision::allow(""),
                 "{verb} {resource}"
             );
@@ -338,7 +334,7 @@ mod tests {
         }
         let nameless = ask("system:node:n1", "list", "", "secrets", "ns", "");
         assert_eq!(
-            authorize_node_for_version(KubernetesVersion::V1_34, &nameless, &|_, _, _| true).reason,
+            authorize_node(KubernetesVersion::V1_34, &nameless, &|_, _, _| true).reason,
             "No Object name found"
         );
     }

@@ -10,9 +10,6 @@ use serde_json::{Map, Value, json};
 
 use crate::CLEANUP_FINALIZER;
 
-#[allow(deprecated)]
-pub use crate::compat::Claimed;
-
 const APPROVAL: &str = "api-approved.kubernetes.io";
 
 /// Returns the CRD's condition of the given type.
@@ -434,14 +431,6 @@ impl Deletion {
             Deletion::Completed | Deletion::NeverEstablished | Deletion::Overlapping
         )
     }
-}
-
-/// Returns whether a CRD's custom resources share storage with a built-in resource.
-pub fn overlaps_built_in(crd: &Value) -> bool {
-    matches!(
-        (text(&crd["spec"]["group"]), text(&crd["spec"]["names"]["plural"])),
-        ("apiregistration.k8s.io", "apiservices") | ("apiextensions.k8s.io", "customresourcedefinitions")
-    )
 }
 
 /// Handles the first DELETE of a CRD: sets `deletionTimestamp` and adds the cleanup finalizer. Returns `None` if the

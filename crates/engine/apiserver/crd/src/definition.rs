@@ -127,7 +127,7 @@ impl Definition {
     ///
     /// # Errors
     /// Fails if the CRD cannot be served yet.
-    pub fn compile_for_version(crd: &Value, kubernetes: KubernetesVersion) -> Result<Definition, CompileError> {
+    pub fn compile(crd: &Value, kubernetes: KubernetesVersion) -> Result<Definition, CompileError> {
         let name = text(&crd["metadata"]["name"]).to_owned();
         let spec = &crd["spec"];
         let accepted = Names::read(&crd["status"]["acceptedNames"]);
@@ -339,9 +339,7 @@ impl Version {
     /// Returns the structural schema.
     pub fn schema(&self) -> Option<&Schema> {
         let (json, compiled) = self.schema.as_ref()?;
-        Some(compiled.get_or_init(|| {
-            Schema::compile_for_version(&serde_json::from_str(json).unwrap_or_default(), self.kubernetes)
-        }))
+        Some(compiled.get_or_init(|| Schema::compile(&serde_json::from_str(json).unwrap_or_default(), self.kubernetes)))
     }
 
     /// Decodes a request body: prunes unknown fields and nulls that are neither nullable nor defaulted. Returns the
@@ -491,9 +489,7 @@ mod tests {
             version["served"] = false.into();
         }
         let reached = |crd: &Value| {
-            let resources = Definition::compile_for_version(crd, KubernetesVersion::V1_34)
-                .unwrap()
-                .resources();
+            let resources = Definition::compile(crd, KubernetesVersion::V1_34).unwrap().resources();
             let versions = resources.iter().map(|resource| resource.version.to_string());
             versions.collect::<Vec<_>>()
         };
@@ -502,7 +498,7 @@ mod tests {
         let conditions = going["status"]["conditions"].as_array_mut().expect("a list");
         conditions.push(json!({"type": "Terminating", "status": "True"}));
         assert_eq!(reached(&going), ["v1"]);
-        let definition = Definition::compile_for_version(&going, KubernetesVersion::V1_34).unwrap();
+        let definition = Definition::compile(&going, KubernetesVersion::V1_34).unwrap();
         assert_eq!(definition.deleted_in().map(|version| version.name.as_str()), Some("v1"));
     }
 
@@ -513,7 +509,7 @@ mod tests {
         for (is_served, expected) in [(true, "v1"), (false, "v1beta1")] {
             crd["spec"]["versions"][2]["served"] = is_served.into();
             assert_eq!(
-                Definition::compile_for_version(&crd, KubernetesVersion::V1_34)
+                Definition::compile(&crd, KubernetesVersion::V1_34)
                     .unwrap()
                     .deleted_in()
                     .unwrap()
@@ -525,7 +521,7 @@ mod tests {
 
     #[test]
     fn served_versions_become_resources() {
-        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
+        let definition = Definition::compile(&gadgets(), KubernetesVersion::V1_34).unwrap();
         let resources = definition.resources();
         let named: Vec<&str> = resources.iter().map(|resource| resource.version.as_ref()).collect();
         assert_eq!(named, ["v1", "v1beta1"]);
@@ -544,19 +540,19 @@ mod tests {
         let mut ending = gadgets();
         ending["status"]["conditions"] =
             json!([{"type": "Established", "status": "True"}, {"type": "Terminating", "status": "True"}]);
-        let ending = Definition::compile_for_version(&ending, KubernetesVersion::V1_34).unwrap();
+        let ending = Definition::compile(&ending, KubernetesVersion::V1_34).unwrap();
         assert!(!ending.resources()[0].verbs.contains(Verb::Create));
         let mut pending = gadgets();
         pending["status"]["acceptedNames"] = json!({"plural": "", "kind": ""});
         assert!(matches!(
-            Definition::compile_for_version(&pending, KubernetesVersion::V1_34),
+            Definition::compile(&pending, KubernetesVersion::V1_34),
             Err(CompileError::NotAccepted { .. })
         ));
     }
 
     #[test]
     fn deprecation_warning_names_replacement_version() {
-        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
+        let definition = Definition::compile(&gadgets(), KubernetesVersion::V1_34).unwrap();
         assert_eq!(definition.versions[0].deprecation, None);
         assert_eq!(
             definition.versions[1].deprecation.as_deref(),
@@ -566,7 +562,7 @@ mod tests {
 
     #[test]
     fn none_strategy_changes_api_version_and_prunes() {
-        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
+        let definition = Definition::compile(&gadgets(), KubernetesVersion::V1_34).unwrap();
         let mut object = json!({"apiVersion": "shop.example.org/v1", "kind": "Gadget", "metadata": {"name": "g"},
             "spec": {"gone": 1, "n": 2.0}});
         let (first, second) = (&definition.versions[0], &definition.versions[1]);
@@ -583,7 +579,7 @@ mod tests {
 
     #[test]
     fn decode_reports_unknown_fields_and_rejects_bad_metadata() {
-        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
+        let definition = Definition::compile(&gadgets(), KubernetesVersion::V1_34).unwrap();
         let version = &definition.versions[0];
         let mut object = json!({"apiVersion": "shop.example.org/v1", "kind": "Gadget",
             "metadata": {"name": "g", "nam": 1}, "spec": {"a": null, "z": 1}, "extra": {}});
@@ -597,7 +593,7 @@ mod tests {
 
     #[test]
     fn selectable_fields_return_their_values() {
-        let definition = Definition::compile_for_version(&gadgets(), KubernetesVersion::V1_34).unwrap();
+        let definition = Definition::compile(&gadgets(), KubernetesVersion::V1_34).unwrap();
         let version = &definition.versions[0];
         assert_eq!(
             version.selected("spec.a", &json!({"spec": {"a": "v"}})),

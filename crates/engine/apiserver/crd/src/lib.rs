@@ -1,6 +1,6 @@
 //! CustomResourceDefinitions (CRDs, `apiextensions.k8s.io/v1`) and custom resources, as pure functions over JSON.
 //!
-//! A CRD is compiled once ([`Definition::compile_for_version`]) and then used for each request:
+//! A CRD is compiled once ([`Definition::compile`]) and then used for each request:
 //!
 //! | task | entry point | upstream |
 //! |---|---|---|
@@ -15,7 +15,6 @@
 //!
 //! CEL validation rules are compiled on first use and evaluated by [`engenho_validation::rules`].
 
-mod compat;
 pub mod conditions;
 pub mod conversion;
 mod definition;
@@ -25,7 +24,6 @@ pub mod jsonpath;
 pub mod publish;
 pub mod scale;
 pub mod schema;
-pub mod strategy;
 pub mod table;
 
 #[cfg(test)]

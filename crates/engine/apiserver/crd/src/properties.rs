@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
 use crate::conditions::{self, Deletion, UsedNames};
-use crate::{Definition, instance, publish, strategy, table};
+use crate::{Definition, instance, publish, table};
 
 const KEYS: [&str; 30] = [
     "type",
@@ -96,7 +96,7 @@ proptest! {
     #[test]
     fn arbitrary_schema_and_object_never_panic(schema in anything(), spec in anything(), other in anything()) {
         let crd = definition(&schema);
-        let compiled = Definition::compile_for_version(&crd, KubernetesVersion::V1_34).unwrap();
+        let compiled = Definition::compile(&crd, KubernetesVersion::V1_34).unwrap();
         let _ = compiled.resources();
         let version = compiled.version("v1").unwrap();
         let mut new = json!({"apiVersion": "g/v1", "kind": "A", "metadata": {"name": "x"}, "spec": spec.clone(), "status": other.clone()});
@@ -115,12 +115,6 @@ proptest! {
         }
         let shown = publish::Publication::new(&crd["spec"], &crd["spec"]["versions"][0]);
         let _ = shown.render(Dialect::V2);
-        #[allow(deprecated)]
-        {
-            strategy::prepare_create(version, &mut new.clone());
-            strategy::prepare_update(version, &mut new.clone(), &old);
-            strategy::prepare_status(&mut new, &old);
-        }
         compiled.read(version, &mut new);
         compiled.write(&mut new);
     }
@@ -132,7 +126,7 @@ proptest! {
         let _ = conditions::mark_deleted(&crd, "now");
         let _ = conditions::finalize(&crd, &Deletion::Completed, "now");
         conditions::keep_storage_version(&mut crd);
-        let compiled = Definition::compile_for_version(&definition(&crd), KubernetesVersion::V1_34).unwrap();
+        let compiled = Definition::compile(&definition(&crd), KubernetesVersion::V1_34).unwrap();
         let version = compiled.version("v1").unwrap();
         let mut read = object.clone();
         let _ = version.decode(&mut read, true);
@@ -140,14 +134,14 @@ proptest! {
         let _ = instance::create(&compiled, version, &object);
         let _ = instance::update(&compiled, version, &object, &crd);
         let _ = table::cells(&version.columns, &object, &|_| None);
-        for version in Definition::compile_for_version(&crd, KubernetesVersion::V1_34).iter().flat_map(|compiled| &compiled.versions) {
+        for version in Definition::compile(&crd, KubernetesVersion::V1_34).iter().flat_map(|compiled| &compiled.versions) {
             version.schema();
         }
     }
 
     #[test]
     fn decoding_is_idempotent(schema in anything(), spec in anything()) {
-        let compiled = Definition::compile_for_version(&definition(&schema), KubernetesVersion::V1_34).unwrap();
+        let compiled = Definition::compile(&definition(&schema), KubernetesVersion::V1_34).unwrap();
         let version = compiled.version("v1").unwrap();
         let mut once = json!({"apiVersion": "g/v1", "kind": "A", "metadata": {"name": "x"}, "spec": spec});
         if version.decode(&mut once, false).is_ok() {

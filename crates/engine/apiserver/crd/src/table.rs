@@ -137,7 +137,7 @@ mod tests {
         let crd = |columns: Value| {
             let version = json!({"name": "v1", "served": true, "storage": true, "additionalPrinterColumns": columns});
             let crd = json!({"spec": {"versions": [version]}, "status": {"acceptedNames": names}});
-            Definition::compile_for_version(&crd, KubernetesVersion::V1_34)
+            Definition::compile(&crd, KubernetesVersion::V1_34)
                 .unwrap()
                 .versions
                 .remove(0)

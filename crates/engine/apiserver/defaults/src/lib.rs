@@ -8,7 +8,6 @@
 mod admission;
 mod autoscaling;
 mod batch;
-mod compat;
 mod core;
 mod devices;
 mod extension;
@@ -27,8 +26,6 @@ mod workloads;
 #[cfg(test)]
 mod properties;
 
-#[allow(deprecated)]
-pub use compat::{apply, finish};
 use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::declared;
 use engenho_features::Features;
@@ -39,7 +36,7 @@ use serde_json::Value;
 const DEFAULTS: Declared<Option<fn(&mut Fields)>> = declared!(defaults);
 
 /// The defaults of one Kubernetes version and its feature gates.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub struct Defaulter {
     features: Features,
 }

@@ -6,7 +6,6 @@
 
 mod allocate;
 mod classify;
-mod compat;
 mod config;
 mod demand;
 mod dropped;
@@ -22,8 +21,6 @@ mod work;
 mod properties;
 
 pub use classify::RequestDigest;
-#[allow(deprecated)]
-pub use compat::{Adjusted, Classified, Digest, Dropped, Ratio, Selection, Started, Timed, TimedKind};
 pub use config::{
     CATCH_ALL, Discipline, EXEMPT, FlowSchema, NamedObject, PriorityLevel, Queuing, mandatory_level, mandatory_schema,
 };

@@ -3,13 +3,10 @@
 //! [`Usage`] is parsed from a kubelet's stats summary. [`node`] and [`pod`] convert it to API objects, and [`cells`] to
 //! table rows. [`resources`] describes the API for discovery and OpenAPI.
 
-mod compat;
 mod objects;
 mod resources;
 mod usage;
 
-#[allow(deprecated)]
-pub use compat::Reading;
 pub use objects::{cells, columns, node, pod};
 pub use resources::{GROUP, VERSION, resources};
 pub use usage::{PodUsage, Sample, Usage, UsageError};

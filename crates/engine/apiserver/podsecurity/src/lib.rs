@@ -1,13 +1,12 @@
 //! Pod Security Standards, as the PodSecurity admission plugin of Kubernetes evaluates them. Pure functions over
 //! defaulted objects in their v1 JSON form.
 //!
-//! The caller classifies a request with [`Target::of`]. Pods go to [`evaluate_pod_at`] and workload templates to
-//! [`evaluate_template_at`]. Namespaces go to [`create_namespace`] or [`update_namespace`], and then to
-//! [`check_pods_at`] if the update requires it. Only creates and updates are evaluated, after mutating
+//! The caller classifies a request with [`Target::of`]. Pods go to [`evaluate_pod`] and workload templates to
+//! [`evaluate_template`]. Namespaces go to [`create_namespace`] or [`update_namespace`], and then to
+//! [`check_pods`] if the update requires it. Only creates and updates are evaluated, after mutating
 //! admission and object validation.
 
 mod checks;
-mod compat;
 mod config;
 mod level;
 mod namespaces;
@@ -17,15 +16,13 @@ mod pods;
 #[cfg(test)]
 mod properties;
 
-pub use checks::{NEWEST_MINOR, Violation, Violations, evaluate_at};
-#[allow(deprecated)]
-pub use compat::{check_pods, evaluate, evaluate_pod, evaluate_template};
+pub use checks::{NEWEST_MINOR, Violation, Violations, evaluate};
 pub use config::{Config, Exemptions};
 pub use engenho_validation::FieldError;
 pub use level::{Level, LevelVersion, Policy, Version};
 pub use namespaces::{
-    NAMESPACE_MAX_PODS_TO_CHECK, NAMESPACE_POD_CHECK_TIMEOUT_MS, NamespaceUpdate, PODS_NOT_LISTED, check_pods_at,
+    NAMESPACE_MAX_PODS_TO_CHECK, NAMESPACE_POD_CHECK_TIMEOUT_MS, NamespaceUpdate, PODS_NOT_LISTED, check_pods,
     create_namespace, update_namespace,
 };
 pub use outcome::{Outcome, audit};
-pub use pods::{Request, Target, evaluate_pod_at, evaluate_template_at, is_significant_update};
+pub use pods::{Request, Target, evaluate_pod, evaluate_template, is_significant_update};

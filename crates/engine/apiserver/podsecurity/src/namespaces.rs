@@ -8,7 +8,7 @@ use engenho_features::KubernetesVersion;
 use engenho_validation::FieldError;
 use serde_json::Value;
 
-use crate::checks::evaluate_at;
+use crate::checks::evaluate;
 use crate::config::Config;
 use crate::level::{Level, LevelVersion, Policy, label};
 
@@ -27,7 +27,7 @@ pub const PODS_NOT_LISTED: &str = "failed to list pods while checking new PodSec
 pub struct NamespaceUpdate {
     /// Warnings for the client.
     pub warnings: Vec<String>,
-    /// The level to check the existing pods against with [`check_pods_at`], if any.
+    /// The level to check the existing pods against with [`check_pods`], if any.
     pub check: Option<LevelVersion>,
 }
 
@@ -99,7 +99,7 @@ struct ViolationGroup<'a> {
 
 /// Returns the warnings about existing pods that violate the new `enforce` level. `in_time` is called after each pod,
 /// and the check stops when it returns false.
-pub fn check_pods_at<'a>(
+pub fn check_pods<'a>(
     cluster: KubernetesVersion,
     config: &Config,
     namespace: &str,
@@ -112,7 +112,7 @@ pub fn check_pods_at<'a>(
     let mut checked = 0;
     for pod in pods.iter().take(NAMESPACE_MAX_PODS_TO_CHECK) {
         checked += 1;
-        let violations = evaluate_at(cluster, enforce, &pod["metadata"], &pod["spec"]);
+        let violations = evaluate(cluster, enforce, &pod["metadata"], &pod["spec"]);
         if !violations.is_empty() {
             let name = text(&pod["metadata"]["name"]);
             let group = violating

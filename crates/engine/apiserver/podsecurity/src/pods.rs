@@ -4,7 +4,7 @@ use engenho_apimachinery::json::{items, text};
 use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
-use crate::checks::{Violations, evaluate_at};
+use crate::checks::{Violations, evaluate};
 use crate::config::Config;
 use crate::level::{Level, LevelVersion, Policy};
 use crate::outcome::{Outcome, audit};
@@ -66,7 +66,7 @@ impl Request<'_> {
 }
 
 /// Evaluates a pod on create, or on update if `old` is set.
-pub fn evaluate_pod_at(
+pub fn evaluate_pod(
     cluster: KubernetesVersion,
     config: &Config,
     request: &Request<'_>,
@@ -87,7 +87,7 @@ pub fn evaluate_pod_at(
 }
 
 /// Evaluates the pod template of a workload. Violations cause warnings and audit annotations, never a denial.
-pub fn evaluate_template_at(
+pub fn evaluate_template(
     cluster: KubernetesVersion,
     config: &Config,
     request: &Request<'_>,
@@ -116,7 +116,7 @@ fn evaluate_modes(
     if config.exemptions.runtime_class(text(&spec["runtimeClassName"])) {
         return Outcome::annotated(audit::EXEMPT, "runtimeClass");
     }
-    let violations = |mode: LevelVersion| evaluate_at(cluster, mode, &pod["metadata"], spec);
+    let violations = |mode: LevelVersion| evaluate(cluster, mode, &pod["metadata"], spec);
     let mut outcome = Outcome::default();
     if !errors.is_empty() {
         let error = format!("Failed to parse policy: {}", aggregate(errors));

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Config, Level, LevelVersion, Request, Version, check_pods_at, create_namespace, evaluate_at, evaluate_pod_at,
-    evaluate_template_at, update_namespace,
+    Config, Level, LevelVersion, Request, Version, check_pods, create_namespace, evaluate, evaluate_pod,
+    evaluate_template, update_namespace,
 };
 
 /// Field names that the checks read.
@@ -97,16 +97,16 @@ proptest! {
     fn evaluation_never_panics(pod in any_json(), old in any_json(), labels in any_json(), policy in any_policy()) {
         let config = Config::default();
         let request = Request { namespace: "n", labels: &labels, username: "u" };
-        let _ = evaluate_pod_at(KubernetesVersion::V1_34, &config, &request, &pod, Some(&old));
-        let _ = evaluate_template_at(KubernetesVersion::V1_34, &config, &request, &pod);
+        let _ = evaluate_pod(KubernetesVersion::V1_34, &config, &request, &pod, Some(&old));
+        let _ = evaluate_template(KubernetesVersion::V1_34, &config, &request, &pod);
         let _ = create_namespace(&config, "n", &labels);
         let _ = update_namespace(&config, "n", &labels, &old);
-        let _ = check_pods_at(KubernetesVersion::V1_34, &config, "n", policy, [&pod, &old, &labels], || true);
+        let _ = check_pods(KubernetesVersion::V1_34, &config, "n", policy, [&pod, &old, &labels], || true);
     }
 
     #[test]
     fn pod_allowed_by_restricted_is_allowed_by_baseline(metadata in any_json(), spec in any_json(), minor in 0..40_u64) {
-        let at = |level| evaluate_at(KubernetesVersion::V1_34, LevelVersion { level, version: Version::Minor(minor) }, &metadata, &spec);
+        let at = |level| evaluate(KubernetesVersion::V1_34, LevelVersion { level, version: Version::Minor(minor) }, &metadata, &spec);
         prop_assert!(at(Level::Privileged).is_empty());
         // Up to 1.18, baseline checks the seccomp annotations, and so does restricted.
         if at(Level::Restricted).is_empty() {
@@ -116,7 +116,7 @@ proptest! {
 
     #[test]
     fn details_name_every_reason(spec in any_json(), policy in any_policy()) {
-        let violations = evaluate_at(KubernetesVersion::V1_34, policy, &json!({}), &spec);
+        let violations = evaluate(KubernetesVersion::V1_34, policy, &json!({}), &spec);
         for violation in &violations.0 {
             prop_assert!(violations.details().contains(violation.reason));
             prop_assert!(violations.reasons().contains(violation.reason));

@@ -9,7 +9,6 @@
 //! Each Kubernetes version has its own table and [`Codec`]. Custom resources have no protobuf encoding.
 
 mod codec;
-mod compat;
 mod custom;
 mod decode;
 mod encode;
@@ -28,10 +27,6 @@ mod wire;
 mod it;
 
 pub use codec::Codec;
-#[allow(deprecated)]
-pub use compat::{
-    decode, decode_watch_event, decode_with, encode, encode_watch_event, frame_list, knows, supports, transcode,
-};
 pub use decode::Limits;
 pub use envelope::MAGIC;
 pub use error::{DecodeError, EncodeError};

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use engenho_admission::{Lookup, Operation};
 use engenho_podsecurity::{
-    Config, NAMESPACE_POD_CHECK_TIMEOUT_MS, Outcome, PODS_NOT_LISTED, Policy, Request, Target, check_pods_at,
-    create_namespace, evaluate_pod_at, evaluate_template_at, update_namespace,
+    Config, NAMESPACE_POD_CHECK_TIMEOUT_MS, Outcome, PODS_NOT_LISTED, Policy, Request, Target, check_pods,
+    create_namespace, evaluate_pod, evaluate_template, update_namespace,
 };
 use serde_json::Value;
 
@@ -45,9 +45,9 @@ pub(super) fn check(
     let version = context.features().version();
     let outcome = match target {
         Target::Template(path) => {
-            evaluate_template_at(version, &config, &request, object.pointer(path).unwrap_or(&Value::Null))
+            evaluate_template(version, &config, &request, object.pointer(path).unwrap_or(&Value::Null))
         }
-        _ => evaluate_pod_at(version, &config, &request, object, old),
+        _ => evaluate_pod(version, &config, &request, object, old),
     };
     let labels = [
         if operation == Operation::Create {
@@ -100,7 +100,7 @@ fn namespace(context: &Context, config: &Config, new: &Value, old: Option<&Value
     };
     let begun = Instant::now();
     let in_time = || begun.elapsed() < Duration::from_millis(NAMESPACE_POD_CHECK_TIMEOUT_MS);
-    for warning in check_pods_at(context.features().version(), config, name, enforce, &pods, in_time) {
+    for warning in check_pods(context.features().version(), config, name, enforce, &pods, in_time) {
         context.warn(warning);
     }
     Ok(())

@@ -17,8 +17,6 @@ use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, Registry};
 use tokio::time::Instant;
 
-#[allow(deprecated)]
-pub use crate::compat::FilesError;
 pub use files::{AuditLogError, Rotation};
 pub(crate) use request::{AuditContext, CompletionGuard, refused};
 

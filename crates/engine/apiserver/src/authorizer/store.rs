@@ -7,8 +7,8 @@ use engenho_apimachinery::storage_key;
 use engenho_authz::union::RulesUnion;
 use engenho_authz::{
     Attributes, Decision, EscalationError, GROUP_MASTERS, Identity, NODE_RULES_UNKNOWN, NonResourceRule, Policy,
-    RbacWrite, ResourceRule, RuleReview, Union, Verdict, aggregate, authorize_node_for_version, node_name,
-    rbac_escalation_allowed, rbac_escalation_question,
+    RbacWrite, ResourceRule, RuleReview, Union, Verdict, aggregate, authorize_node, node_name, rbac_escalation_allowed,
+    rbac_escalation_question,
 };
 use engenho_features::Features;
 use engenho_store::{KeyRange, RangeRequest, Store};
@@ -53,24 +53,8 @@ enum Step {
 }
 
 impl StoreAuthorizer {
-    #[deprecated(
-        since = "0.3.0",
-        note = "assumes Kubernetes 1.34; use `StoreAuthorizer::for_cluster`"
-    )]
-    pub fn new(store: Arc<Store>) -> Self {
-        Self::for_cluster(store, Arc::default(), Features::V1_34)
-    }
-
-    #[deprecated(
-        since = "0.3.0",
-        note = "assumes Kubernetes 1.34; use `StoreAuthorizer::for_cluster`"
-    )]
-    pub fn with_chain(store: Arc<Store>, chain: Arc<AuthorizerChain>) -> Self {
-        Self::for_cluster(store, chain, Features::V1_34)
-    }
-
     /// Creates an authorizer. The default chain is Node, RBAC, and `features` selects the Node authorizer's rules.
-    pub fn for_cluster(store: Arc<Store>, chain: Arc<AuthorizerChain>, features: Features) -> Self {
+    pub fn new(store: Arc<Store>, chain: Arc<AuthorizerChain>, features: Features) -> Self {
         Self {
             store,
             state: Mutex::default(),
@@ -88,12 +72,6 @@ impl StoreAuthorizer {
             aggregates: false,
             ..self
         }
-    }
-
-    /// Sets the Kubernetes version of the Node authorizer's rules.
-    #[must_use]
-    pub fn with_features(self, features: Features) -> Self {
-        Self { features, ..self }
     }
 
     /// Returns the RBAC policy as of the local replica's latest revision.
@@ -174,7 +152,7 @@ impl StoreAuthorizer {
             let current = match &link.kind {
                 Kind::Node => {
                     let node = node_name(&attributes.identity).unwrap_or_default();
-                    authorize_node_for_version(self.features.version(), attributes, &|from, namespace, name| {
+                    authorize_node(self.features.version(), attributes, &|from, namespace, name| {
                         self.nodes.leads(&self.store, node, from, namespace, name)
                     })
                 }

@@ -51,10 +51,11 @@ pub struct Options {
     pub extensions: super::extension::Extensions,
 }
 
-impl Default for Options {
-    fn default() -> Self {
+impl Options {
+    /// Returns the default options for a Kubernetes version and its feature gates.
+    pub fn new(features: Features) -> Self {
         Self {
-            features: Features::UNRECORDED,
+            features,
             cluster_domain: "cluster.local".into(),
             service_cidr: "10.96.0.0/16".into(),
             advertised_port: 6443,

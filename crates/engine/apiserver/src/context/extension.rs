@@ -76,7 +76,6 @@ pub trait Admitter: Send + Sync {
 }
 
 /// A failed call to an admission webhook.
-#[non_exhaustive]
 pub struct FailedCall<'a> {
     /// The namespace and name of the webhook's Service; `None` for a URL.
     pub service: Option<(&'a str, &'a str)>,

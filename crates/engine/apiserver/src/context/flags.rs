@@ -14,7 +14,6 @@ pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Settings besides [`Options`](super::deps::Options).
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct ServerFlags {
     /// The server belongs to no member. Bootstrap then creates the default ServiceCIDR and sets none of engenho's
     /// annotations, and a heartbeat yields no node Lease.
@@ -59,7 +58,6 @@ impl Default for ServerFlags {
 
 /// Everything that an API server is created from.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct ServerSetup {
     /// Dependencies and options.
     pub deps: Deps,

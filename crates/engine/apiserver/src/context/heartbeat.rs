@@ -23,7 +23,6 @@ pub struct Heartbeat {
 
 /// Failure to learn which controllers the leader runs.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ControllersError {
     /// No leader is known.
     #[error("the cluster has no leader")]

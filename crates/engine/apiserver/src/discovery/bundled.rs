@@ -89,7 +89,7 @@ pub(super) fn compile(yaml: &str, kubernetes: KubernetesVersion) -> impl Iterato
         .value;
     let kinds: Vec<Kind> = serde_json::from_value(list).expect("bundled kinds have the expected fields");
     kinds.into_iter().map(move |kind| Bundled {
-        definition: Definition::compile_for_version(&crd(&kind), kubernetes).expect("the names are accepted"),
+        definition: Definition::compile(&crd(&kind), kubernetes).expect("the names are accepted"),
         access: kind.access,
         is_replaceable: kind.replaceable,
     })

@@ -103,7 +103,7 @@ impl CrdVersion {
 }
 
 /// Snapshot of the served APIs: the catalog and the CRDs of its custom resources.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ServedApis {
     /// Built-in and custom resources.
     pub catalog: Arc<Catalog>,
@@ -251,7 +251,7 @@ impl Compiled {
             revision: kv.mod_revision,
             deleted: object::is_terminating(&crd),
             // A CRD is not served until its names are accepted.
-            definition: Definition::compile_for_version(&crd, kubernetes).ok().map(Arc::new),
+            definition: Definition::compile(&crd, kubernetes).ok().map(Arc::new),
             form: blake3::hash(form.as_bytes()),
             bundled: None,
             is_replaceable: false,

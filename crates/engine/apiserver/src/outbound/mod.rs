@@ -23,8 +23,6 @@ use http::{Request, Response};
 use revoada_core::env::Entropy;
 use tokio_util::sync::CancellationToken;
 
-#[allow(deprecated)]
-pub use crate::compat::pass;
 pub use error::OutboundError;
 pub use https::Https;
 

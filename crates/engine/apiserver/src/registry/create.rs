@@ -175,7 +175,7 @@ async fn prepare(
     strategy::prepare_for_create(context, object);
     let mut errors = Vec::from_iter(validate_against_namespace(context, "", object, None)?);
     let validator = Validator::new(context.features());
-    errors.extend(meta::validate_with(object, resource, context.features()));
+    errors.extend(meta::validate(object, resource, context.features()));
     errors.extend(validator.create(
         &resource.group,
         &resource.version,

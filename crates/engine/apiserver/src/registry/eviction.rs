@@ -39,7 +39,7 @@ fn charge(context: &Context, pod: &Value, now: &str) -> Result<TxnExtras, Status
         }
     }
     let budgets: Vec<&Value> = selecting.iter().map(|(_, budget)| budget).collect();
-    let charged = eviction::charge_for_version(context.features().version(), pod, &budgets, now).map_err(refusal)?;
+    let charged = eviction::charge(context.features().version(), pod, &budgets, now).map_err(refusal)?;
     let mut extras = TxnExtras::default();
     if let (Some(charged), Some((revision, _))) = (charged, selecting.first()) {
         let key = resource.storage_key(namespace, object::name(&charged));

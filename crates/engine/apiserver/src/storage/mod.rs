@@ -24,8 +24,6 @@ use revoada_core::consensus::ReadError;
 use serde_json::Value;
 
 use crate::base::object::{self, Encoded};
-#[allow(deprecated)]
-pub use crate::compat::{Along, repeat, seal};
 use crate::protocol::status::Status;
 use crate::storage::encryption::{EncryptionPolicy, MAGIC};
 use crate::storage::group_commit::GroupCommit;

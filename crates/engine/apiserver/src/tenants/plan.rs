@@ -3,7 +3,7 @@
 use engenho_apimachinery::json::{fields, items, text};
 use engenho_authz::{Identity, Policy};
 use engenho_features::KubernetesVersion;
-use engenho_podsecurity::{Config, Level, LevelVersion, evaluate_at};
+use engenho_podsecurity::{Config, Level, LevelVersion, evaluate};
 use serde_json::Value;
 
 use crate::base::object;
@@ -84,7 +84,7 @@ impl Limits<'_> {
             level: Level::Baseline,
             ..self.enforced()
         };
-        let violations = evaluate_at(self.version, baseline, &pod["metadata"], &pod["spec"]);
+        let violations = evaluate(self.version, baseline, &pod["metadata"], &pod["spec"]);
         (!violations.is_empty()).then(|| Reach::Host(baseline, violations.details()))
     }
 

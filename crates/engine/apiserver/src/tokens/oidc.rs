@@ -33,7 +33,6 @@ const KEYS_AGE_MS_MAX: u64 = 60 * 60 * 1000;
 /// Failure to fetch the JWKS of a new issuer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("failed to fetch the JWKS of issuer {issuer}: {reason}")]
-#[non_exhaustive]
 pub struct IssuerError {
     issuer: String,
     reason: String,

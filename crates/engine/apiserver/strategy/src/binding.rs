@@ -4,8 +4,6 @@ use engenho_apimachinery::json::{entries, items, text};
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
-#[allow(deprecated)]
-pub use crate::compat::validate;
 use crate::json;
 
 /// Assigns a pod to the Binding's node, copies the Binding's annotations and sets `PodScheduled`.
@@ -84,8 +82,5 @@ mod tests {
         );
         assert!(refusal(json!({}), json!({"uid": "v"})).starts_with("Precondition failed: UID"));
         assert!(refusal(json!({}), json!({"resourceVersion": "6"})).starts_with("Precondition failed: Resource"));
-        #[allow(deprecated)]
-        let errors = validate(&json!({"target": {"kind": "Pod"}}));
-        assert_eq!(errors.len(), 2);
     }
 }

@@ -5,12 +5,7 @@ use engenho_features::KubernetesVersion;
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
-#[allow(deprecated)]
-pub use crate::compat::Refusal;
 use crate::json;
-
-#[allow(deprecated)]
-pub use crate::compat::charge;
 
 /// Maximum number of evictions that the disruption controller has not yet confirmed. Above it, evictions are rejected.
 const DISRUPTED_PODS_MAX: usize = 2000;
@@ -72,7 +67,7 @@ fn cause(kubernetes: KubernetesVersion, budget: &Value) -> String {
 ///
 /// # Errors
 /// If the budgets do not allow the eviction.
-pub fn charge_for_version(
+pub fn charge(
     kubernetes: KubernetesVersion,
     pod: &Value,
     budgets: &[&Value],
@@ -168,13 +163,13 @@ mod tests {
 
     #[test]
     fn last_disruption_exhausts_the_budget() {
-        let charged = charge_for_version(KubernetesVersion::V1_34, &pod("True"), &[&budget(1, 3)], "t")
+        let charged = charge(KubernetesVersion::V1_34, &pod("True"), &[&budget(1, 3)], "t")
             .unwrap()
             .unwrap();
         assert_eq!(charged["status"]["disruptionsAllowed"], 0);
         assert_eq!(charged["status"]["disruptedPods"], json!({"a.b": "t"}));
         assert_eq!(charged["status"]["conditions"][0]["reason"], "InsufficientPods");
-        let again = charge_for_version(KubernetesVersion::V1_34, &pod("True"), &[&charged], "t");
+        let again = charge(KubernetesVersion::V1_34, &pod("True"), &[&charged], "t");
         assert!(matches!(
             again,
             Err(EvictionError::TooManyRequests { retry_after_s: 0, .. })
@@ -184,18 +179,17 @@ mod tests {
     #[test]
     fn unready_pod_is_not_charged_while_budget_is_met() {
         assert_eq!(
-            charge_for_version(KubernetesVersion::V1_34, &pod("False"), &[&budget(0, 2)], "t"),
+            charge(KubernetesVersion::V1_34, &pod("False"), &[&budget(0, 2)], "t"),
             Ok(None)
         );
-        assert!(charge_for_version(KubernetesVersion::V1_34, &pod("False"), &[&budget(0, 1)], "t").is_err());
+        assert!(charge(KubernetesVersion::V1_34, &pod("False"), &[&budget(0, 1)], "t").is_err());
     }
 
     #[test]
     fn stale_negative_or_multiple_budgets_reject_eviction() {
         let (ready, mut stale) = (pod("True"), budget(1, 3));
         stale["metadata"]["generation"] = 2.into();
-        let refusal =
-            |budgets: &[&Value]| charge_for_version(KubernetesVersion::V1_34, &ready, budgets, "t").unwrap_err();
+        let refusal = |budgets: &[&Value]| charge(KubernetesVersion::V1_34, &ready, budgets, "t").unwrap_err();
         assert!(matches!(
             refusal(&[&stale]),
             EvictionError::TooManyRequests { retry_after_s: 10, .. }

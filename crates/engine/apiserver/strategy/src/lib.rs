@@ -8,7 +8,6 @@
 //! Objects are JSON in the API version of the request. This crate reads neither a clock nor the store.
 
 pub mod binding;
-mod compat;
 pub mod eviction;
 mod gate;
 mod generation;

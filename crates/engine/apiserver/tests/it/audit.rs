@@ -32,7 +32,10 @@ pub async fn audited(dir: &Path) -> (World, Arc<AuditLog>) {
         audit: Some(log.clone()),
         ..Observers::default()
     };
-    (World::observed(Options::default(), observers).await, log)
+    (
+        World::observed(Options::new(engenho_features::Features::V1_34), observers).await,
+        log,
+    )
 }
 
 /// Closes the log, verifies its hash chain and returns its events.

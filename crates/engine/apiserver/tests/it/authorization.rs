@@ -121,12 +121,12 @@ fn chain(text: &str, files: &OneHook) -> Arc<AuthorizerChain> {
 fn server(world: &World, chain: &Arc<AuthorizerChain>) -> ApiServer {
     let client = StoreClient::new(world.store.clone(), world.consensus.clone());
     ApiServer::new(Deps {
-        authorizer: Arc::new(StoreAuthorizer::for_cluster(
+        authorizer: Arc::new(StoreAuthorizer::new(
             world.store.clone(),
             chain.clone(),
             Features::V1_34,
         )),
-        ..deps(client, Options::default())
+        ..deps(client, Options::new(Features::V1_34))
     })
 }
 
@@ -324,7 +324,7 @@ async fn configuration_is_reloaded_unless_it_is_invalid() {
     assert_eq!(chain.reload(&configuration(never, &["RBAC"]), &files), Ok(true));
     assert_eq!(send_request(&api, jane(), "GET", PODS, None).await.0, 403);
     use engenho_apiserver::Authorizer as _;
-    let metrics = StoreAuthorizer::for_cluster(world.store.clone(), chain, Features::V1_34).metrics();
+    let metrics = StoreAuthorizer::new(world.store.clone(), chain, Features::V1_34).metrics();
     let metrics = prometheus::TextEncoder::new().encode_to_string(&metrics).expect("text");
     for (status, count) in [("success", 2), ("failure", 1)] {
         let end = format!("status=\"{status}\"}} {count}");

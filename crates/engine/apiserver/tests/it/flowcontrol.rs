@@ -26,7 +26,7 @@ pub fn endless() -> Body {
 async fn world(response: Value) -> World {
     let w = World::with(Options {
         requests_max: 10,
-        ..Options::default()
+        ..Options::new(engenho_features::Features::V1_34)
     })
     .await;
     let create = |path: String, object: Value| {
@@ -269,7 +269,7 @@ async fn stalled_requests_of_one_client_delay_no_other() {
 async fn service_accounts_of_one_namespace_get_half_of_the_watches() {
     let w = World::with(Options {
         watches_max: 10,
-        ..Options::default()
+        ..Options::new(engenho_features::Features::V1_34)
     })
     .await;
     let mut open = Vec::new();
@@ -308,7 +308,7 @@ impl TokenAuthenticator for Hanging {
 async fn unverifiable_tokens_from_one_address_block_no_other() {
     let w = World::new().await;
     let store = engenho_store::StoreClient::new(w.store.clone(), w.consensus.clone());
-    let mut deps = harness::deps(store, Options::default());
+    let mut deps = harness::deps(store, Options::new(engenho_features::Features::V1_34));
     deps.further_tokens.push(std::sync::Arc::new(Hanging));
     let api = ApiServer::new(deps);
     let with_token = |token: &str, host: u8| {

@@ -93,7 +93,7 @@ pub struct World {
 
 impl World {
     pub async fn new() -> Self {
-        Self::with(Options::default()).await
+        Self::with(Options::new(Features::V1_34)).await
     }
 
     /// Starts a server of a Kubernetes version, with its default feature gates.
@@ -129,7 +129,7 @@ impl World {
         let account =
             serde_json::json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
         let client = StoreClient::new(world.store.clone(), world.consensus.clone());
-        let unbounded = ApiServer::new(deps(client, Options::default()));
+        let unbounded = ApiServer::new(deps(client, Options::new(Features::V1_34)));
         let create = request("POST", accounts, "application/json", Some(account));
         assert_eq!(unbounded.handle(create).await.status(), 201);
         world
@@ -169,17 +169,14 @@ pub fn issuer() -> Issuer {
 }
 
 pub fn options_with(features: Features) -> Options {
-    Options {
-        features,
-        ..Options::default()
-    }
+    Options::new(features)
 }
 
 pub fn deps(store: StoreClient, options: Options) -> Deps {
     Deps {
         clock: Arc::new(Fixed),
         entropy: Arc::new(Counting::default()),
-        authorizer: Arc::new(StoreAuthorizer::for_cluster(
+        authorizer: Arc::new(StoreAuthorizer::new(
             store.store.clone(),
             Arc::default(),
             options.features,

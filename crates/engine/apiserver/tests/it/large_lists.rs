@@ -123,7 +123,7 @@ async fn cached_encodings_follow_writes_and_the_clock() {
     let clock = Arc::new(Later(AtomicU64::new(0)));
     let mut deps = deps(
         StoreClient::new(w.store.clone(), w.consensus.clone()),
-        Options::default(),
+        Options::new(engenho_features::Features::V1_34),
     );
     deps.clock = clock.clone();
     let api = ApiServer::new(deps);

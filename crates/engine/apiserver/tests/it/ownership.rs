@@ -41,7 +41,10 @@ impl Admitter for Observer {
 }
 
 async fn world(uses: bool) -> (World, Arc<Observer>) {
-    let (observer, mut options) = (Arc::new(Observer { uses, seen: 0.into() }), Options::default());
+    let (observer, mut options) = (
+        Arc::new(Observer { uses, seen: 0.into() }),
+        Options::new(engenho_features::Features::V1_34),
+    );
     options.extensions.admitters.push(observer.clone());
     let world = World::with(options).await;
     let names =

@@ -41,7 +41,7 @@ async fn startup_checks_fail_until_the_cluster_is_bootstrapped() {
     let history = tempfile::tempdir().expect("a directory");
     let store = Store::open(StoreOptions::with_history(history.path()));
     let client = StoreClient::new(store.clone(), SingleNode::new(store));
-    let api = ApiServer::new(deps(client, Options::default()));
+    let api = ApiServer::new(deps(client, Options::new(engenho_features::Features::V1_34)));
     let code = async |path: &str| api.handle(request("GET", path, "", None)).await.status().as_u16();
     let hook = "/readyz/poststarthook/scheduling/bootstrap-system-priority-classes";
     assert_eq!(

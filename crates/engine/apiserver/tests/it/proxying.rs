@@ -216,7 +216,7 @@ fn reaching(world: &World, ports: &[(&'static str, u16, u16)]) -> ApiServer {
     ApiServer::new(Deps {
         outbound: Some(Arc::new(network)),
         proxy_certificate: Some(Arc::new(KubeletCertificate(certificate()))),
-        ..deps(client, Options::default())
+        ..deps(client, Options::new(engenho_features::Features::V1_34))
     })
 }
 

@@ -28,7 +28,7 @@ async fn as_user(world: &World, (user, group): (&str, &str), method: &str, path:
 
 /// Returns a server on which ana may write ConfigMaps, and its quota.
 async fn world() -> (World, StoreQuota) {
-    let options = Options::default();
+    let options = Options::new(engenho_features::Features::V1_34);
     let quota = options.store_quota.clone();
     let world = World::with(options).await;
     let rbac = "/apis/rbac.authorization.k8s.io/v1";

@@ -395,7 +395,10 @@ async fn pod_waits_for_the_default_service_account_only_if_admission_needs_it() 
     assert_eq!(w.call("POST", "/api/v1/namespaces", Some(namespace)).await.0, 201);
     for (is_enabled, code) in [(true, 403), (false, 201)] {
         let store = engenho_store::StoreClient::new(w.store.clone(), w.consensus.clone());
-        let mut setup = ServerSetup::from(crate::it::harness::deps(store, Options::default()));
+        let mut setup = ServerSetup::from(crate::it::harness::deps(
+            store,
+            Options::new(engenho_features::Features::V1_34),
+        ));
         setup.flags.admission = setup.flags.admission.with(AdmissionPlugin::ServiceAccount, is_enabled);
         w.api = ApiServer::new(setup);
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});

@@ -81,7 +81,7 @@ impl Cluster {
         let client = StoreClient::new(world.store.clone(), world.consensus.clone());
         let api = ApiServer::new(Deps {
             outbound: Some(kubelets.clone()),
-            ..deps(client, Options::default())
+            ..deps(client, Options::new(engenho_features::Features::V1_34))
         });
         Self { world, api, kubelets }
     }

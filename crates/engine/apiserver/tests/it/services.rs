@@ -134,7 +134,7 @@ async fn service_cidr_is_used_once_it_is_ready() {
     };
     assert!(!is_from_more("b").await);
     let default = json!({"metadata": {"name": "kubernetes", "finalizers": ["networking.k8s.io/service-cidr-finalizer"]},
-        "spec": {"cidrs": [engenho_apiserver::Options::default().service_cidr]}});
+        "spec": {"cidrs": [engenho_apiserver::Options::new(engenho_features::Features::V1_34).service_cidr]}});
     assert_eq!(w.call("POST", ranges, Some(default)).await.0, 201);
     assert_eq!(w.call("DELETE", &format!("{ranges}/kubernetes"), None).await.0, 200);
     assert!(is_from_more("c").await);

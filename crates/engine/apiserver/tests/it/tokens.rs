@@ -36,7 +36,7 @@ impl Tokens {
         let world = World::new().await;
         let clock = Arc::new(ManualClock(AtomicU64::new(NOW_MS)));
         let client = StoreClient::new(world.store.clone(), world.consensus.clone());
-        let mut deps = deps(client, Options::default());
+        let mut deps = deps(client, Options::new(engenho_features::Features::V1_34));
         deps.clock = clock.clone();
         let later = ApiServer::new(deps);
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "bot"}});

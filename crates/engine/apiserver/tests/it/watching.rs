@@ -231,7 +231,7 @@ async fn standalone_server_keeps_a_terminating_pod_until_a_watcher_can_react() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     let mut w = World::new().await;
     let store = StoreClient::new(w.store.clone(), w.consensus.clone());
-    let mut setup = ServerSetup::from(deps(store, Options::default()));
+    let mut setup = ServerSetup::from(deps(store, Options::new(engenho_features::Features::V1_34)));
     setup.flags.is_standalone = true;
     w.api = ApiServer::new(setup);
     let mut watch = Lines::open(&w, &format!("{PODS}?watch=1")).await;
@@ -275,7 +275,7 @@ async fn resumed_lease_watch_replays_deletions_or_expires() {
         heartbeats: node.clone(),
         ..deps(
             StoreClient::new(w.store.clone(), w.consensus.clone()),
-            Options::default(),
+            Options::new(engenho_features::Features::V1_34),
         )
     });
     let leases = |namespace: &str| format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");

@@ -11,7 +11,7 @@ use crate::{FieldError, Path};
 const KEPT_MAX: usize = 1000;
 
 /// The field errors collected so far, and the feature gates that the checks follow.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Errors {
     list: Vec<FieldError>,
     features: Features,

@@ -10,7 +10,6 @@ mod authorization;
 mod autoscaling;
 mod batch;
 mod certificates;
-mod compat;
 mod coordination;
 mod core;
 mod diff;
@@ -44,15 +43,13 @@ mod tests;
 #[cfg(test)]
 mod version_tests;
 
-#[allow(deprecated)]
-pub use compat::{create, get, go_quoted, html_safe, service_addresses, update, update_subresource};
 pub use engenho_cel::pattern_states;
 use engenho_features::{Feature, Features};
 pub use field::{FieldError, Path};
 use serde_json::Value;
 
 /// The validation of one Kubernetes version and its feature gates.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub struct Validator {
     features: Features,
 }

@@ -12,8 +12,6 @@ use engenho_features::Features;
 use serde_json::Value;
 
 use crate::apiextensions::field_path;
-#[allow(deprecated)]
-pub use crate::compat::{Call, Found};
 use crate::{FieldError, Path};
 
 /// Maximum length of the result of a `messageExpression`.

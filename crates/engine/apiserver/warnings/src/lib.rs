@@ -6,7 +6,6 @@ mod addresses;
 mod admission;
 mod amounts;
 mod cluster;
-mod compat;
 mod custom;
 mod keys;
 mod labels;
@@ -23,8 +22,6 @@ mod properties;
 
 use std::collections::BTreeSet;
 
-#[allow(deprecated)]
-pub use compat::{create, update, update_subresource};
 use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::declared;
 use engenho_features::Features;
@@ -65,7 +62,7 @@ fn of(group: &str, version: &str, plural: &str) -> &'static Warnings {
 }
 
 /// The warnings of one Kubernetes version and its feature gates.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub struct Warner {
     features: Features,
 }

@@ -52,7 +52,7 @@ pub fn add(manager: &mut Manager, mut nodes: watch::Receiver<Vec<NodeTraffic>>, 
         entries: Mutex::default(),
         publish: Mutex::new(publish),
     });
-    manager.add_named_task("caixa node watch", |stop| async move {
+    manager.add_task("caixa node watch", |stop| async move {
         while let Some(Ok(())) = stop.run_until_cancelled(nodes.changed()).await {
             triggers.fire_all();
         }

@@ -19,7 +19,6 @@ pub enum Stage {
 
 /// The state of a feature gate in one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FeatureSpec {
     pub stage: Stage,
     /// Whether the gate is on by default.
@@ -33,7 +32,6 @@ macro_rules! features {
     ($($name:ident [$($version:ident $stage:ident $default:literal $locked:literal),+])+) => {
         /// An upstream feature gate of any known version.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        #[non_exhaustive]
         pub enum Feature {
             $($name,)+
         }
@@ -90,12 +88,6 @@ pub struct Features {
     version: KubernetesVersion,
     /// The gates that differ from the version's default.
     switched: [u64; WORDS],
-}
-
-impl Default for Features {
-    fn default() -> Features {
-        Features::UNRECORDED
-    }
 }
 
 impl Features {

@@ -6,7 +6,6 @@
 //! The table has upstream's defaults. `verdicts.toml`, next to this crate's manifest, records which gates engenho
 //! implements. Only the tests read it.
 
-mod compat;
 pub mod declared;
 mod gate;
 mod overrides;

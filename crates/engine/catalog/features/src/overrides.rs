@@ -77,7 +77,6 @@ const DEPENDENCIES: &[(Feature, Feature)] = &[
 
 /// Error for a feature gate that cannot be set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum GateError {
     #[error("{0:?} is not of the form NAME=true or NAME=false")]
     Syntax(String),

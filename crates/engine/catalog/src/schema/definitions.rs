@@ -11,8 +11,6 @@ use super::handle::Schema;
 use super::node::Node;
 use super::text;
 use super::zeros;
-#[allow(deprecated)]
-pub use crate::compat::builtin;
 use crate::embedded::{PerVersion, VERSIONS, slot};
 
 static TABLES: PerVersion<&str> = crate::include_tables!("../../data", "schemas.txt");

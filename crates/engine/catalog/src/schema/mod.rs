@@ -9,8 +9,6 @@ mod render;
 mod text;
 mod zeros;
 
-#[allow(deprecated)]
-pub use crate::compat::Unknown;
 pub use description::{Description, Descriptions};
 pub use handle::Schema;
 pub use json::{SchemaError, UnknownKeywords};

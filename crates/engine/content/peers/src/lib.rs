@@ -25,7 +25,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod binary;
-mod compat;
 mod copies;
 mod exchange;
 mod fetch;
@@ -45,8 +44,6 @@ mod wire;
 mod it;
 
 pub use binary::Binary;
-#[allow(deprecated)]
-pub use compat::{Figures, Holding};
 pub use exchange::{BlobHolders, Exchange, ExchangeStats, Members, Peer};
 pub use socket::Socket;
 pub use watch_events::Recipients;

@@ -38,7 +38,6 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The source of a pulled tag's image. The known sources are ordered by increasing doubt.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum TagSource {
     /// This store resolved no tag: the reference is a digest, or an external runtime pulled it by itself.
     #[default]
@@ -58,7 +57,6 @@ pub enum TagSource {
 
 /// The result of [`Images::refresh`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Refreshed {
     /// ID of the later build that the tag now names in this store.
     pub replacement: Option<Digest>,

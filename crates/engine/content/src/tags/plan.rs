@@ -114,7 +114,6 @@ impl Report {
 
 /// The members that a [survey](crate::Peers::survey) waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SurveyScope {
     /// All members that appear alive.
     All,
@@ -124,7 +123,6 @@ pub enum SurveyScope {
 
 /// The members' answers about one tag. See [`Peers::survey`](crate::Peers::survey).
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct TagSurvey {
     /// This member's own report is the last.
     pub(super) reports: Vec<Report>,

@@ -23,7 +23,6 @@ mod bundled;
 mod burst;
 mod cache;
 mod client;
-mod compat;
 mod error;
 mod health;
 mod indexer;
@@ -49,11 +48,6 @@ pub use bundled::Readiness;
 pub use burst::burst_max;
 pub use cache::{Cache, RawChange};
 pub use client::{Client, segment};
-#[allow(deprecated)]
-pub use compat::{
-    AgentHealth, Board, Controller, Frame, Next, NodeFacts, Objects, Queue, QueueFigures, Recorder, Running, Starter,
-    Table, Watching,
-};
 pub use engenho_apiserver::roles;
 pub use error::ControlError;
 pub use health::{ControllerHealth, HealthRegistry, LastError, STUCK_MAX, StuckKey};

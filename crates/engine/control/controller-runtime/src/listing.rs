@@ -8,7 +8,6 @@ use crate::{Client, ControlError, Key, Kind, TypedClient};
 
 /// The objects under a storage key prefix. Those in `unreadable` exist too, and must not be taken for absent.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Listing<T> {
     /// The objects that were decoded, sorted by storage key.
     pub objects: Vec<T>,

@@ -151,13 +151,8 @@ impl Manager {
         }
     }
 
-    /// Like [`add_named_task`](Self::add_named_task), under the name "controller task".
-    pub fn add_task<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(CancellationToken) -> F) {
-        self.add_named_task("controller task", task);
-    }
-
     /// Adds a background task. The task must exit promptly when its token is cancelled. Its panic stops all controllers.
-    pub fn add_named_task<F: Future<Output = ()> + Send + 'static>(
+    pub fn add_task<F: Future<Output = ()> + Send + 'static>(
         &mut self,
         name: &'static str,
         task: impl FnOnce(CancellationToken) -> F,

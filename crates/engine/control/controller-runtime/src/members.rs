@@ -43,7 +43,6 @@ pub trait Members: Send + Sync + 'static {
 
 /// The health of all members. The default finds no fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterHealth {
     /// The verdicts of the health model.
     pub verdicts: Arc<Verdicts>,

@@ -209,17 +209,14 @@ impl World {
     pub fn with_extensions(nodes: Vec<MemberInfo>, extensions: engenho_apiserver::extension::Extensions) -> Self {
         let options = Options {
             extensions,
-            ..Options::default()
+            ..Options::new(Features::V1_34)
         };
         Self::with_options(nodes, options)
     }
 
     /// Creates a cluster with this Kubernetes version and these feature gates.
     pub fn with_features(nodes: Vec<MemberInfo>, features: Features) -> Self {
-        let options = Options {
-            features,
-            ..Options::default()
-        };
+        let options = Options::new(features);
         Self::with_options(nodes, options)
     }
 
@@ -232,7 +229,7 @@ impl World {
             store: client.clone(),
             clock: clock.clone(),
             entropy: Arc::new(Counter(AtomicU64::new(1))),
-            authorizer: Arc::new(StoreAuthorizer::for_cluster(store, Arc::default(), options.features)),
+            authorizer: Arc::new(StoreAuthorizer::new(store, Arc::default(), options.features)),
             heartbeats: Arc::new(NoHeartbeats),
             encryption: EncryptionPolicy::secrets(Arc::new(Flip)),
             tokens: None,

@@ -21,7 +21,6 @@ const RESYNC: Duration = Duration::from_secs(3);
 
 /// A part of the member that is a pod of its own under kubeadm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Component {
     /// The controllers.
     ControllerManager,

@@ -56,7 +56,7 @@ pub fn add_load_balancer(manager: &mut Manager) {
     let balancer = load_balancer::NodeLoadBalancer::new(&manager.context().clone());
     let following = balancer.follow_ports();
     manager.add_reconciler(balancer);
-    manager.add_named_task("load balancer port watch", |stop| async move {
+    manager.add_task("load balancer port watch", |stop| async move {
         stop.run_until_cancelled(following).await.unwrap_or(())
     });
 }

@@ -11,7 +11,6 @@
 mod admission;
 mod api;
 mod approval;
-mod compat;
 mod controller;
 mod inputs;
 mod job;
@@ -24,8 +23,6 @@ mod tests;
 mod triggers;
 
 pub use admission::Admission;
-#[allow(deprecated)]
-pub use compat::add;
 use engenho_controller_runtime::Manager;
 
 /// The kinds of `helm.cattle.io/v1`, as bundled kinds of the API server. A user's CRDs replace them.
@@ -33,7 +30,6 @@ pub const KINDS: &str = include_str!("kinds.yaml");
 
 /// Settings of the controller.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Options {
     /// Starts no Jobs. The controller still says so in each status, revokes the rights of Jobs that have ended, and lets
     /// deleted charts go.

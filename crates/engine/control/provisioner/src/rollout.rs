@@ -140,7 +140,7 @@ impl Rollouts {
     /// Builds the scheduler's view of all nodes and pods, and of the claims of `pods`.
     fn snapshot<'a>(&self, pods: impl Iterator<Item = &'a Pod>) -> engenho_scheduler::Cluster {
         let Cluster { cache, objects, .. } = &*self.cluster;
-        let mut snapshot = engenho_scheduler::Cluster::default().with_features(objects.features());
+        let mut snapshot = engenho_scheduler::Cluster::new(objects.features());
         cache.all::<Node>().iter().for_each(|node| snapshot.upsert_node(node));
         cache.all::<Pod>().iter().for_each(|pod| snapshot.upsert_pod(pod));
         for key in pods.flat_map(claims) {

@@ -43,7 +43,7 @@ pub fn add_for_profile(
         options.load_balancer,
     );
     let allocations = allocator.allocations();
-    manager.add_named_task("address allocator trigger", |stop| allocator.triggers(stop));
+    manager.add_task("address allocator trigger", |stop| allocator.triggers(stop));
     manager.add_reconciler(allocator);
     if !options.gateway {
         feed.set_config(&Default::default());
@@ -53,11 +53,11 @@ pub fn add_for_profile(
     manager.add_reconciler(install::Installer::new(&context));
     manager.add_reconciler(status::Writer::new(&context, Arc::clone(&statuses)));
     let issuer = acme::Issuer::new(&context, orders.subscribe(), hosts.clone(), Arc::clone(&feed));
-    manager.add_named_task("ACME issuer trigger", |stop| issuer.triggers(stop));
+    manager.add_task("ACME issuer trigger", |stop| issuer.triggers(stop));
     manager.add_reconciler(acme::Certificates::from(issuer));
     let owners = watch::Sender::new(None);
     let recorder = host_records::Recorder::new(&context, owners.subscribe());
-    manager.add_named_task("host record trigger", |stop| recorder.triggers(stop));
+    manager.add_task("host record trigger", |stop| recorder.triggers(stop));
     manager.add_reconciler(recorder);
     let outputs = planner::Outputs {
         feed: Arc::clone(&feed),
@@ -67,7 +67,7 @@ pub fn add_for_profile(
         owners,
     };
     let planner = planner::Planner::new(&context, hosts, reports, allocations, outputs, is_hardened);
-    manager.add_named_task("route planner trigger", |stop| planner.triggers(stop));
+    manager.add_task("route planner trigger", |stop| planner.triggers(stop));
     manager.add_reconciler(planner);
     feed
 }

@@ -15,7 +15,6 @@ pub type MemberReports = BTreeMap<String, MemberReport>;
 /// One member's report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct MemberReport {
     /// The addresses of all its interfaces, including those of VPNs.
     pub addresses: BTreeSet<IpAddr>,

@@ -27,7 +27,6 @@ use crate::translate::{Certificate, Cluster, Layout, Missing, Network, Translato
 use crate::{addresses, cluster, host_records};
 
 /// The inputs of [`StoredRoutes::read`].
-#[non_exhaustive]
 pub struct StoredSetup {
     /// The replica's API server.
     pub api: ApiServer,
@@ -60,7 +59,6 @@ impl StoredSetup {
 /// The gateway's configuration according to one replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct StoredRoutes {
     /// The entries of Gateways and Ingresses. They include private keys.
     pub entries: Entries,

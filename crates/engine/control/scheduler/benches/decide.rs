@@ -59,7 +59,7 @@ fn pod(at: usize, owned: bool, spec: &Value) -> Pod {
 }
 
 fn cluster(nodes: usize) -> Cluster {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::new(engenho_features::Features::V1_34);
     (0..nodes).for_each(|at| cluster.upsert_node(&node(at)));
     for app in 0..APPS {
         let selector = Selector::of_labels(&[("app".to_owned(), format!("app-{app}"))].into());

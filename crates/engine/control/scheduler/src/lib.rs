@@ -7,7 +7,6 @@
 
 mod class;
 mod cluster;
-mod compat;
 mod config;
 mod cycle_state;
 mod dra;
@@ -31,8 +30,6 @@ pub use cluster::storage::{
     ClassInfo as StorageClassInfo, PvInfo, PvcInfo, REPLICA_LABEL_PREFIX, SELECTED_NODE, Storage,
 };
 pub use cluster::{Cluster, NodeInfo, OwnerKind, Owners, key_of};
-#[allow(deprecated)]
-pub use compat::{ClaimRow, Figures, NodeRow, Point, Queue, Refusal, StorageClassRow, VolumeRow};
 pub use config::{Config, ConfigError};
 pub use dra::binding_conditions;
 pub use dra::claims as resource_claims;

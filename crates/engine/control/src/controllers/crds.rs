@@ -79,7 +79,7 @@ impl Crds {
         if self.is_reserved(crd) {
             deletion = Deletion::Overlapping;
         } else if conditions::is_true(crd, "Established")
-            && let Ok(definition) = Definition::compile_for_version(crd, self.client.features().version())
+            && let Ok(definition) = Definition::compile(crd, self.client.features().version())
         {
             let prefix = storage_key::resource(&definition.group, &definition.accepted.plural);
             let instances = self.client.stored(&prefix)?;

@@ -48,7 +48,7 @@ use tokens::Tokens;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{ControlDeps, ControllerHealth, Manager, ManagerHandle};
-use engenho_features::{Feature, Features};
+use engenho_features::Feature;
 use engenho_lifecycle::Authority;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -58,9 +58,6 @@ use crate::scheduler::Scheduler;
 /// Configuration of the controllers and the scheduler.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
-    /// Kubernetes version and feature gates, which select the controllers to start. They must equal those of the API
-    /// server, which running controllers follow.
-    pub features: Features,
     /// Scheduler configuration.
     pub scheduler: Arc<engenho_scheduler::Config>,
     /// Simulated nodes.
@@ -240,7 +237,14 @@ impl Controllers {
                 engenho_volumes::add_local_path(manager);
             }
             resourceclaims::add(manager);
-            if settings.features.enabled(Feature::DRADeviceTaints) {
+            if manager
+                .context()
+                .deps
+                .api
+                .options()
+                .features
+                .enabled(Feature::DRADeviceTaints)
+            {
                 let eviction = DeviceTaintEviction::new(manager.context());
                 manager.add_reconciler(eviction);
             }

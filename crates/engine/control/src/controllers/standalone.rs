@@ -13,7 +13,6 @@ use super::{ClusterAuthenticationTrust, Controllers, FakeNodes, Namespaces, Prot
 
 /// The controllers to run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ControllerSet {
     /// Those that upstream runs inside kube-apiserver.
     #[default]
@@ -26,7 +25,6 @@ pub enum ControllerSet {
 
 /// Configuration of the controllers of a standalone API server.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct StandaloneControllers {
     /// The controllers to run.
     pub set: ControllerSet,
@@ -45,7 +43,6 @@ impl StandaloneControllers {
     pub fn start(self, deps: ControlDeps, stop: CancellationToken, tasks: &TaskTracker) -> Controllers {
         let is_partial = self.set != ControllerSet::All;
         let settings = Settings {
-            features: deps.api.options().features,
             fake_nodes: self.fake_nodes,
             retention: self.retention,
             without_controllers: is_partial,

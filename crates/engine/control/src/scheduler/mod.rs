@@ -124,7 +124,7 @@ impl Scheduler {
             features,
             recorder: context.recorder_as(NAME, USER),
             state: Mutex::new(State {
-                cluster: Cluster::default().with_features(features),
+                cluster: Cluster::new(features),
                 queue: SchedulingQueue::new(&config).with_features(features),
                 placed: 0,
                 refused: 0,
@@ -145,7 +145,7 @@ impl Scheduler {
                 health.clear_stuck(NAME, &change.key);
             }
         });
-        manager.add_named_task("scheduling loop", |stop| Arc::clone(&scheduler).run(stop));
+        manager.add_task("scheduling loop", |stop| Arc::clone(&scheduler).run(stop));
         scheduler
     }
 

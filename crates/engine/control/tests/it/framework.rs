@@ -152,37 +152,3 @@ async fn changes_shorten_only_the_backoff_of_a_partial_failure() {
         term.stop().await;
     }
 }
-
-#[allow(deprecated)]
-#[tokio::test(start_paused = true)]
-async fn deprecated_controller_runs_as_a_singleton() {
-    struct Old(Arc<Script>);
-
-    impl engenho_control::runtime::Controller for Old {
-        const NAME: &'static str = "old";
-
-        fn ranges(&self) -> Vec<KeyRange> {
-            vec![KeyRange::key(format!("/after/{}", self.0.starts.lock().len()))]
-        }
-
-        fn signal(&self) -> Option<watch::Receiver<u64>> {
-            Some(self.0.signal.subscribe())
-        }
-
-        async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
-            self.0.run().await
-        }
-    }
-
-    let world = World::new(Vec::new());
-    let script = Script::returning([]);
-    let term = world.run(1, |manager| manager.add_controller(Old(script.clone())));
-    assert_eq!(script.runs_after(SECOND).await, 1);
-    for (key, runs) in [("/after/1", 2), ("/after/1", 2), ("/after/2", 3)] {
-        put(&world, key, "x").await;
-        assert_eq!(script.runs_after(SECOND).await, runs, "{key}");
-    }
-    script.signal.send_modify(|count| *count += 1);
-    assert_eq!(script.runs_after(SECOND).await, 4);
-    term.stop().await;
-}

@@ -23,7 +23,6 @@ pub trait Start {
 impl Start for World {
     fn start(&self, term: u64) -> Term {
         let settings = Settings {
-            features: self.api.options().features,
             without_controllers: true,
             without_scheduler: true,
             ..Settings::default()

@@ -16,7 +16,6 @@ mod bindings;
 mod blocking;
 mod claims;
 mod clock;
-mod compat;
 pub mod csi;
 mod dir_watch;
 mod error;
@@ -58,8 +57,6 @@ mod watch_manager;
 mod it;
 
 pub use bindings::{Hold, record_bindings};
-#[allow(deprecated)]
-pub use compat::{VolumesOptions, reclaim, reclaim_and_report};
 pub use error::{SetUpError, VolumeError, VolumeFailure};
 pub use kept_empty_dirs::KeptEmptyDirs;
 pub use options::{VolumeEvent, VolumesSetup};

@@ -9,7 +9,6 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::mpsc;
 
 /// Configuration of [`Volumes`](crate::Volumes).
-#[non_exhaustive]
 pub struct VolumesSetup {
     /// Kubelet root directory, such as `/var/lib/kubelet`; created if missing. CSI driver manifests refer to this path.
     pub dir: PathBuf,

@@ -9,8 +9,6 @@ use k8s_openapi::api::core::v1::Secret;
 
 use crate::VolumeError;
 use crate::api::with_timeout;
-#[allow(deprecated)]
-pub use crate::compat::resolve;
 
 /// Returns whether a Secret's values have to be resolved.
 pub fn has_references(secret: &Secret) -> bool {

@@ -44,11 +44,7 @@ impl Volumes {
     ///
     /// # Errors
     /// The directories cannot be created.
-    pub fn new(setup: impl Into<VolumesSetup>) -> Result<Self, VolumeError> {
-        Self::create(setup.into())
-    }
-
-    fn create(mut options: VolumesSetup) -> Result<Self, VolumeError> {
+    pub fn new(mut options: VolumesSetup) -> Result<Self, VolumeError> {
         let make = |path: PathBuf| {
             let made = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&path);
             made.map_err(VolumeError::io("create", &path)).map(|()| path)

@@ -12,7 +12,7 @@ fn node() -> NodeSettings {
         cgroup_root: "/engenho".to_owned(),
         pod_pids_max: Some(4096),
         huge_page_sizes: vec![2 << 20],
-        ..NodeSettings::default()
+        ..NodeSettings::new(engenho_features::Features::V1_34)
     }
 }
 

@@ -15,7 +15,7 @@ fn made(
     change: impl FnOnce(&mut ContainerContext<'_>),
 ) -> Result<ContainerConfig, String> {
     let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec})).unwrap();
-    let node = NodeSettings::default();
+    let node = NodeSettings::new(engenho_features::Features::V1_34);
     let mut pod_context = PodContext::new(&pod, &node);
     pod_context.ids = Some(IdRange {
         first: 131_072,

@@ -12,7 +12,7 @@ fn node() -> NodeSettings {
     NodeSettings {
         cluster_dns: vec!["10.96.0.10".parse().unwrap()],
         host_dns: Some(parse_resolv_conf(host)),
-        ..NodeSettings::default()
+        ..NodeSettings::new(engenho_features::Features::V1_34)
     }
 }
 
@@ -71,7 +71,7 @@ fn missing_cluster_dns_falls_back_to_default_policy() {
     let node = NodeSettings {
         addresses: vec!["192.0.2.5".parse().unwrap(), "fd00::5".parse().unwrap()],
         host_dns: None,
-        ..NodeSettings::default()
+        ..NodeSettings::new(engenho_features::Features::V1_34)
     };
     let (config, notices) = dns(&node, json!({}));
     assert_eq!(config, "127.0.0.1 ::1|.|");

@@ -30,7 +30,7 @@ fn field_refs_resolve_to_pod_and_node_fields() {
     let node = NodeSettings {
         name: "n1".to_owned(),
         addresses: vec!["fd00::1".parse().unwrap(), "192.0.2.1".parse().unwrap()],
-        ..NodeSettings::default()
+        ..NodeSettings::new(engenho_features::Features::V1_34)
     };
     let pod = pod();
     let addresses = [

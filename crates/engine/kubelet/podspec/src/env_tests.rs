@@ -26,7 +26,7 @@ fn made(container: Value, sources: &Sources<'_>) -> Result<Environment, String> 
     let container: Container = serde_json::from_value(container).unwrap();
     let pod = json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": []}});
     let pod = serde_json::from_value(pod).unwrap();
-    let node = NodeSettings::default();
+    let node = NodeSettings::new(engenho_features::Features::V1_34);
     let addresses = ["10.0.0.9".parse().unwrap()];
     environment(&PodContext::new(&pod, &node), &container, &addresses, sources).map_err(|error| error.to_string())
 }

@@ -119,7 +119,7 @@ mod tests {
         spec["containers"] = json!([]);
         let pod = json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec});
         let pod = serde_json::from_value(pod).unwrap();
-        let node = NodeSettings::default();
+        let node = NodeSettings::new(engenho_features::Features::V1_34);
         let names = PodHostname::new(&PodContext::new(&pod, &node)).map_err(|error| error.to_string())?;
         let domain = names.domain.clone();
         let with_domain = pods::spec(&pod).set_hostname_as_fqdn;
@@ -159,10 +159,7 @@ mod tests {
         let spec = json!({"containers": [], "hostname": "a", "subdomain": "b", "hostnameOverride": "x.example"});
         assert_eq!(names("p", spec.clone()).unwrap().0, "a");
         let pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
-        let node = NodeSettings {
-            features: Features::for_version(KubernetesVersion::V1_36),
-            ..NodeSettings::default()
-        };
+        let node = NodeSettings::new(Features::for_version(KubernetesVersion::V1_36));
         let found = PodHostname::new(&PodContext::new(&pod, &node)).unwrap();
         assert_eq!((found.host.as_str(), found.domain.as_str()), ("x.example", ""));
     }

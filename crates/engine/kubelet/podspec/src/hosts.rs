@@ -59,7 +59,7 @@ mod tests {
         spec["containers"] = json!([]);
         let pod = json!({"metadata": {"name": "web-0", "namespace": "ns"}, "spec": spec});
         let pod = serde_json::from_value(pod).unwrap();
-        let node = NodeSettings::default();
+        let node = NodeSettings::new(engenho_features::Features::V1_34);
         let addresses = ["10.1.0.5".parse().unwrap(), "fd00::5".parse().unwrap()];
         hosts_file(&PodContext::new(&pod, &node), &addresses, "127.0.0.1 localhost\n").unwrap()
     }

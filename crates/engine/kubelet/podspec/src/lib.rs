@@ -15,7 +15,6 @@
 mod admit;
 mod allocatable;
 pub mod cgroups;
-mod compat;
 mod container;
 mod context;
 mod dns;
@@ -45,8 +44,6 @@ mod text;
 
 pub use admit::{AdmissionError, InsufficientResource, admit, check_update_features, pods_to_preempt};
 pub use allocatable::{allocatable, allocatable_changes};
-#[allow(deprecated)]
-pub use compat::{Notice, Refusal, Shortage, make_room};
 pub use container::{ContainerContext, Devices, VolumePath, container_config, log_path};
 pub use context::{IdRange, PodContext, WarningEvent};
 pub use dns::parse_resolv_conf;

@@ -162,7 +162,7 @@ mod tests {
             cgroup_version: version,
             limits_swap: true,
             huge_page_sizes: vec![2 << 20, 1 << 30],
-            ..NodeSettings::default()
+            ..NodeSettings::new(engenho_features::Features::V1_34)
         }
     }
 

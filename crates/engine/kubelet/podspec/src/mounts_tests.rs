@@ -26,7 +26,7 @@ fn pod(container: Value) -> Pod {
 /// Returns one line per mount, with volumes at `/v/NAME` and subPaths at `/sub/INDEX`.
 fn mounted(container: Value, change: impl FnOnce(&mut ContainerContext<'_>)) -> Result<Vec<String>, String> {
     let pod = pod(container);
-    let node = NodeSettings::default();
+    let node = NodeSettings::new(engenho_features::Features::V1_34);
     let pod_context = PodContext::new(&pod, &node);
     let container = &pods::spec(&pod).containers[0];
     let env = environment(&pod_context, container, &[], &Sources::default()).unwrap();
@@ -132,7 +132,7 @@ fn invalid_mounts_fail_with_upstream_messages() {
 #[test]
 fn block_volumes_become_devices() {
     let pod = pod(json!({"volumeDevices": [{"name": "disk", "devicePath": "/dev/xvda"}]}));
-    let node = NodeSettings::default();
+    let node = NodeSettings::new(engenho_features::Features::V1_34);
     let container = &pods::spec(&pod).containers[0];
     let mut context = ContainerContext::new(PodContext::new(&pod, &node), container, "image");
     assert!(devices(&context).is_err());

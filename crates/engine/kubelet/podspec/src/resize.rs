@@ -18,9 +18,6 @@ use crate::qos::{QosClass, qos_class};
 use crate::requests::{List, amount, requests};
 use crate::settings::NodeSettings;
 
-#[allow(deprecated)]
-pub use crate::compat::Granted;
-
 /// Allocated or actuated resources, by container name. Keys with a slash hold pod-level resources: see [`complete`].
 pub type ResourceAllocation = BTreeMap<String, ResourceRequirements>;
 

@@ -60,7 +60,7 @@ fn resize_is_deferred_or_infeasible_without_capacity() {
     let settings = NodeSettings {
         capacity: amounts(json!({"cpu": "4", "memory": "8Gi"})),
         reserved: amounts(json!({"cpu": "1"})),
-        ..NodeSettings::default()
+        ..NodeSettings::new(engenho_features::Features::V1_34)
     };
     let allocatable = json!({"cpu": "3", "memory": "8Gi", "pods": "10"});
     let node = json!({"metadata": {"name": "n"}, "status": {"allocatable": allocatable}});

@@ -15,7 +15,7 @@ fn pod(spec: Value) -> Pod {
 fn made(spec: Value) -> PodSandboxConfig {
     let node = NodeSettings {
         cluster_dns: vec!["10.96.0.10".parse().unwrap()],
-        ..NodeSettings::default()
+        ..NodeSettings::new(engenho_features::Features::V1_34)
     };
     sandbox_config(&PodContext::new(&pod(spec), &node), 2).unwrap().config
 }

@@ -88,8 +88,8 @@ pub(crate) fn verify_non_root(pod: &Pod, container: &Container, user: &ImageUser
 }
 
 /// Builds the CRI security context of a container.
-// Older runtimes understand only the deprecated `apparmor_profile` field.
-#[allow(deprecated)]
+///
+/// Older runtimes understand only the deprecated `apparmor_profile` field.
 pub(crate) fn security_context(
     context: &PodContext<'_>,
     container: &Container,

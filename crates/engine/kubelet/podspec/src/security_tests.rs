@@ -17,7 +17,7 @@ fn pod(spec: Value, security: Value) -> Pod {
 fn made(pod: &Pod, user: &ImageUser) -> LinuxContainerSecurityContext {
     let node = NodeSettings {
         masked_paths: vec!["/sys/devices/system/cpu/cpu0/thermal_throttle".to_owned()],
-        ..NodeSettings::default()
+        ..NodeSettings::new(engenho_features::Features::V1_34)
     };
     let mut context = PodContext::new(pod, &node);
     context.groups = &[77];
@@ -106,7 +106,6 @@ fn apparmor_profile_comes_from_container_then_annotation_then_pod() {
         let key = "container.apparmor.security.beta.kubernetes.io/c".to_owned();
         pod.metadata.annotations = annotation.map(|value| [(key, value.to_owned())].into());
         let made = made(&pod, &ImageUser::Id(0));
-        #[allow(deprecated)]
         let old = made.apparmor_profile;
         (made.apparmor.map(|one| (one.profile_type, one.localhost_ref)), old)
     };

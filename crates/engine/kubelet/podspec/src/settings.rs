@@ -74,8 +74,9 @@ pub struct NodeSettings {
     pub features: Features,
 }
 
-impl Default for NodeSettings {
-    fn default() -> Self {
+impl NodeSettings {
+    /// Returns the default settings for a Kubernetes version and its feature gates.
+    pub fn new(features: Features) -> Self {
         Self {
             name: String::new(),
             addresses: Vec::new(),
@@ -101,12 +102,10 @@ impl Default for NodeSettings {
             allowed_sysctls: Vec::new(),
             kernel: (5, 4),
             masked_paths: Vec::new(),
-            features: Features::UNRECORDED,
+            features,
         }
     }
-}
 
-impl NodeSettings {
     /// Returns the node's memory capacity in bytes.
     pub(crate) fn memory_bytes(&self) -> i64 {
         self.capacity.get("memory").map_or(0, |memory| memory.value())

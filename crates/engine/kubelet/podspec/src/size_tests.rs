@@ -25,7 +25,7 @@ fn many(count: usize, one: impl Fn(usize) -> Value) -> Value {
 /// Translates the pod and its first container, and returns the size of the container's environment and arguments.
 /// The ConfigMap `map` has a value of 64 KiB.
 fn translate(pod: &Pod) -> Result<usize, SpecError> {
-    let node = NodeSettings::default();
+    let node = NodeSettings::new(engenho_features::Features::V1_34);
     let context = PodContext::new(pod, &node);
     let _ = admit(pod, &[], &Node::default(), &node);
     sandbox_config(&context, 0)?;

@@ -22,7 +22,6 @@ mod apparmor;
 mod cdi;
 mod cgroup;
 mod client;
-mod compat;
 mod embedded;
 pub mod guest;
 mod host;
@@ -46,8 +45,6 @@ mod spec;
 #[path = "../tests/it/main.rs"]
 mod it;
 
-#[allow(deprecated)]
-pub use compat::Problem;
 pub use embedded::{Embedded, EmbeddedOptions, HostFault, ResetError, StartError, reset, try_container};
 pub use host::{MissingPrerequisite, missing, missing_controllers, missing_controllers_for_cri, try_overlay};
 pub use network::{NetworkError, PodNetwork, PortMapping, Protocol, SandboxNetwork};

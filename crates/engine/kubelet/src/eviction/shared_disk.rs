@@ -16,7 +16,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// The kubelet's part of the disk of the [`VolumeStore`]. It is all zero for a disk that the kubelet does not use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskShare {
     /// The free space below which the node has disk pressure.
     pub threshold_bytes: u64,

@@ -140,17 +140,11 @@ impl Fixture {
             cgroup_version: if unified { CgroupVersion::V2 } else { CgroupVersion::V1 },
             cgroup_root: format!("/{cgroup}"),
             log_root: dir.path().join("logs"),
-            ..NodeSettings::default()
+            ..NodeSettings::new(engenho_features::Features::V1_34)
         };
         let stop = CancellationToken::new();
-        #[allow(deprecated)]
-        let kubelet = Kubelet::start(crate::compat::KubeletOptions {
-            client: client(&api, &reviews),
-            runtime: Local::new(),
-            settings,
-            dir: dir.path().join("kubelet"),
-            static_pods: None,
-            log_links: None,
+        let root = dir.path().join("kubelet");
+        let kubelet = Kubelet::start(crate::KubeletSetup {
             tuning: Tuning {
                 // Disable eviction, so that the test does not depend on the host's disk usage.
                 eviction: Thresholds {
@@ -160,7 +154,7 @@ impl Fixture {
                 },
                 ..Tuning::default()
             },
-            stop: stop.clone(),
+            ..crate::KubeletSetup::new(client(&api, &reviews), Local::new(), settings, root, stop.clone())
         });
         let options = ServerOptions {
             kubelet: kubelet.unwrap().handle(),

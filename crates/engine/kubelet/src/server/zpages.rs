@@ -85,10 +85,7 @@ mod tests {
     #[test]
     fn pages_are_served_from_1_36() {
         for (version, is_served) in [(KubernetesVersion::V1_34, false), (KubernetesVersion::V1_36, true)] {
-            let settings = NodeSettings {
-                features: Features::for_version(version),
-                ..NodeSettings::default()
-            };
+            let settings = NodeSettings::new(Features::for_version(version));
             assert_eq!(flagz(&settings, &HeaderMap::new()).is_ok(), is_served);
             assert_eq!(statusz(&settings, 0, &HeaderMap::new()).is_ok(), is_served);
         }

@@ -206,7 +206,11 @@ mod tests {
     #[test]
     fn node_stats_of_this_host_are_plausible() {
         let mut cores = CpuRates::default();
-        let stats = node(&NodeSettings::default(), Path::new("/"), &mut cores);
+        let stats = node(
+            &NodeSettings::new(engenho_features::Features::V1_34),
+            Path::new("/"),
+            &mut cores,
+        );
         let memory = stats.memory.unwrap();
         assert!(memory.working_set_bytes <= memory.usage_bytes && memory.available_bytes > Some(0));
         assert!(stats.fs.unwrap().capacity_bytes > Some(0));

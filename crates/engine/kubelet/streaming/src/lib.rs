@@ -12,7 +12,6 @@
 //!
 //! [`CriServer`] serves a whole runtime, including these streams, to crictl.
 
-mod compat;
 mod cri_server;
 mod exec;
 mod idle;
@@ -36,8 +35,6 @@ use engenho_cri::{Runtime, v1};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
-#[allow(deprecated)]
-pub use compat::Refusal;
 pub use cri_server::CriServer;
 pub use upgrade::UpgradeError;
 

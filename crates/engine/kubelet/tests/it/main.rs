@@ -101,9 +101,8 @@ impl Fixture {
             cgroup_version: if unified { CgroupVersion::V2 } else { CgroupVersion::V1 },
             cgroup_root: self.cgroup.clone(),
             log_root: self.path("logs"),
-            features,
             selinux: self.selinux,
-            ..NodeSettings::default()
+            ..NodeSettings::new(features)
         };
         let stop = CancellationToken::new();
         let mut setup = KubeletSetup::new(

@@ -29,7 +29,6 @@ mod attachment;
 mod bandwidth;
 mod blocking;
 mod capabilities;
-mod compat;
 mod doctor;
 mod error;
 mod external;
@@ -63,8 +62,6 @@ mod wireguard;
 mod it;
 
 pub use attachment::{AttachResult, Attachment, PortMapping};
-#[allow(deprecated)]
-pub use compat::{Attached, Foreign, Install, Missing, Tunnel};
 pub use doctor::{MissingPrerequisite, missing};
 pub use engenho_nft::Protocol;
 pub use error::Error;

@@ -8,7 +8,6 @@
 //! `resolvers` selects the upstream servers.
 
 mod answer;
-mod compat;
 mod connector;
 mod corefile;
 mod custom;
@@ -50,8 +49,6 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-#[allow(deprecated)]
-pub use compat::{DnsOptions, Figures};
 pub use corefile::review_coredns;
 pub use stand_in::StandIn;
 pub use stats::{Counters, DnsStats};
@@ -68,7 +65,6 @@ pub type Warn = Arc<dyn Fn(&'static str, Vec<String>) + Send + Sync>;
 
 /// Options of the cluster DNS server.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct DnsSetup {
     /// Client that watches Services, EndpointSlices and Namespaces in the whole cluster. Without it the zone stays as
     /// loaded from `memory`.
@@ -160,11 +156,7 @@ struct Shared {
 impl Dns {
     /// Starts listening and watching. Until the initial lists complete, unknown names get SERVFAIL, so that clients
     /// retry.
-    pub fn start(options: impl Into<DnsSetup>) -> BoxFuture<'static, Result<Self, DnsError>> {
-        Self::launch(options.into())
-    }
-
-    fn launch(options: DnsSetup) -> BoxFuture<'static, Result<Self, DnsError>> {
+    pub fn start(options: DnsSetup) -> BoxFuture<'static, Result<Self, DnsError>> {
         Box::pin(async move {
             let domain = Name::from_ascii(&options.domain)
                 .map_err(|error| error.to_string())

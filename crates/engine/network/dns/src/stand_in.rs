@@ -87,8 +87,7 @@ impl StandIn {
     }
 
     /// Runs the stand-in until it is dismissed.
-    pub fn run(dir: &Path, options: impl Into<DnsSetup>) -> BoxFuture<'_, io::Result<()>> {
-        let options: DnsSetup = options.into();
+    pub fn run(dir: &Path, options: DnsSetup) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             let socket = ControlSocket::new(dir, SOCKET);
             let listener = socket.bind()?;

@@ -9,9 +9,6 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-#[allow(deprecated)]
-pub use crate::compat::Table;
-
 /// The DNS zone of a cluster. Lookups use hash indexes, so their cost does not depend on the zone's size.
 #[derive(Debug, Clone)]
 pub struct Zone {

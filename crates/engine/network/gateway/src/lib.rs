@@ -22,7 +22,6 @@
 
 mod access_log;
 mod attempts;
-mod compat;
 mod connection;
 mod control;
 mod draining;
@@ -55,8 +54,6 @@ mod udp;
 mod unverified;
 mod usage;
 
-#[allow(deprecated)]
-pub use self::compat::RouteFigures;
 pub use self::process::{COMMAND, main};
 pub use self::server::{Server, bind};
 pub use self::stats::{DURATION_BOUNDS_MS, RouteStats};

@@ -50,11 +50,6 @@ impl Error {
         self.has_kind(io::ErrorKind::NotFound)
     }
 
-    /// Returns whether the process lacks `CAP_NET_ADMIN` in the network namespace.
-    pub fn is_permission_denied(&self) -> bool {
-        self.has_kind(io::ErrorKind::PermissionDenied)
-    }
-
     fn has_kind(&self, kind: io::ErrorKind) -> bool {
         match self {
             Self::Socket(source) | Self::Refused { source, .. } | Self::Denied { source, .. } => source.kind() == kind,

@@ -14,7 +14,6 @@ mod address;
 mod batch;
 #[cfg(test)]
 mod batch_tests;
-mod compat;
 mod conntrack;
 mod error;
 mod expression;
@@ -34,8 +33,6 @@ mod it;
 
 pub use address::{Field, Protocol, UnknownProtocol, Value, Version, join};
 pub use batch::Batch;
-#[allow(deprecated)]
-pub use compat::{Is, Kind, Reach, Refusal, Tracked, Way, Write, Written};
 pub use conntrack::{Flow, FlowTuple};
 pub use error::Error;
 pub use expression::{

@@ -6,7 +6,6 @@ use ipnet::IpNet;
 
 /// Address ranges whose endpoints get traffic only while a Service has no better one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Avoided {
     /// Ranges that this node cannot reach at all. They are the last choice.
     pub unreachable: Vec<IpNet>,

@@ -21,7 +21,6 @@
 //! | desired state of a table, and syncing it to the kernel | `desired.rs`, `syncer.rs` |
 
 mod avoided;
-mod compat;
 mod counted_set;
 mod desired;
 #[cfg(test)]
@@ -54,8 +53,6 @@ mod watch;
 mod it;
 
 pub use avoided::Avoided;
-#[allow(deprecated)]
-pub use compat::{Figures, ProxyOptions, TableFigures};
 pub use engenho_nft::reserved::{Destination, Holder, Reserved};
 pub use error::ProxyError;
 pub use offline::{PlanSize, plan_size};

@@ -34,7 +34,6 @@ const SLICES: &str = "!service.kubernetes.io/headless,!service.kubernetes.io/ser
 const OVERRIDDEN_MAX: usize = 8;
 
 /// Options of a node's proxy.
-#[non_exhaustive]
 pub struct ProxySetup {
     /// Client that watches Services, EndpointSlices, Nodes, NetworkPolicies, Pods and Namespaces in the whole cluster.
     pub client: Client,
@@ -117,11 +116,7 @@ impl Proxy {
     ///
     /// # Panics
     /// Outside of a tokio runtime.
-    pub fn start(options: impl Into<ProxySetup>) -> Result<Self, ProxyError> {
-        Self::launch(options.into())
-    }
-
-    fn launch(mut options: ProxySetup) -> Result<Self, ProxyError> {
+    pub fn start(mut options: ProxySetup) -> Result<Self, ProxyError> {
         let open = |table: &str, is_disabled: bool| match is_disabled {
             true => engenho_nft::remove(&Table::inet(table)).map(|()| None),
             false => TableSyncer::open(table).map(Some),

@@ -4,7 +4,6 @@
 //! survives a restart of the member, and is still given up if the host is cut off meanwhile. `plan.rs` has the rules.
 
 mod client;
-mod compat;
 mod link;
 mod os;
 mod packets;
@@ -12,8 +11,6 @@ mod plan;
 mod speaker;
 
 pub use self::client::{SpeakerClient, stop};
-#[allow(deprecated)]
-pub use self::compat::{Keeper, ORDERS_INTERVAL_MS, Orders};
 pub use self::link::{is_permitted, networks};
 pub use self::plan::{DesiredState, HEARTBEAT_INTERVAL_MS};
 pub use self::speaker::{COMMAND, main};

@@ -12,7 +12,6 @@ const PATHS_MAX: usize = 32;
 
 /// The reason why an apply configuration cannot be merged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MutationError {
     /// The configuration does not match the schema.
     #[error("failed to convert patch object to typed object: {0}")]

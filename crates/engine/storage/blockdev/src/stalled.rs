@@ -18,7 +18,6 @@ use crate::os;
 
 /// A device with requests that are not being answered.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Stalled {
     /// The name that the device was attached with.
     pub name: String,

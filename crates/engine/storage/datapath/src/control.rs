@@ -62,7 +62,6 @@ pub struct Config {
 /// The features that a volume may use. The default is what every release can take over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct VolumeOptions {
     /// Whether snapshots, and the state before a resync, are stored as copy-on-write layers.
     pub allows_layers: bool,

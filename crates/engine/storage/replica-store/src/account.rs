@@ -9,7 +9,6 @@ use crate::space::Space;
 
 /// The use of the disk that holds a store. Extents that reflinks share count for each file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Account {
     pub space: Space,
     /// The volumes by name.
@@ -20,7 +19,6 @@ pub struct Account {
 
 /// The space of one volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Usage {
     pub volume: String,
     pub label: Option<Label>,

@@ -9,7 +9,6 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A failed operation of the replica store.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     #[error("the host's disk is full; free some space on it")]
     Full,

@@ -106,10 +106,6 @@ pub struct VolumeDisk {
     lock: Option<Lock>,
 }
 
-// The released type had these auto traits, which newer private fields lack.
-impl std::panic::UnwindSafe for VolumeDisk {}
-impl std::panic::RefUnwindSafe for VolumeDisk {}
-
 impl VolumeDisk {
     pub(crate) fn open(root: &Path, volume: &str, registry: Registry) -> Result<Self> {
         let directory = layout::child(root, volume)?;

@@ -28,7 +28,6 @@ crate::object::kind!(
 /// The data of a deleted claim, and the objects to create for it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct DeletedClaimSpec {
     /// The claim that had the data.
     pub claim: ClaimRef,
@@ -62,7 +61,6 @@ pub struct DeletedClaimSpec {
 /// The claim that is to get kept data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Undeletion {
     /// Its namespace, which is created if it is missing.
     pub namespace: String,
@@ -78,7 +76,6 @@ pub struct Undeletion {
 /// The observed state of kept data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct DeletedClaimStatus {
     /// `Kept`, `Restoring` or `Erasing`.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -94,7 +91,6 @@ pub struct DeletedClaimStatus {
 /// One node's report on kept data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct KeptCopy {
     /// The node has the data.
     pub is_present: bool,
@@ -196,7 +192,6 @@ impl DeletedClaim {
 /// A VolumeSnapshot that was deleted with its namespace, and whose data stays as long as that of its claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct KeptSnapshot {
     /// Name of the VolumeSnapshot.
     pub name: String,

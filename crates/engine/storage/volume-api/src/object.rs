@@ -5,7 +5,6 @@ macro_rules! kind {
     ($(#[$doc:meta])* $name:ident, $plural:literal, $scope:ty, $spec:ty, $status:ty) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Default, PartialEq, serde::Deserialize)]
-        #[non_exhaustive]
         pub struct $name {
             /// Standard metadata.
             pub metadata: k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,

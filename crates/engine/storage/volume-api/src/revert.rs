@@ -15,7 +15,6 @@ crate::object::kind!(
 /// The claim and the snapshot, both in the request's namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct RevertSpec {
     /// Name of the PersistentVolumeClaim.
     pub claim_name: String,
@@ -26,7 +25,6 @@ pub struct RevertSpec {
 /// The progress of a revert.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct RevertStatus {
     /// `Copying`, `Switching`, `Succeeded` or `Failed`; empty before the controller has seen the request.
     pub phase: String,

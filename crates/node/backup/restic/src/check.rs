@@ -20,7 +20,6 @@ const PARTS_MAX: u32 = 256;
 
 /// The packs that a check reads whole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReadData {
     /// None. Only the trees are read, so damage inside file content goes unnoticed.
     #[default]
@@ -46,7 +45,6 @@ impl ReadData {
 
 /// Settings of [`Repository::check`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct CheckOptions {
     pub read_data: ReadData,
 }
@@ -60,7 +58,6 @@ impl CheckOptions {
 /// The scope and the findings of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct CheckReport {
     /// Number of snapshots whose trees were read, and whose blobs were looked up.
     pub snapshots: u64,

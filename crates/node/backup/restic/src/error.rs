@@ -13,7 +13,6 @@ pub(crate) type Failure = Arc<OnceLock<Error>>;
 
 /// The failure of an operation on a repository. The message includes the cause.
 #[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     #[error("there is no backup repository at {location}: check the location")]
     NoRepository { location: String },

@@ -16,7 +16,6 @@ const ZERO_BLOB_BYTES: usize = 512 << 10;
 
 /// The space that a restore of a snapshot needs. An inode with several links counts once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SnapshotSize {
     /// Number of inodes of every type, without the target directory.
     pub inodes: u64,

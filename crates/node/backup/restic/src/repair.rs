@@ -22,7 +22,6 @@ const TAIL_BYTES: u64 = 64 << 10;
 /// The changes that a repair made.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RepairReport {
     /// Number of packs that the index lacked or described wrongly. Of those that it lacked, only the header was read.
     pub added_packs: u64,

@@ -21,7 +21,6 @@ const PAGES_MAX: usize = 50_000;
 
 /// The server's answer to a deletion.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Deletion {
     /// The object is gone, or did not exist.
     Done,

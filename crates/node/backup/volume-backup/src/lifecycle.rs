@@ -30,7 +30,6 @@ const REVERT_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 pub struct Claims(Client);
 
 /// A bound claim that an undeletion would replace.
-#[non_exhaustive]
 pub struct Occupant {
     /// Its UID.
     pub uid: String,

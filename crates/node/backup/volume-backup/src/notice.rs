@@ -71,7 +71,6 @@ impl Notice {
 /// The last time that all data of a claim's backup was read back and found intact.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Verification {
     /// The claim, as `NAMESPACE/NAME`.
     pub claim: String,

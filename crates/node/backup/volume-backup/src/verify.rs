@@ -24,7 +24,6 @@ const PARTS_MAX: u32 = 256;
 /// The error of [`parse_subset`].
 #[derive(Debug, thiserror::Error)]
 #[error("expected N/M with M up to 256, such as 1/7, or a percentage such as 10%")]
-#[non_exhaustive]
 pub struct InvalidSubset;
 
 /// Parses `N/M` for the Nth of M parts of the data, or `P%` for a random part of at least that size.
@@ -50,7 +49,6 @@ pub fn parse_subset(text: &str) -> Result<ReadData, InvalidSubset> {
 /// The result of [`check`].
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Checked {
     /// The repository's ID.
     pub repository: String,
@@ -299,7 +297,6 @@ pub(crate) fn read_back(repository: &Repository, scope: &ReadBack) -> Result<Fin
 /// The result of [`rehearse`].
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Rehearsed {
     /// The backup.
     pub backup: Backup,

@@ -105,7 +105,6 @@ pub enum ImageEvent {
 /// An [`ImageEvent`] or a warning.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-#[non_exhaustive]
 pub enum ImageUpdate {
     /// Encoded as a progress event with a further field, which older clients ignore.
     Warning {
@@ -118,7 +117,6 @@ pub enum ImageUpdate {
 
 /// A warning about an image operation that succeeds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ImageWarning {
     bytes: u64,
     bytes_done: u64,

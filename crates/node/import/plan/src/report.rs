@@ -29,7 +29,6 @@ pub enum Severity {
 
 /// A problem and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Finding {
     /// The weight.
     pub severity: Severity,

@@ -52,7 +52,6 @@ fn needs(inventory: &Inventory, baseline: Option<&Baseline>) -> BTreeMap<String,
 
 /// Settings of [`CarriedImages::run`].
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct ImageOptions {
     /// containerd's root directory, or `None` for the usual ones.
     pub root: Option<PathBuf>,
@@ -64,7 +63,6 @@ pub struct ImageOptions {
 
 /// The outcome for one image.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct ImageOutcome {
     /// The image's full name.
     pub image: String,
@@ -94,7 +92,6 @@ impl fmt::Display for ImageOutcome {
 
 /// The result of `engenho import images`.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct CarriedImages {
     /// The images that this machine's containerd has, or that were to be pulled.
     pub images: Vec<ImageOutcome>,

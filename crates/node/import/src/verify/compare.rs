@@ -16,7 +16,6 @@ const MAY_BE_SOURCE: &str = "the source was not seen to stop giving this answer,
 /// The result of one comparison. Of several for one target, the greatest counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Verdict {
     /// No probe applies, or probes are off.
     #[default]
@@ -31,7 +30,6 @@ pub enum Verdict {
 
 /// A property that has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Difference {
     /// `exists`, `address`, `answer`, `status`, `redirect`, `challenge`, `certificate` or `ready`.
     pub field: &'static str,
@@ -43,7 +41,6 @@ pub struct Difference {
 
 /// The comparison of one URL, port or workload.
 #[derive(Debug, Clone, Default, Serialize)]
-#[non_exhaustive]
 pub struct Comparison {
     /// The object, as `KIND NAMESPACE/NAME`.
     pub object: String,

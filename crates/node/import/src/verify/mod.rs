@@ -41,7 +41,6 @@ const ON_MEMBER: &str = "a member's machine reaches its own load balancers witho
 
 /// Settings of [`Import::record`](crate::Import::record).
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct RecordOptions {
     /// Sends no probe.
     pub no_probes: bool,
@@ -146,7 +145,6 @@ fn mark_released(recorded: &mut [Check], now: &[Check]) -> BTreeSet<String> {
 
 /// Settings of [`Verification::run`].
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct VerifyOptions {
     /// Compares only addresses and workloads.
     pub no_probes: bool,
@@ -159,7 +157,6 @@ pub struct VerifyOptions {
 /// The comparison of the new cluster with the record of its source.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Verification {
     /// True if something was compared, and nothing is different or unchecked.
     pub verified: bool,

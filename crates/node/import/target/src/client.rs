@@ -44,8 +44,8 @@ pub struct Client(engenho_client::Client);
 
 impl Client {
     /// Wraps a cluster administrator's client of any member.
-    pub fn new(client: kube::Client) -> Self {
-        Self(client.into())
+    pub fn new(client: engenho_client::Client) -> Self {
+        Self(client)
     }
 
     /// Returns the cluster's properties. An unreachable cluster is reported at once.

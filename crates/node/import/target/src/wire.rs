@@ -26,7 +26,6 @@ const NAMES_MAX: usize = 10;
 /// The properties of the cluster that receives an import.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Facts {
     /// The cluster ID.
     pub cluster: String,
@@ -100,7 +99,6 @@ pub enum Phase {
 /// The state of an import.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Progress {
     /// The phase.
     pub phase: Phase,
@@ -155,7 +153,6 @@ impl std::fmt::Display for Sample {
 
 /// The result of writing objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Written {
     /// The number of new objects.
     pub created: u64,

@@ -49,7 +49,6 @@ pub struct Pass {
 /// The result of a pass for one volume.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Outcome {
     /// Name of the PersistentVolume.
     pub volume: String,

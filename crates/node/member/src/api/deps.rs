@@ -22,7 +22,7 @@ impl ApiServerConfig {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Deps {
-        let authorizer = StoreAuthorizer::for_cluster(Arc::clone(&store.store), self.authorizers, features);
+        let authorizer = StoreAuthorizer::new(Arc::clone(&store.store), self.authorizers, features);
         Deps {
             store,
             clock,
@@ -39,7 +39,6 @@ impl ApiServerConfig {
             version: self.version.for_version(features.version()),
             observers: self.observers,
             options: Options {
-                features,
                 advertised_port: self.address.port(),
                 without_metrics_api: self.without_metrics_api,
                 without_token_extension: self.without_token_extension,
@@ -49,7 +48,7 @@ impl ApiServerConfig {
                     client_cidr: "0.0.0.0/0".to_owned(),
                     server_address: self.address.to_string(),
                 }],
-                ..Options::default()
+                ..Options::new(features)
             },
         }
     }

@@ -17,9 +17,6 @@ use serde::{Deserialize, Serialize};
 use crate::api::LocalApi;
 use crate::keys::{ClusterInfo, ClusterKeys, KeyStore, METHOD_INFO, METHOD_MATERIAL, NewKeys, replicas};
 
-#[allow(deprecated)]
-pub use crate::compat::Behind;
-
 /// Mesh RPC that returns the version of a member's keys.
 pub const METHOD_KEY_VERSION: &str = "key-version";
 /// Timeout of one RPC.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_client::{Client, Kind, Listed, Selector, Watch, WatchEvent};
-use engenho_engine::network::{AddressClaims, Network};
-use engenho_engine::runtime::NetworkError;
+use engenho_cni::{AddressClaims, Network};
+use engenho_runtime::NetworkError;
 use foundation::{Backoff, Wait, task};
 use revoada::Member;
 use tokio::sync::watch;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use engenho_engine::kubelet::{DiskCharges, Signal, Thresholds};
-use engenho_engine::volumes::local_path::{Inventory, VolumeState, used_bytes};
+use engenho_kubelet::{DiskCharges, Signal, Thresholds};
+use engenho_mounts::local_path::{Inventory, VolumeState, used_bytes};
 use engenho_replica_store::Store;
 use engenho_volume_api::{DeletedClaim, KeptCopy};
 use tokio_util::sync::CancellationToken;

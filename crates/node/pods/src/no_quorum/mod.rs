@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_client::{Client, Watch, WatchEvent};
-use engenho_engine::dns::SliceAmendment;
+use engenho_dns::SliceAmendment;
 use engenho_host::warnings::Warnings;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::{ApiRouter, member_name};

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use engenho_engine::network::Network;
+use engenho_cni::Network;
 use foundation::task::Thread;
 use futures_util::future::BoxFuture;
 use ipnet::IpNet;

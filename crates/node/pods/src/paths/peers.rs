@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use engenho_engine::network::{PodRoute, Transport};
+use engenho_cni::{PodRoute, Transport};
 use engenho_member::announce::NodeAnnouncement;
 use revoada::{Announcement, Member};
 use revoada_core::MemberId;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use engenho_engine::proxy::Avoided;
+use engenho_proxy::Avoided;
 use foundation::ordered::Order;
 use ipnet::IpNet;
 use revoada_core::MemberId;

@@ -11,12 +11,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_engine::network::{Options, Protocol};
-use engenho_engine::proxy::{self, Reserved};
+use engenho_cni::{Options, Protocol};
 use engenho_host::addresses;
 use engenho_host::announcer::Announcer;
 use engenho_host::warnings::Warnings;
 use engenho_member::announce::NodeAnnouncement;
+use engenho_proxy::{self as proxy, Reserved};
 use futures_util::future::BoxFuture;
 use revoada::Member;
 use revoada_mesh::QuicMesh;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use engenho_engine::network::Protocol;
-use engenho_engine::proxy::{Destination, Holder, Reserved};
+use engenho_cni::Protocol;
 use engenho_host::addresses::HostAddress;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::ports::{MESH_PORT, OVERLAY_PORTS, PortReport, Ports, api_address, member_ports};
+use engenho_proxy::{Destination, Holder, Reserved};
 use revoada::Announcement;
 use revoada_mesh::discovery::{BEACON_GROUP_V4, BEACON_GROUP_V6, BEACON_PORT};
 
@@ -205,7 +205,7 @@ fn add_member(reserved: &mut Reserved, host: &Host, member: &Peer) {
 
 #[cfg(test)]
 mod tests {
-    use engenho_engine::network::{Encryption, VxlanOptions};
+    use engenho_cni::{Encryption, VxlanOptions};
     use serde_json::json;
 
     use super::*;

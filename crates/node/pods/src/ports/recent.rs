@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use engenho_engine::network::Protocol;
+use engenho_cni::Protocol;
 use foundation::file;
 use foundation::input;
 

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use engenho_engine::network::Protocol;
+use engenho_cni::Protocol;
 use foundation::input;
 
 /// Socket states: a listening TCP socket, and a UDP socket that is not connected.
@@ -152,7 +152,6 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
 
 /// The ports on which a member and its gateway accept traffic from other hosts.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct OpenPorts {
     /// The member's TCP ports.
     pub tcp: BTreeSet<u16>,

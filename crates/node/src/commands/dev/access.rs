@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
-use engenho_engine::pki::write_private;
+use engenho_pki::write_private;
 use tempfile::TempDir;
 
 use crate::commands::sudo::{PinnedPath, SudoUser};

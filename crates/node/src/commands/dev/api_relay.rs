@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use engenho_engine::pki::{Kubeconfig, write_private};
 use engenho_http::StatusCode;
+use engenho_pki::{Kubeconfig, write_private};
 use foundation::input;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;

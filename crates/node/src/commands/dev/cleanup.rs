@@ -11,9 +11,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use engenho_engine::network::Lan;
-use engenho_engine::volumes::Protected;
+use engenho_cni::Lan;
 use engenho_host::paths::Paths;
+use engenho_mounts::Protected;
 use foundation::Wait;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;

@@ -7,8 +7,8 @@ use std::process::Stdio;
 use std::sync::mpsc;
 
 use anyhow::{Context, Result};
-use engenho_engine::network::Lan;
-use engenho_engine::podspec::parse_resolv_conf;
+use engenho_cni::Lan;
+use engenho_podspec::parse_resolv_conf;
 use foundation::task::Thread;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};

@@ -4,7 +4,7 @@ use std::io::{self, PipeWriter};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use engenho_engine::network::Lan;
+use engenho_cni::Lan;
 use foundation::{file, input};
 use serde_json::{Value, json};
 

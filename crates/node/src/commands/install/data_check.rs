@@ -39,7 +39,7 @@ pub fn check_own(data_dir: &Path, warnings: &mut Vec<String>) -> Result<Option<M
         Ok(()) => {}
     }
     datapath::check_record_formats(&volumes.state).map_err(|error| refusal(data_dir, error.into()))?;
-    engenho_engine::content::check_store_format(&Paths::new(data_dir).images)
+    engenho_content::check_store_format(&Paths::new(data_dir).images)
         .map_err(|error| refusal(data_dir, error.into()))?;
     Ok(view)
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use engenho_apiconfig::authentication::{Authentication, AuthenticationFiles};
 use engenho_apiconfig::authorization;
-use engenho_engine::apiserver::outbound::Outbound;
-use engenho_engine::apiserver::{Anonymous, AuthorizerChain, JwksFetches, TokenAuthenticator, TokenError};
-use engenho_engine::authn::Accepted;
-use engenho_engine::authn::structured::AuthenticationConfig;
+use engenho_apiserver::outbound::Outbound;
+use engenho_apiserver::{Anonymous, AuthorizerChain, JwksFetches, TokenAuthenticator, TokenError};
+use engenho_authn::Accepted;
+use engenho_authn::structured::AuthenticationConfig;
 use foundation::file;
 use serde_json::{Value, json};
 

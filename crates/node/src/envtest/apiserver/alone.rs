@@ -3,11 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use engenho_engine::apiserver::heartbeat::ControllersError;
-use engenho_engine::apiserver::{
-    ApiServer, EncryptionError, Encryptor, Heartbeat, Heartbeats, RemoteApi, Router, Target,
-};
-use engenho_engine::control::{Controllers, MemberInfo, Members, NodeReport};
+use engenho_apiserver::heartbeat::ControllersError;
+use engenho_apiserver::{ApiServer, EncryptionError, Encryptor, Heartbeat, Heartbeats, RemoteApi, Router, Target};
+use engenho_control::{Controllers, MemberInfo, Members, NodeReport};
 use engenho_member::os::OsClock;
 use futures_util::future::BoxFuture;
 use revoada_core::env::Clock as _;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_engine::apiserver::{AuditLog, AuditPolicy};
+use engenho_apiserver::{AuditLog, AuditPolicy};
 use engenho_member::os::OsClock;
 use foundation::input::MIB;
 use revoada_core::env::Clock as _;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_apiconfig::file::read_text;
-use engenho_engine::apiserver::outbound::{ClientCertificate, ProxyCertificate};
-use engenho_engine::authn::{Issuer, TokenKeys};
-use engenho_engine::control::{Authority, AuthorityError};
-use engenho_engine::pki::{ClusterCa, ServingNames};
+use engenho_apiserver::outbound::{ClientCertificate, ProxyCertificate};
+use engenho_authn::{Issuer, TokenKeys};
+use engenho_control::{Authority, AuthorityError};
 use engenho_member::os::OsClock;
+use engenho_pki::{ClusterCa, ServingNames};
 use foundation::file;
 use revoada_core::env::Clock as _;
 use rustls::pki_types::pem::PemObject as _;

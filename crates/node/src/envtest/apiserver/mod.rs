@@ -14,19 +14,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use engenho_engine::apimachinery::storage_key;
-use engenho_engine::apiserver::outbound::{Https, Outbound};
-use engenho_engine::apiserver::{
+use engenho_apimachinery::storage_key;
+use engenho_apiserver::outbound::{Https, Outbound};
+use engenho_apiserver::{
     ApiServer, ClientRoots, EncryptionPolicy, Listener, ListenerDeps, ListenerOptions, Observers, ServerSetup,
     StoreAuthorizer, bootstrap,
 };
-use engenho_engine::control::{ControlDeps, ControllerSet, StandaloneControllers};
-use engenho_engine::features::KubernetesVersion;
-use engenho_engine::pki::ClusterCa;
-use engenho_engine::store::{KeyRange, RangeRequest, Store};
+use engenho_control::{ControlDeps, ControllerSet, StandaloneControllers};
+use engenho_features::KubernetesVersion;
 use engenho_host::process_metrics::Process;
 use engenho_member::api::ApiServerConfig;
 use engenho_member::os::{OsClock, OsEntropy};
+use engenho_pki::ClusterCa;
+use engenho_store::{KeyRange, RangeRequest, Store};
 use revoada_core::env::Clock as _;
 use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpListener;
@@ -253,7 +253,7 @@ async fn start(
     setup.flags.is_standalone = true;
     if !has_all {
         setup.flags.without_own_roles = true;
-        let authorizer = StoreAuthorizer::for_cluster(Arc::clone(&store.store), access.authorizers, features);
+        let authorizer = StoreAuthorizer::new(Arc::clone(&store.store), access.authorizers, features);
         setup.deps.authorizer = Arc::new(authorizer.without_aggregation());
     }
     options::apply(flags, &mut setup)?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use engenho_apiconfig::hardened::DenyServiceExternalIps;
-use engenho_engine::apiserver::{AdmissionPlugin, AdmissionPlugins, ServerSetup};
-use engenho_engine::catalog::Catalog;
-use engenho_engine::features::{Features, GateOverrides, KubernetesVersion};
+use engenho_apiserver::{AdmissionPlugin, AdmissionPlugins, ServerSetup};
+use engenho_catalog::Catalog;
+use engenho_features::{Features, GateOverrides, KubernetesVersion};
 use ipnet::IpNet;
 
 use crate::envtest::flags::{Flags, invalid};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use engenho_engine::apiserver::{Listener, ListenerDeps, ListenerOptions, Router};
+use engenho_apiserver::{Listener, ListenerDeps, ListenerOptions, Router};
 use engenho_member::os::OsClock;
 use engenho_member::passthrough::{Splicer, Terminator};
 use foundation::task;

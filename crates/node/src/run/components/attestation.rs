@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use engenho_engine::apiserver::{Anonymous, Attributes, Identity, Rotation};
-use engenho_engine::content::{Credentials, Images, Reference};
-use engenho_engine::control::runtime::Kind;
-use engenho_engine::kubelet::Keyring;
+use engenho_apiserver::{Anonymous, Attributes, Identity, Rotation};
+use engenho_content::{Credentials, Images, Reference};
+use engenho_control::runtime::Kind;
 use engenho_host::runtime::Runtime;
 use engenho_images::ImageService;
 use engenho_kensa::{ApiFacts, AuditFacts, KubeletFacts, MemberFacts};
+use engenho_kubelet::Keyring;
 use engenho_sekiban::ImageAccess;
 use foundation::file;
 use revoada_core::Class;

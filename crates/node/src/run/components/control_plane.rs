@@ -9,11 +9,11 @@ use anyhow::Result;
 use engenho_admin_service::RemoteAdmin;
 use engenho_apiconfig::authentication::Authentication;
 use engenho_apiconfig::{admission, audit, authorization, hardened};
+use engenho_apiserver::outbound::Outbound;
+use engenho_apiserver::{AuditLog, AuthorizerChain, Observers, Rotation, VersionInfo, pod_security};
 use engenho_attest::Attestation;
-use engenho_engine::apiserver::outbound::Outbound;
-use engenho_engine::apiserver::{AuditLog, AuthorizerChain, Observers, Rotation, VersionInfo, pod_security};
-use engenho_engine::control::Extension;
-use engenho_engine::control::runtime::quarantine;
+use engenho_control::Extension;
+use engenho_control::runtime::quarantine;
 use engenho_host::announcer::Announcer;
 use engenho_host::process_metrics::Process;
 use engenho_member::settings::ClusterSettings;
@@ -133,7 +133,9 @@ impl ControlPlane {
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             engenho_import_target::add_webhook_controller(manager);
-            manager.add_reconciler(engenho_pods::runtime_classes::reconciler(manager.context().clone()));
+            manager.add_reconciler(engenho_pods::runtime_classes::ClassReconciler(
+                manager.context().clone(),
+            ));
             own.iter().for_each(|own| own.add_controllers(manager));
             if has_controllers {
                 helm.add_controller(manager);

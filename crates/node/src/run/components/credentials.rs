@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_engine::pki::ServingCertificate;
 use engenho_member::certificates::Certificates;
 use engenho_member::keys::ClusterInfo;
 use engenho_member::rotation::Rotator;
+use engenho_pki::ServingCertificate;
 
 use super::{Context, ControlPlane};
 use crate::run::host;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use engenho_engine::apiserver::ClientRoots;
+use engenho_apiserver::ClientRoots;
 use engenho_member::api::{ApiRouter, MeshApi};
 use engenho_member::etcd::EtcdProxy;
 use engenho_member::revocation::ChainRevocations;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use engenho_engine::peers::Socket;
 use engenho_host::runtime::Runtime;
 use engenho_images::{ImageService, ImageServiceOptions};
+use engenho_peers::Socket;
 use engenho_pods::{EncryptionSetting, KubeletDeps, KubeletSlot, PortDeps};
 use engenho_volume_backup::{BackupSetup, VolumeBackups};
 use revoada_mesh::QuicMesh;

@@ -1,6 +1,6 @@
 //! The metrics that are served on the ports of upstream's scheduler, controller manager and kube-proxy.
 
-use engenho_engine::control::Component;
+use engenho_control::Component;
 use engenho_host::process_metrics;
 use engenho_pods::ComponentMetrics;
 use prometheus::proto::MetricType;

@@ -1,6 +1,6 @@
 //! Metrics of the controllers and the scheduler, which run on the leader. They use upstream's names where those exist.
 
-use engenho_engine::control::{ControllerHealth, Controllers, Scheduler};
+use engenho_control::{ControllerHealth, Controllers, Scheduler};
 use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
 
 use super::Families;

@@ -1,6 +1,7 @@
 //! Metrics of cluster DNS, the Service proxy and NetworkPolicies.
 
-use engenho_engine::{dns, proxy};
+use engenho_dns as dns;
+use engenho_proxy as proxy;
 
 use super::Families;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use bytes::Bytes;
-use engenho_engine::content::Digest;
+use engenho_content::Digest;
 use engenho_harness::eventually;
 use engenho_harness::images::TestImage;
 use http::{Request, Response};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use engenho_engine::apimachinery::json::{fields, items, text};
+use engenho_apimachinery::json::{fields, items, text};
 use engenho_harness::ApiClient;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
-use engenho_engine::apiserver::{Body, ServeOptions, body, serve_stream};
+use engenho_apiserver::{Body, ServeOptions, body, serve_stream};
 use engenho_harness::ApiClient;
 use http::{Method, Request, Response, Uri};
 use serde_json::json;

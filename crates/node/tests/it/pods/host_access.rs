@@ -28,7 +28,7 @@ pub async fn isolation(world: &Namespaced<'_>) -> anyhow::Result<()> {
             spec,
         ))
         .await?;
-    if engenho_engine::runtime::missing()
+    if engenho_runtime::missing()
         .iter()
         .any(|lack| lack.consequence.contains("hostUsers"))
     {

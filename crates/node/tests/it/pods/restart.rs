@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use engenho_engine::cri::{self, Runtime as _};
+use engenho_cri::{self as cri, Runtime as _};
 use engenho_harness::images::{PROGRAM, SERVER_NEXT};
 use engenho_harness::{eventually, eventually_every};
 use engenho_host::paths::Paths;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use engenho_engine::content::{Digest, EMPTY_IMAGE};
+use engenho_content::{Digest, EMPTY_IMAGE};
 use engenho_harness::eventually;
 use engenho_harness::images::{ImageBuilder, TestImage};
 use futures_util::future::try_join_all;

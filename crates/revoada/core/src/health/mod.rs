@@ -25,7 +25,6 @@ pub const DETAIL_CHARS_MAX: usize = 300;
 
 /// The reason why a member is unhealthy. The names are also those of alarms and of the reasons of Node conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Cause {
     /// A write to the disk does not finish.
     DiskStalled,
@@ -106,7 +105,6 @@ impl Cause {
 /// A fault of the path between two members, from the most severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum PathFault {
     /// No packet returns.
     Down,
@@ -137,7 +135,6 @@ impl PathFault {
 /// The network that a path belongs to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum PathLayer {
     /// The pod network, over VXLAN.
     Vxlan,
@@ -153,7 +150,6 @@ pub enum PathLayer {
 
 /// A faulty path, as one of its ends has measured it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FaultyPath {
     /// The fault.
     pub fault: PathFault,
@@ -172,7 +168,6 @@ impl FaultyPath {
 /// One way in which a member finds itself unhealthy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Finding {
     /// The cause.
     pub cause: Cause,
@@ -198,7 +193,6 @@ impl Finding {
 /// A member's gossiped report of its own health. It is empty for a healthy member, and from older releases.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Report {
     /// The findings, at most one for each of the disk, the replica, the network and the runtime.
     #[serde(skip_serializing_if = "Vec::is_empty")]

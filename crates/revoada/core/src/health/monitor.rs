@@ -31,7 +31,6 @@ const RUNTIME_ERROR_MS: u64 = 15_000;
 
 /// Measurements of the disk that holds the data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskEvidence {
     /// Set while the WAL has an unfinished write. The value changes whenever one finishes.
     pub log_write: Option<u64>,
@@ -47,7 +46,6 @@ pub struct DiskEvidence {
 
 /// The progress of an open replica.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplicaEvidence {
     /// Index of its last applied entry.
     pub applied: u64,
@@ -57,7 +55,6 @@ pub struct ReplicaEvidence {
 
 /// The measured path to one live member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PathEvidence {
     /// True if the peer is a control member. Any other could drop probes on purpose.
     pub is_trusted: bool,
@@ -74,7 +71,6 @@ impl PathEvidence {
 
 /// All that a member has measured about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Evidence {
     /// The disk.
     pub disk: DiskEvidence,

@@ -22,7 +22,6 @@ const fn confirm_ms(cause: Cause) -> u64 {
 
 /// One admitted member, as an input of [`Verdicts::judge`].
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Subject<'a> {
     /// The member.
     pub id: MemberId,
@@ -52,7 +51,6 @@ impl<'a> Subject<'a> {
 
 /// One finding about a member, and the weight that it has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Verdict {
     /// The member's finding.
     pub finding: Finding,

@@ -7,7 +7,6 @@ use crate::state::Rollout;
 
 /// An upgrade that began with an approval.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ApprovedUpgrade {
     /// Index of the block that began the upgrade.
     pub block: u64,

@@ -27,7 +27,6 @@ pub const KEYS_MAX: usize = 8;
 
 /// Error reading or verifying a key, a manifest or a binary.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReleaseError {
     /// The input exceeds its size limit.
     #[error("it is larger than {bytes_max} bytes")]

@@ -22,7 +22,6 @@ const ROLLBACK: &str = "release-rollback";
 
 /// The grounds on which members may run the binaries of an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Approval {
     /// A signed manifest lists them.
     Signed(SignedManifest),
@@ -42,7 +41,6 @@ impl Approval {
 
 /// The content of one block about releases. Requires format level 6.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReleaseRecord {
     /// The release keys changed.
     Keys {

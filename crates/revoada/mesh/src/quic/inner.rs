@@ -68,7 +68,6 @@ pub(crate) struct Inner {
     pub(super) maintain: Notify,
     /// Notified when the address book may have a new address.
     pub(super) book_changed: Notify,
-    pub(super) beacon_wanted: Notify,
     /// The runtime on which the mesh was bound. It drives all connections, whoever asks for them.
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) tasks: TaskTracker,
@@ -98,11 +97,6 @@ impl Inner {
 
     pub(crate) fn stopped(&self) -> &CancellationToken {
         &self.stop
-    }
-
-    /// Resolves when a beacon is requested.
-    pub(crate) async fn beacon_wanted(&self) {
-        self.beacon_wanted.notified().await;
     }
 
     /// Returns the [neighbours](Trust::neighbours) that have no connection.

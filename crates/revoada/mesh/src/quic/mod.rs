@@ -136,7 +136,6 @@ impl QuicMesh {
             join_permits: Arc::new(Semaphore::new(limits.joins_max)),
             maintain: Notify::new(),
             book_changed: Notify::new(),
-            beacon_wanted: Notify::new(),
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
@@ -196,11 +195,6 @@ impl QuicMesh {
             }
         }
         inner.maintain.notify_one();
-    }
-
-    /// Sends a multicast beacon now, whether or not a peer is missing.
-    pub fn beacon_now(&self) {
-        self.inner.beacon_wanted.notify_one();
     }
 
     /// Returns a copy of the address book, for storing.

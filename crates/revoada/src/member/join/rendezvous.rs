@@ -29,7 +29,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A machine that has a join secret and no cluster.
-#[non_exhaustive]
 pub struct Rendezvous {
     /// Further addresses at which a member may answer. They have no say in the creation of the cluster.
     pub contacts: Vec<String>,
@@ -57,7 +56,6 @@ pub enum Arrival {
 
 /// An error that waiting does not mend.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RendezvousError {
     /// The cluster has revoked the secret.
     #[error(

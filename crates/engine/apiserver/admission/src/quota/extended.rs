@@ -26,7 +26,7 @@ const GENERATED: &str = "resource.kubernetes.io/extended-resource-claim";
 const GROUP: &str = "resource.k8s.io";
 
 /// The state that the usage of extended resources in one namespace depends on.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct ExtendedResources {
     features: Features,
     /// The `extendedResourceName`, or an empty string, by DeviceClass. `None` if claims are not charged.
@@ -40,7 +40,8 @@ impl ExtendedResources {
     pub fn new(features: Features) -> Self {
         Self {
             features,
-            ..Default::default()
+            classes: None,
+            charged: BTreeMap::new(),
         }
     }
 

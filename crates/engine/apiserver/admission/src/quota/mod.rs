@@ -15,9 +15,6 @@ use engenho_apimachinery::quantity::amounts::{Amounts, add, read, written};
 pub use extended::ExtendedResources;
 use usage::Evaluator;
 
-#[allow(deprecated)]
-pub use crate::compat::used;
-
 /// Resources that no quota counts: Events, and those that are not stored.
 const UNCOUNTED: [(&str, &str); 8] = [
     ("", "bindings"),
@@ -111,7 +108,7 @@ pub fn plan<L: Lookup>(
 
 /// Returns the usage of the objects of one resource, limited to the resource names in a quota's `spec.hard`. The
 /// quota's total usage is the sum over all resources in its namespace.
-pub fn used_with<'a>(
+pub fn used<'a>(
     quota: &Value,
     group: &str,
     plural: &str,

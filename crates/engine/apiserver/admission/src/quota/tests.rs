@@ -259,7 +259,7 @@ fn used_sums_objects_in_scope() {
     ending["spec"]["activeDeadlineSeconds"] = json!(1);
     let all = [running.clone(), done, ending, running];
     assert_eq!(
-        Value::Object(used_with(
+        Value::Object(used(
             &quota,
             "",
             "pods",
@@ -269,7 +269,7 @@ fn used_sums_objects_in_scope() {
         json!({"pods": "2", "cpu": "2"})
     );
     assert_eq!(
-        Value::Object(used_with(
+        Value::Object(used(
             &quota,
             "",
             "pods",

@@ -9,9 +9,6 @@ use serde::Deserialize;
 
 pub use conditions::MatchConditions;
 
-#[allow(deprecated)]
-pub use crate::compat::Surroundings;
-
 /// Maximum size of the configuration file in bytes.
 pub const CONFIG_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of authorizers.

@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn unchanged_respects_list_types_and_unknown_fields() {
-        let schema = Schema::compile_for_version(
+        let schema = Schema::compile(
             &json!({"type": "object", "properties": {
                 "m": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
                     "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer"}}}},

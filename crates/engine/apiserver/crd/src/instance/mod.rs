@@ -17,9 +17,6 @@ use crate::{go, scale};
 
 pub use engenho_validation::rules::RuleResults;
 
-#[allow(deprecated)]
-pub use crate::compat::Found;
-
 /// Error types that prevent CEL validation rules from running.
 const BLOCKING: [&str; 5] = [
     "FieldValueNotSupported",

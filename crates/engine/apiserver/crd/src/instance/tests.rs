@@ -22,7 +22,7 @@ fn definition_at(properties: Value, kubernetes: KubernetesVersion) -> Definition
     let crd = json!({"metadata": {"name": "kettles.kitchen.example.org"},
         "spec": {"group": "kitchen.example.org", "scope": "Namespaced", "names": names, "versions": [version]},
         "status": {"acceptedNames": names}});
-    Definition::compile_for_version(&crd, kubernetes).unwrap()
+    Definition::compile(&crd, kubernetes).unwrap()
 }
 
 fn kettle(spec: Value) -> Value {

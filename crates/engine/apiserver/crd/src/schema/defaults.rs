@@ -98,7 +98,7 @@ mod tests {
                 json!({"type": "object", "default": {}, "properties": fields}),
             ),
         ] {
-            let schema = Schema::compile_for_version(
+            let schema = Schema::compile(
                 &json!({"type": "object", "properties": {"pod": {
                     "type": "object", "x-kubernetes-embedded-resource": true,
                     "default": default, "properties": {"metadata": metadata},
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn defaults_apply_to_missing_and_null_fields() {
-        let schema = Schema::compile_for_version(
+        let schema = Schema::compile(
             &json!({"type": "object", "properties": {
                 "spec": {"type": "object", "properties": {
                     "size": {"type": "integer", "default": 3},

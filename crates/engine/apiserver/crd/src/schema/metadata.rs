@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn embedded_resource_metadata_is_coerced() {
-        let schema = Schema::compile_for_version(
+        let schema = Schema::compile(
             &json!({"type": "object", "properties": {
                 "e": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
             }}),

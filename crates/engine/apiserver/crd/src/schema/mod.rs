@@ -14,8 +14,6 @@ use engenho_features::KubernetesVersion;
 use engenho_validation::rules::Rules;
 use serde_json::Value;
 
-#[allow(deprecated)]
-pub use crate::compat::Unknown;
 pub use defaults::apply as default;
 pub(crate) use format::is_numeric as is_numeric_format;
 pub use format::{is_known as is_known_format, unrecognized_formats};
@@ -167,7 +165,7 @@ pub struct Schema {
 
 impl Schema {
     /// Compiles `openAPIV3Schema`. Malformed parts are ignored, because the CRD was validated on write.
-    pub fn compile_for_version(schema: &Value, kubernetes: KubernetesVersion) -> Schema {
+    pub fn compile(schema: &Value, kubernetes: KubernetesVersion) -> Schema {
         let mut compiled = Compiler {
             kubernetes,
             whole: schema,
@@ -398,7 +396,7 @@ mod tests {
             "anyOf": [{"properties": {"n/m": {"x-kubernetes-validations": [{"rule": "d"}]}}}],
             "properties": {"n/m": {"type": "integer", "x-kubernetes-validations": [{"rule": "c"}]}},
         });
-        let compiled = Schema::compile_for_version(&schema, KubernetesVersion::V1_34);
+        let compiled = Schema::compile(&schema, KubernetesVersion::V1_34);
         assert!(compiled.has_rules && !compiled.any_of[0].has_rules);
         let rules = |of: &Schema| of.rules.clone().unwrap();
         assert!(rules(&compiled).resource);

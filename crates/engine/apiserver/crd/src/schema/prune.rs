@@ -173,7 +173,7 @@ mod tests {
     use serde_json::json;
 
     fn schema() -> Schema {
-        Schema::compile_for_version(
+        Schema::compile(
             &json!({"type": "object", "properties": {
                 "spec": {"type": "object", "properties": {
                     "n": {"type": "string"},

@@ -182,7 +182,7 @@ impl Check {
 
 /// Evaluates a pod or pod template against a level and returns the violations. `latest`, and versions that are newer
 /// than the cluster's, mean the cluster's version.
-pub fn evaluate_at(cluster: KubernetesVersion, policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {
+pub fn evaluate(cluster: KubernetesVersion, policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {
     let latest = u64::from(cluster.minor());
     let minor = match policy.version {
         Version::Latest => latest,

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 
 fn violations_of(level: Level, version: Version, metadata: &Value, spec: &Value) -> String {
-    evaluate_at(
+    evaluate(
         KubernetesVersion::V1_34,
         LevelVersion { level, version },
         metadata,
@@ -398,7 +398,7 @@ fn windows_pods_skip_linux_only_checks_from_1_25() {
             level: Level::Restricted,
             version: Version::Minor(minor),
         };
-        evaluate_at(KubernetesVersion::V1_34, policy, &Value::Null, &spec).reasons()
+        evaluate(KubernetesVersion::V1_34, policy, &Value::Null, &spec).reasons()
     };
     assert_eq!(
         reasons(24),
@@ -418,7 +418,7 @@ fn user_namespace_does_not_relax_checks() {
         level: Level::Restricted,
         version: Version::Latest,
     };
-    let reasons = evaluate_at(KubernetesVersion::V1_34, policy, &Value::Null, &spec).reasons();
+    let reasons = evaluate(KubernetesVersion::V1_34, policy, &Value::Null, &spec).reasons();
     for reason in ["procMount", "runAsNonRoot != true", "runAsUser=0"] {
         assert!(reasons.contains(reason), "{reasons}");
     }
@@ -431,7 +431,7 @@ fn restricted_allows_only_listed_volume_types() {
             level: Level::Restricted,
             version: Version::Minor(0),
         };
-        evaluate_at(
+        evaluate(
             KubernetesVersion::V1_34,
             policy,
             &Value::Null,
@@ -480,7 +480,7 @@ fn user_namespaces_relax_checks_from_1_35() {
         (KubernetesVersion::V1_34, Version::Minor(35), false, strict),
     ] {
         let spec = json!({"hostUsers": host_users, "containers": [{"name": "c", "securityContext": security}]});
-        let reasons = |level| evaluate_at(cluster, LevelVersion { level, version }, &Value::Null, &spec).reasons();
+        let reasons = |level| evaluate(cluster, LevelVersion { level, version }, &Value::Null, &spec).reasons();
         assert_eq!([Level::Baseline, Level::Restricted].map(reasons), expected);
     }
 }

@@ -25,7 +25,7 @@ fn replica(name: &str, uid: &str, spec: Value) -> Value {
 }
 
 fn check(config: &Config, pods: &[Value]) -> Vec<String> {
-    check_pods_at(KubernetesVersion::V1_34, config, "team", BASELINE, pods, || true)
+    check_pods(KubernetesVersion::V1_34, config, "team", BASELINE, pods, || true)
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn check_stops_when_time_runs_out() {
         left > 0
     };
     assert_eq!(
-        check_pods_at(
+        check_pods(
             KubernetesVersion::V1_34,
             &Config::default(),
             "team",
@@ -205,7 +205,7 @@ fn check_stops_when_time_runs_out() {
         ]
     );
     assert_eq!(
-        check_pods_at(
+        check_pods(
             KubernetesVersion::V1_34,
             &Config::default(),
             "team",

@@ -10,7 +10,7 @@ const AUDIT: &str = "pod-security.kubernetes.io/audit";
 const WARN: &str = "pod-security.kubernetes.io/warn";
 
 fn evaluate_labelled(labels: &Value, pod: &Value, old: Option<&Value>) -> Outcome {
-    evaluate_pod_at(
+    evaluate_pod(
         KubernetesVersion::V1_34,
         &Config::default(),
         &request_with(labels),
@@ -113,7 +113,7 @@ fn warn_and_audit_violations_are_allowed() {
 #[test]
 fn workload_violation_causes_only_warning() {
     let labels = json!({ENFORCE: "baseline"});
-    let outcome = evaluate_template_at(
+    let outcome = evaluate_template(
         KubernetesVersion::V1_34,
         &Config::default(),
         &request_with(&labels),
@@ -127,7 +127,7 @@ fn workload_violation_causes_only_warning() {
         }
     );
     for labels in [json!({ENFORCE: "baseline", WARN: "privileged"}), Value::Null] {
-        let outcome = evaluate_template_at(
+        let outcome = evaluate_template(
             KubernetesVersion::V1_34,
             &Config::default(),
             &request_with(&labels),
@@ -135,7 +135,7 @@ fn workload_violation_causes_only_warning() {
         );
         assert_eq!(outcome, Outcome::default());
     }
-    let none = evaluate_template_at(
+    let none = evaluate_template(
         KubernetesVersion::V1_34,
         &Config::default(),
         &request_with(&labels),
@@ -164,7 +164,7 @@ fn invalid_labels_enforce_restricted_and_are_audited() {
         )
     );
     let one = json!({AUDIT: "x"});
-    let outcome = evaluate_template_at(
+    let outcome = evaluate_template(
         KubernetesVersion::V1_34,
         &Config::default(),
         &request_with(&one),
@@ -267,11 +267,11 @@ fn exempt_user_namespace_and_runtime_class_are_allowed() {
         let config = exempt(exemptions);
         let annotated = Outcome::annotated(audit::EXEMPT, by);
         assert_eq!(
-            evaluate_pod_at(KubernetesVersion::V1_34, &config, &request_with(&labels), &pod, None),
+            evaluate_pod(KubernetesVersion::V1_34, &config, &request_with(&labels), &pod, None),
             annotated
         );
         assert_eq!(
-            evaluate_template_at(KubernetesVersion::V1_34, &config, &request_with(&labels), &pod),
+            evaluate_template(KubernetesVersion::V1_34, &config, &request_with(&labels), &pod),
             annotated
         );
     }
@@ -285,5 +285,5 @@ fn exempt_user_namespace_and_runtime_class_are_allowed() {
         username: "",
         labels: &labels,
     };
-    assert!(!evaluate_pod_at(KubernetesVersion::V1_34, &empty, &nobody, &host_pod(), None).allowed());
+    assert!(!evaluate_pod(KubernetesVersion::V1_34, &empty, &nobody, &host_pod(), None).allowed());
 }

@@ -28,13 +28,8 @@ const ANY_FINALIZER_GROUPS: [&str; 6] = [
 /// Groups and resources whose names have the format `k8s-long-name` from Kubernetes 1.36.
 const LONG_NAMES: [(&str, &str); 2] = [("", "replicationcontrollers"), ("resource.k8s.io", "deviceclasses")];
 
-#[deprecated(since = "0.3.0", note = "assumes Kubernetes 1.34; use `validate_with`")]
-pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
-    validate_with(object, resource, Features::V1_34)
-}
-
 /// Validates the metadata of a new object.
-pub fn validate_with(object: &Value, resource: &Resource, features: Features) -> Vec<FieldError> {
+pub fn validate(object: &Value, resource: &Resource, features: Features) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let validator = Validator::new(features);
     let (group, plural) = (&*resource.group, &*resource.plural);

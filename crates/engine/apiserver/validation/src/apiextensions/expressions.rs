@@ -21,7 +21,7 @@ const REPORTED_MAX: usize = 4;
 const HINT: &str = "try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared";
 
 /// Accumulates the estimated cost and the errors of all rules in a schema.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RuleChecker {
     features: Features,
     errors: Errors,
@@ -103,7 +103,10 @@ impl RuleChecker {
     pub fn new(features: Features) -> Self {
         Self {
             features,
-            ..Self::default()
+            errors: Errors::new(),
+            count: 0,
+            total: 0,
+            expensive: Vec::new(),
         }
     }
 

@@ -585,7 +585,7 @@ mod tests {
         let mut walk = Walk {
             options: super::super::ALL,
             errors: &mut errors,
-            expressions: RuleChecker::default(),
+            expressions: RuleChecker::new(engenho_features::Features::V1_34),
         };
         open_api(&schema, NodeContext::default(), &Path::Root.child("s"), &mut walk);
         errors.into_iter().map(|e| e.field).collect()

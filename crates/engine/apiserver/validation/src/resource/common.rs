@@ -146,7 +146,7 @@ pub(super) fn selectors(list: &Value, stored: bool, path: &Path<'_>, features: F
         if expression.len() > EXPRESSION_BYTES_MAX {
             return vec![FieldError::too_long(at, EXPRESSION_BYTES_MAX)];
         }
-        match compile.then(|| Selector::compile_with(expression, features)) {
+        match compile.then(|| Selector::compile(expression, features)) {
             Some(Err(why)) => vec![FieldError::invalid(at, expression, &why.to_string())],
             Some(Ok(selector)) if selector.estimated_cost() > COST_MAX => {
                 vec![FieldError::forbidden(at, "too complex, exceeds cost limit")]

@@ -50,7 +50,6 @@ pub trait Placer: Send + Sync + 'static {
 
 /// The reason why a pod's replacement might not run on a healthy node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Misfit {
     /// No node passes the filters.
     NoRoom,

@@ -95,7 +95,7 @@ impl Failover {
     /// Runs the scheduler for a copy of the pod, on the nodes that could attach its volumes.
     fn fits_elsewhere(&self, pod: &Pod) -> Result<(), String> {
         let (cluster, needed) = (&*self.cluster, self.replicated_volumes(pod));
-        let mut snapshot = engenho_scheduler::Cluster::default().with_features(cluster.objects.features());
+        let mut snapshot = engenho_scheduler::Cluster::new(cluster.objects.features());
         for (name, offer) in cluster.storage_nodes("") {
             if offer.is_usable()
                 && needed

@@ -31,7 +31,7 @@ pub use storage::Storage;
 pub use topology::{Topologies, Topology};
 
 /// The snapshot on which scheduling cycles run.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Cluster {
     nodes: Vec<Option<NodeInfo>>,
     free_nodes: Vec<NodeId>,
@@ -64,6 +64,33 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Creates an empty snapshot. Pods are scheduled by this Kubernetes version and its feature gates.
+    pub fn new(features: Features) -> Self {
+        Self {
+            nodes: Vec::new(),
+            free_nodes: Vec::new(),
+            by_name: BTreeMap::new(),
+            order: Vec::new(),
+            order_is_old: false,
+            taint_lists: node::TaintLists::default(),
+            next_start: 0,
+            classes: Classes::default(),
+            topologies: Topologies::default(),
+            images: Images::default(),
+            announced: BTreeMap::new(),
+            owners: Owners::default(),
+            budgets: BTreeMap::new(),
+            storage: Storage::default(),
+            devices: devices::Devices::default(),
+            namespaces: BTreeMap::new(),
+            pods: pods::Pods::default(),
+            declared: BTreeMap::new(),
+            volume_nodes: BTreeSet::new(),
+            features,
+            now_unix_ms: 0,
+        }
+    }
+
     /// Sets the Kubernetes version and feature gates by which pods are scheduled.
     #[must_use]
     pub fn with_features(mut self, features: Features) -> Self {

@@ -7,7 +7,6 @@ use super::claims;
 
 /// The reason that a claim's devices will not become ready.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BindingError {
     /// One of a device's `bindingFailureConditions` is true.
     #[error("device binding failed: claim={claim}, reason={reason}, message={message:?}")]

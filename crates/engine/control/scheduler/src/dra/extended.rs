@@ -165,7 +165,6 @@ pub fn plan(pod: &Pod, backed: &Backed) -> (Vec<DeviceRequest>, Vec<ContainerExt
 
 /// The ResourceClaim that PreBind must create for a pod's extended resources.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct ExtendedClaim {
     /// Index of its binding, whose key and UID are placeholders.
     pub binding: usize,

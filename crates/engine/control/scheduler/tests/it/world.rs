@@ -56,7 +56,7 @@ pub fn requesting(requests: Value) -> Value {
 
 impl World {
     pub fn new(nodes: impl IntoIterator<Item = Node>) -> Self {
-        let mut cluster = Cluster::default();
+        let mut cluster = Cluster::new(engenho_features::Features::V1_34);
         nodes.into_iter().for_each(|node| cluster.upsert_node(&node));
         Self {
             cluster,

@@ -12,7 +12,6 @@ const TRIAL_UNIX_S: i64 = 1_704_067_200;
 
 /// The fault of a schedule's times.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ScheduleError {
     /// It is not in the syntax of a CronJob.
     #[error(transparent)]

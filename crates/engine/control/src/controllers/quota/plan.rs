@@ -3,7 +3,7 @@
 use engenho_controller_runtime::times;
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_admission::quota::{ExtendedResources, used_with};
+use engenho_admission::quota::{self, ExtendedResources};
 use engenho_apimachinery::quantity::Quantity;
 use engenho_catalog::{Catalog, Resource, Verb};
 use serde_json::{Map, Value, json};
@@ -101,7 +101,7 @@ pub(super) fn usage(
     } else {
         object
     };
-    amounts(&used_with(
+    amounts(&quota::used(
         quota,
         &of.group,
         &of.plural,
@@ -112,7 +112,7 @@ pub(super) fn usage(
 
 /// Returns zero for each quota resource name that applies to the resource.
 pub(super) fn zero_usage(quota: &Value, of: &CountedResource, extended: &ExtendedResources) -> Amounts {
-    amounts(&used_with(quota, &of.group, &of.plural, [].iter(), extended))
+    amounts(&quota::used(quota, &of.group, &of.plural, [].iter(), extended))
 }
 
 /// Adds one object's usage to a total.

@@ -1,6 +1,5 @@
 //! Tests of ResourceQuota usage and status.
 
-use engenho_admission::quota::used_with;
 use engenho_features::Features;
 use engenho_features::KubernetesVersion;
 use proptest::collection::vec;
@@ -177,7 +176,7 @@ proptest! {
         for pod in &pods {
             add(&mut total, &usage(&quota, &of, pod, false));
         }
-        prop_assert_eq!(text(&total), Value::Object(used_with(&quota, "", "pods", pods.iter(), &ExtendedResources::new(Features::V1_34))));
+        prop_assert_eq!(text(&total), Value::Object(engenho_admission::quota::used(&quota, "", "pods", pods.iter(), &ExtendedResources::new(Features::V1_34))));
     }
 
     /// For any quota, a second calculation changes nothing.

@@ -25,7 +25,7 @@ fn asking(uid: &str, cpu: &str, memory: &str) -> Pod {
 }
 
 fn refused(pod: &Pod, others: &[&Pod], node: &Node) -> (String, String) {
-    let refusal = admit(pod, others, node, &NodeSettings::default()).unwrap_err();
+    let refusal = admit(pod, others, node, &NodeSettings::new(engenho_features::Features::V1_34)).unwrap_err();
     (refusal.reason, refusal.message)
 }
 
@@ -34,17 +34,35 @@ fn pods_that_fit_are_admitted() {
     let node = node(|_| {});
     let others = [&asking("a", "500m", "1Gi"), &asking("b", "1", "1Gi")];
     assert_eq!(
-        admit(&asking("c", "500m", "2Gi"), &others, &node, &NodeSettings::default()),
+        admit(
+            &asking("c", "500m", "2Gi"),
+            &others,
+            &node,
+            &NodeSettings::new(engenho_features::Features::V1_34)
+        ),
         Ok(())
     );
     // The pod is not counted against itself.
     assert_eq!(
-        admit(&asking("b", "1500m", "1Gi"), &others, &node, &NodeSettings::default()),
+        admit(
+            &asking("b", "1500m", "1Gi"),
+            &others,
+            &node,
+            &NodeSettings::new(engenho_features::Features::V1_34)
+        ),
         Ok(())
     );
     let elsewhere = json!({"requests": {"example.com/other": "5"}});
     let elsewhere = pod("d", json!({"containers": [{"name": "c", "resources": elsewhere}]}));
-    assert_eq!(admit(&elsewhere, &others, &node, &NodeSettings::default()), Ok(()));
+    assert_eq!(
+        admit(
+            &elsewhere,
+            &others,
+            &node,
+            &NodeSettings::new(engenho_features::Features::V1_34)
+        ),
+        Ok(())
+    );
 }
 
 #[test]
@@ -139,13 +157,26 @@ fn affinity_ports_and_taints_are_checked() {
     }
     let free = pod("x", port("192.0.2.2"));
     assert_eq!(
-        admit(&free, &[&with_port], &node(|_| {}), &NodeSettings::default()),
+        admit(
+            &free,
+            &[&with_port],
+            &node(|_| {}),
+            &NodeSettings::new(engenho_features::Features::V1_34)
+        ),
         Ok(())
     );
     let (reason, _) = refused(&pod("x", json!({})), &[], &node(tainted));
     assert_eq!(reason, "TaintToleration");
     let tolerant = pod("x", json!({"tolerations": [{"operator": "Exists"}]}));
-    assert_eq!(admit(&tolerant, &[], &node(tainted), &NodeSettings::default()), Ok(()));
+    assert_eq!(
+        admit(
+            &tolerant,
+            &[],
+            &node(tainted),
+            &NodeSettings::new(engenho_features::Features::V1_34)
+        ),
+        Ok(())
+    );
 }
 
 #[test]
@@ -161,12 +192,28 @@ fn node_pressure_rejects_non_critical_pods() {
     let memory = under(&["MemoryPressure"]);
     let message = "The node had condition: [MemoryPressure]. ".to_owned();
     assert_eq!(refused(&free, &[], &memory), ("Evicted".to_owned(), message));
-    assert_eq!(admit(&burstable, &[], &memory, &NodeSettings::default()), Ok(()));
+    assert_eq!(
+        admit(
+            &burstable,
+            &[],
+            &memory,
+            &NodeSettings::new(engenho_features::Features::V1_34)
+        ),
+        Ok(())
+    );
     let both = under(&["DiskPressure", "MemoryPressure"]);
     let (_, message) = refused(&burstable, &[], &both);
     assert_eq!(message, "The node had condition: [MemoryPressure DiskPressure]. ");
     let critical = pod("z", json!({"priority": 2_000_000_000}));
-    assert_eq!(admit(&critical, &[], &both, &NodeSettings::default()), Ok(()));
+    assert_eq!(
+        admit(
+            &critical,
+            &[],
+            &both,
+            &NodeSettings::new(engenho_features::Features::V1_34)
+        ),
+        Ok(())
+    );
 }
 
 #[test]
@@ -174,7 +221,7 @@ fn unlisted_and_host_sysctls_are_forbidden() {
     let node = node(|_| {});
     let settings = NodeSettings {
         allowed_sysctls: vec!["net.core.*".to_owned(), "kernel.msgmax".to_owned(), "vm.*".to_owned()],
-        ..NodeSettings::default()
+        ..NodeSettings::new(engenho_features::Features::V1_34)
     };
     let told = |name: &str, spec: Value| {
         let mut spec = spec;
@@ -217,14 +264,26 @@ fn critical_pod_preempts_others() {
     let others = [&free, &small, &large];
     let mut critical = asking("critical", "400m", "1Gi");
     critical.spec.as_mut().unwrap().priority = Some(2_000_000_000);
-    let refusal = admit(&critical, &others, &node, &NodeSettings::default()).unwrap_err();
+    let refusal = admit(
+        &critical,
+        &others,
+        &node,
+        &NodeSettings::new(engenho_features::Features::V1_34),
+    )
+    .unwrap_err();
     assert_eq!((refusal.reason.as_str(), refusal.shortages.len()), ("OutOfpods", 2));
     let ended = pods_to_preempt(&critical, &others, &refusal.shortages).unwrap();
     assert_eq!(ended.iter().map(|pod| pods::name(pod)).collect::<Vec<_>>(), ["small"]);
     let without_room = pods_to_preempt(&critical, &[&free], &refusal.shortages);
     assert_eq!(without_room, None);
     critical.spec.as_mut().unwrap().node_selector = Some([("disk".to_owned(), "hdd".to_owned())].into());
-    let refusal = admit(&critical, &others, &node, &NodeSettings::default()).unwrap_err();
+    let refusal = admit(
+        &critical,
+        &others,
+        &node,
+        &NodeSettings::new(engenho_features::Features::V1_34),
+    )
+    .unwrap_err();
     assert_eq!((refusal.reason.as_str(), refusal.shortages.len()), ("NodeAffinity", 0));
 }
 
@@ -236,5 +295,8 @@ fn extended_resource_from_dra_needs_no_allocatable() {
     let mapping = json!({"containerName": "c", "resourceName": "example.com/gpu", "requestName": "r"});
     let claim = json!({"resourceClaimName": "e", "requestMappings": [mapping]});
     pod.status = serde_json::from_value(json!({"extendedResourceClaimStatus": claim})).unwrap();
-    assert_eq!(admit(&pod, &[], &node, &NodeSettings::default()), Ok(()));
+    assert_eq!(
+        admit(&pod, &[], &node, &NodeSettings::new(engenho_features::Features::V1_34)),
+        Ok(())
+    );
 }

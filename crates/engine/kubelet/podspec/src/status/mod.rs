@@ -15,8 +15,6 @@ use engenho_cri::v1::{ContainerStatus, PodSandboxStatus};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 
-#[allow(deprecated)]
-pub use crate::compat::OWN;
 pub use conditions::{KUBELET_CONDITIONS, resize_in_progress, resize_pending};
 pub use restart_all::{ALL_CONTAINERS_RESTARTING, is_restarting_all, was_removed_for_restart};
 pub use terminal_phase::refused;

@@ -44,7 +44,7 @@ impl Fixture {
             pod: serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap(),
             node: NodeSettings {
                 addresses: vec!["192.0.2.1".parse().unwrap()],
-                ..NodeSettings::default()
+                ..NodeSettings::new(Features::V1_34)
             },
             sandboxes: vec![sandbox],
             containers: Vec::new(),

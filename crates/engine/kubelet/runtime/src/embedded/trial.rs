@@ -33,7 +33,6 @@ const NAMESPACES: [&str; 3] = ["network", "ipc", "uts"];
 /// The reason why no container can start on this host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{cause}: {remedy}")]
-#[non_exhaustive]
 pub struct HostFault {
     /// The step that failed, with its error.
     pub cause: String,

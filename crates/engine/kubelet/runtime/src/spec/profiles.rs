@@ -7,8 +7,7 @@ use super::SpecError;
 
 const LOCALHOST: &str = "localhost/";
 
-/// Fills in each structured profile that is given only as a string.
-#[allow(deprecated, reason = "ignoring these fields would run the container unconfined")]
+/// Fills in each structured profile that is given only as a string. Otherwise the container would run unconfined.
 pub(crate) fn normalize(security: &mut v1::LinuxContainerSecurityContext) -> Result<(), SpecError> {
     for (profile, text) in [
         (&mut security.seccomp, &security.seccomp_profile_path),
@@ -44,7 +43,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[allow(deprecated)]
     fn string_applies_only_without_a_structured_profile() {
         let mut security = v1::LinuxContainerSecurityContext {
             apparmor_profile: "localhost/own".to_owned(),

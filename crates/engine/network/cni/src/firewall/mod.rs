@@ -37,7 +37,6 @@ pub fn foreign_firewalls(options: &Options) -> BoxFuture<'_, Vec<String>> {
 
 /// The findings in other programs' nftables tables.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Firewalls {
     /// A warning for each table that drops pod traffic.
     pub blocking: Vec<String>,

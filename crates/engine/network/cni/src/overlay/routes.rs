@@ -11,7 +11,6 @@ use crate::ipam::gateway;
 
 /// The way in which packets travel to another node's pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Transport {
     /// The VXLAN overlay.
     Vxlan,
@@ -23,7 +22,6 @@ pub enum Transport {
 
 /// The route to one pod CIDR of another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PodRoute {
     /// The pod CIDR.
     pub range: IpNet,
@@ -35,7 +33,6 @@ pub struct PodRoute {
 
 /// The routes of the built-in pod network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PodRoutes {
     /// This node's pod CIDRs.
     pub own: Vec<IpNet>,

@@ -52,7 +52,6 @@ pub struct ProxyOptions {
 /// The conditions for sending a request again that a backend may have received, as nginx's `proxy_next_upstream`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct NextUpstream {
     /// The connection fails or falls silent before the response.
     pub on_error: bool,

@@ -9,7 +9,6 @@ pub struct Template(pub String);
 
 /// A part of a [`Template`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Piece<'a> {
     /// Literal text.
     Text(&'a str),

@@ -45,7 +45,6 @@ const DOOMED: [&str; 4] = [
 
 /// The parent directory of a new volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Root {
     /// The absolute, normalized path.
     pub path: String,
@@ -60,7 +59,6 @@ pub struct Root {
 /// The reason that a class has no directory for a volume.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-#[non_exhaustive]
 pub struct RootError {
     /// The cause and the remedy.
     pub message: String,

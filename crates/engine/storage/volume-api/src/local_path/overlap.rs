@@ -12,7 +12,6 @@ const ADOPTED: &str = "engenho.io/local-path-adopted";
 /// A directory that contains another volume's, is that directory, or lies in it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{directory} overlaps the directory of PersistentVolume {volume}")]
-#[non_exhaustive]
 pub struct Overlap {
     /// The new directory.
     pub directory: String,

@@ -17,7 +17,6 @@ const HOUR_MS: u64 = 3_600_000;
 /// The deadline and state of a claim's scheduled backups. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Ledger {
     /// The claim, as `NAMESPACE/NAME`.
     pub claim: String,

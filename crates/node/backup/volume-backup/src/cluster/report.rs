@@ -28,7 +28,6 @@ const NOT_RESTORABLE: &str = "its last backup is damaged";
 
 /// The cluster's knowledge of its scheduled backups.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Report {
     /// Each scheduled claim, with the name of its PersistentVolume.
     pub claims: Vec<(String, Ledger)>,

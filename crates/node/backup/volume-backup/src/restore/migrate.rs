@@ -48,7 +48,6 @@ const BINDING_ANNOTATIONS: [&str; 3] = [
 
 /// The settings that a claim is to get. Those that are `None` stay, or follow from the class.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Destination {
     /// Name of the StorageClass.
     pub class: Option<String>,

@@ -52,7 +52,6 @@ use crate::{ClaimName, hooks};
 /// The result of an adoption or a move.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Rebound {
     /// The claim.
     pub claim: ClaimName,

@@ -60,7 +60,6 @@ pub trait Host: Send + Sync {
 }
 
 /// The parts of a running member that backups use.
-#[non_exhaustive]
 pub struct BackupSetup {
     /// The cluster id.
     pub cluster: String,

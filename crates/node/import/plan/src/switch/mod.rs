@@ -40,7 +40,6 @@ const READS: [&str; 13] = [
 /// One change of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Write {
     /// The API path of the object.
     pub path: String,
@@ -52,7 +51,6 @@ pub struct Write {
 
 /// A host and path of an Ingress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Site {
     /// The API path of the Ingress.
     pub ingress: String,
@@ -66,7 +64,6 @@ pub struct Site {
 
 /// The steps of a change, and its consequences.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Switch {
     /// The findings. With a blocker, there are no steps.
     pub report: Report,

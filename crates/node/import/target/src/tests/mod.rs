@@ -35,7 +35,7 @@ fn client_as(world: &World, group: &'static str) -> Client {
         });
         async move { Ok::<_, Infallible>(api.handle(request.map(body::full)).await) }
     });
-    Client::new(client.to_kube())
+    Client::new(client)
 }
 
 fn source(uid: &str) -> Begin {

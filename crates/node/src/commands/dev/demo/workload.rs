@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use engenho_engine::content::{Digest, Platform};
+use engenho_content::{Digest, Platform};
 use serde_json::{Value, json};
 
 use super::super::os::shared_libraries;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_engine::pki::{Kubeconfig, write_private};
+use engenho_pki::{Kubeconfig, write_private};
 use foundation::{Wait, input};
 use serde_json::Value;
 
@@ -142,7 +142,7 @@ fn locked(path: &Path, work: impl FnOnce() -> Result<()>) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use engenho_engine::pki::{ClientSubject, ClusterCa};
+    use engenho_pki::{ClientSubject, ClusterCa};
 
     use super::*;
 

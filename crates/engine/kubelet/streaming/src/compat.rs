@@ -1,4 +1,0 @@
-//! Deprecated aliases of renamed public items.
-
-#[deprecated(since = "0.2.0", note = "renamed to `UpgradeError`")]
-pub type Refusal = crate::UpgradeError;
