@@ -4,7 +4,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// Measures real time with direct system calls, bypassing libc.
 #[derive(Debug, Clone, Copy)]
-pub struct Stopwatch(f64);
+pub(crate) struct Stopwatch(f64);
 
 fn now_s() -> f64 {
     let now = clock_gettime(ClockId::Monotonic);
@@ -13,12 +13,12 @@ fn now_s() -> f64 {
 
 impl Stopwatch {
     /// Starts measuring.
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self(now_s())
     }
 
     /// Returns the seconds elapsed since the start.
-    pub fn elapsed_s(self) -> f64 {
+    pub(crate) fn elapsed_s(self) -> f64 {
         now_s() - self.0
     }
 }

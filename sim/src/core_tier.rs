@@ -13,7 +13,7 @@ use crate::clock::Stopwatch;
 
 /// Options of a core simulation run.
 #[derive(Debug, Clone)]
-pub struct CoreRun {
+pub(crate) struct CoreRun {
     /// Seeds to run.
     pub seeds: Range<u64>,
     /// Minimum and maximum number of machines. Chosen by the seed if `None`.
@@ -78,7 +78,7 @@ fn run_seed(args: &CoreRun, seed: u64) -> anyhow::Result<Result<Report, Box<Fail
 }
 
 /// Runs all seeds and stops at the first violation.
-pub fn run_all(args: &CoreRun) -> anyhow::Result<ExitCode> {
+pub(crate) fn run_all(args: &CoreRun) -> anyhow::Result<ExitCode> {
     ensure!(
         args.members.as_ref().is_none_or(|members| members.start >= 1),
         "--members must start at 1 or more"

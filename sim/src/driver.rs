@@ -13,7 +13,7 @@ use crate::watchdog::{RUN_S_MAX, kill_if_stalled};
 
 /// One run: a seed of a random plan or of a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Case {
+pub(crate) struct Case {
     /// Seed.
     pub seed: u64,
     /// Scenario name, or `None` for a random plan.
@@ -24,7 +24,7 @@ pub struct Case {
 
 impl Case {
     /// Returns the command that reproduces this case.
-    pub fn replay(&self) -> String {
+    pub(crate) fn replay(&self) -> String {
         let mut command = format!("cargo run -p sim -- --seed {}", self.seed);
         if let Some(scenario) = &self.scenario {
             command += &format!(" --scenario {scenario}");
@@ -38,7 +38,7 @@ impl Case {
 }
 
 /// Runs a case in a child process.
-pub fn run_case(case: &Case) -> anyhow::Result<Summary> {
+pub(crate) fn run_case(case: &Case) -> anyhow::Result<Summary> {
     let program = std::env::current_exe().context("failed to locate the sim executable")?;
     let mut command = Command::new(program);
     command.args(["--seed", &case.seed.to_string(), "--summary"]);
@@ -96,7 +96,7 @@ struct Totals {
 }
 
 /// Runs cases until none is left or the time is up. Returns success if no invariant was violated.
-pub fn run_all(
+pub(crate) fn run_all(
     cases: impl Iterator<Item = Case> + Send,
     jobs: usize,
     seconds_max: Option<f64>,
@@ -180,7 +180,7 @@ pub fn run_all(
 }
 
 /// Formats a failed run: its violations, timeline and replay command.
-pub fn failure(case: &Case, summary: &Summary) -> String {
+pub(crate) fn failure(case: &Case, summary: &Summary) -> String {
     let mut text = String::new();
     for (invariant, message) in &summary.broken {
         text += &format!("VIOLATED {invariant}: {message}\n");

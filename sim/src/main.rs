@@ -158,11 +158,11 @@ mod mutations {
 
     const HOW: &str = "built without the mutations feature; use `cargo run -p sim --features mutations -- --mutations`";
 
-    pub fn switch_on(_: &str) -> anyhow::Result<()> {
+    pub(crate) fn switch_on(_: &str) -> anyhow::Result<()> {
         anyhow::bail!(HOW)
     }
 
-    pub fn find_all(_: usize, _: Option<&str>) -> anyhow::Result<ExitCode> {
+    pub(crate) fn find_all(_: usize, _: Option<&str>) -> anyhow::Result<ExitCode> {
         anyhow::bail!(HOW)
     }
 }

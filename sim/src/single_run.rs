@@ -17,7 +17,7 @@ const STACK_BYTES: usize = 256 << 20;
 
 /// Result of one run, as reported to the driver.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Summary {
+pub(crate) struct Summary {
     pub seed: u64,
     pub scenario: String,
     /// Violated invariants, as (name, counterexample).
@@ -35,7 +35,7 @@ pub struct Summary {
 }
 
 /// Runs a plan and returns its summary and trace. Call at most once per process.
-pub fn run_plan(plan: Plan) -> anyhow::Result<(Summary, String)> {
+pub(crate) fn run_plan(plan: Plan) -> anyhow::Result<(Summary, String)> {
     let started = Stopwatch::start();
     let memory = std::path::Path::new("/dev/shm");
     let root = if memory.is_dir() {

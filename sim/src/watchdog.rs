@@ -10,10 +10,10 @@ use crate::clock::Stopwatch;
 
 /// Time for which a run may compute or sleep, in seconds. Waiting for a CPU does not count, because CI runs the
 /// simulation at the lowest priority beside the tests.
-pub const RUN_S_MAX: f64 = if cfg!(debug_assertions) { 1500.0 } else { 300.0 };
+pub(crate) const RUN_S_MAX: f64 = if cfg!(debug_assertions) { 1500.0 } else { 300.0 };
 
 /// Kills the process if it exceeds [`RUN_S_MAX`] before `ended` is set. Returns whether it did.
-pub fn kill_if_stalled(pid: Pid, ended: &AtomicBool) -> bool {
+pub(crate) fn kill_if_stalled(pid: Pid, ended: &AtomicBool) -> bool {
     let (started, mut queued) = (Stopwatch::start(), Duration::ZERO);
     while !ended.load(Ordering::Acquire) {
         // Keep the maximum, because a thread's statistics disappear when it exits.

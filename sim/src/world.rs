@@ -25,4 +25,4 @@ mod recorder;
 mod runner;
 mod supervision;
 
-pub use runner::run;
+pub(crate) use runner::run;

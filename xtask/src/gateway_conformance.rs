@@ -36,7 +36,7 @@ const IMAGES: [(&str, &str); 4] = [
 
 /// Arguments of `gateway-conformance`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory with conformance.test and echo-basic from Gateway API v1.6, and coredns, all linked statically
     #[arg(long, value_name = "DIR")]
     programs: PathBuf,
@@ -52,7 +52,7 @@ pub struct Args {
 }
 
 /// Sets up the cluster, runs the suite and removes the cluster. Fails if a test failed.
-pub fn run(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot create hosts on this machine: {reason}");
     }

@@ -16,7 +16,7 @@ use crate::upstream::{TOKEN, write_token_file};
 
 /// Arguments of `golden`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory that contains record.py, scenarios/ and recorded/
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
@@ -35,7 +35,7 @@ pub struct Args {
 }
 
 /// Replays the recordings and checks the number of differences against the ceiling.
-pub fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let from = args
         .from
         .clone()

@@ -12,7 +12,7 @@ const NOBODY: u32 = 65534;
 
 /// The locations of the programs.
 #[derive(Debug, Clone, clap::Args)]
-pub struct HostPrograms {
+pub(crate) struct HostPrograms {
     /// fio binary that pods run
     #[arg(long, value_name = "FILE", default_value = "/usr/bin/fio")]
     fio: PathBuf,
@@ -23,14 +23,14 @@ pub struct HostPrograms {
 
 /// Programs that were found, by their absolute paths.
 #[derive(Debug, Clone)]
-pub struct Programs {
+pub(crate) struct Programs {
     pub fio: PathBuf,
     pub postgres: PathBuf,
 }
 
 impl HostPrograms {
     /// Checks that the programs exist.
-    pub fn find(&self) -> anyhow::Result<Programs> {
+    pub(crate) fn find(&self) -> anyhow::Result<Programs> {
         let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let installed = versions
             .map(|version| version.path().join("bin"))
@@ -57,7 +57,7 @@ impl HostPrograms {
 impl Programs {
     /// Returns a pod spec with a container for each name and shell script. The scripts have `$FIO`, and PostgreSQL in
     /// `PATH`. They run as nobody, because PostgreSQL refuses root.
-    pub fn pod_spec(&self, scripts: &[(&str, &str)]) -> Value {
+    pub(crate) fn pod_spec(&self, scripts: &[(&str, &str)]) -> Value {
         let environment = json!([
             {"name": "PATH", "value": format!("{}:/bin", self.postgres.display())},
             {"name": "FIO", "value": self.fio},
@@ -87,6 +87,6 @@ impl Programs {
 }
 
 /// Returns the number that follows `label` in a program's output.
-pub fn number_after(output: &str, label: &str) -> Option<f64> {
+pub(crate) fn number_after(output: &str, label: &str) -> Option<f64> {
     output.split_once(label)?.1.split_whitespace().next()?.parse().ok()
 }

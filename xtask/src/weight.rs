@@ -27,7 +27,7 @@ type Sizes = BTreeMap<String, u64>;
 
 /// Arguments of `weight`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Measure the release build with all features, which has no record, instead of the dev build of .ci/run
     #[arg(long)]
     release: bool,
@@ -37,7 +37,7 @@ pub struct Args {
 }
 
 /// Builds the binary, prints each crate's size, and fails on growth that is not recorded.
-pub fn run(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let root = crate::workspace();
     let mut sizes = Sizes::new();
     for (name, library) in build(&root, args.release)? {

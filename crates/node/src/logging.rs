@@ -79,12 +79,12 @@ impl<'a> FormatFields<'a> for EscapedFields {
 }
 
 /// Returns the end of this process's log.
-pub fn recent() -> String {
+pub(crate) fn recent() -> String {
     String::from_utf8_lossy(RECENT.lock().make_contiguous()).into_owned()
 }
 
 /// Replaces the log filter. If logging has not started, only validates the text.
-pub fn set_level(text: &str) -> Result<(), CommandError> {
+pub(crate) fn set_level(text: &str) -> Result<(), CommandError> {
     let filter = filter(text)?;
     if let Some(handle) = FILTER.get() {
         // Reloading fails only after the subscriber is dropped.
@@ -94,7 +94,7 @@ pub fn set_level(text: &str) -> Result<(), CommandError> {
 }
 
 /// Starts logging to standard error, as text or JSON, and sends spans to `exporter` regardless of the log level.
-pub fn start(flags: &LogFlags, exporter: Option<&Exporter>) -> Result<(), CommandError> {
+pub(crate) fn start(flags: &LogFlags, exporter: Option<&Exporter>) -> Result<(), CommandError> {
     let (filter, handle) = reload::Layer::<EnvFilter, Registry>::new(filter(&flags.log_level)?);
     let _ = FILTER.set(handle);
     let registry = tracing_subscriber::registry();

@@ -50,7 +50,7 @@ pub(crate) struct Candidacy {
 
 impl Watermarks {
     /// Returns what this member's vote request tells `voter`.
-    pub fn candidacy(&self, voter: &MemberId) -> Candidacy {
+    pub(crate) fn candidacy(&self, voter: &MemberId) -> Candidacy {
         Candidacy {
             candidate: self.own,
             voter: self.seen.get(voter).copied(),
@@ -58,19 +58,19 @@ impl Watermarks {
     }
 
     /// Returns whether neither this member nor the candidate was rolled back, as far as the other knows.
-    pub fn allow_vote(&self, candidate: &MemberId, candidacy: Candidacy, epoch: u64) -> bool {
+    pub(crate) fn allow_vote(&self, candidate: &MemberId, candidacy: Candidacy, epoch: u64) -> bool {
         !is_rolled_back(self.own, candidacy.voter, epoch)
             && !is_rolled_back(candidacy.candidate, self.seen.get(candidate).copied(), epoch)
     }
 
     /// Reads the file. One that is missing, damaged or another member's shows nothing.
-    pub fn load(disk: &dyn Disk, data_dir: &Path, me: MemberId) -> Self {
+    pub(crate) fn load(disk: &dyn Disk, data_dir: &Path, me: MemberId) -> Self {
         let raw = revoada_log::read_file(disk, &path(data_dir), FILE_BYTES_MAX);
         Self::decode(&raw.ok().flatten().unwrap_or_default(), me).unwrap_or_default()
     }
 
     /// Replaces the file durably.
-    pub fn save(&self, disk: &dyn Disk, data_dir: &Path, me: MemberId) -> io::Result<()> {
+    pub(crate) fn save(&self, disk: &dyn Disk, data_dir: &Path, me: MemberId) -> io::Result<()> {
         revoada_log::write_file(disk, &path(data_dir), &self.encode(me))
     }
 

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpListener;
 
 /// Serves clients until `stop` is cancelled.
-pub async fn serve(listener: TcpListener, door: Listener, stop: CancellationToken) {
+pub(crate) async fn serve(listener: TcpListener, door: Listener, stop: CancellationToken) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,

@@ -33,7 +33,7 @@ pub(super) const PAUSE: Duration = Duration::from_millis(250);
 const NAMESPACE: &str = "default";
 
 /// State shared by all clients.
-pub struct Clients {
+pub(crate) struct Clients {
     pub recorder: Recorder,
     pub hosts: Vec<Arc<Host>>,
     pub workload: Workload,
@@ -75,7 +75,7 @@ fn value_of(object: &Value) -> String {
 
 impl Clients {
     /// Entry point of the simulated client host.
-    pub async fn run(self: Arc<Self>) -> turmoil::Result {
+    pub(crate) async fn run(self: Arc<Self>) -> turmoil::Result {
         let mut number = 0;
         for _ in 0..self.workload.clients + self.workload.etcd_clients {
             tokio::spawn(Arc::clone(&self).writer(number));

@@ -22,14 +22,14 @@ fn formation(voters: u16, standbys: u16) -> Result<Formation, std::num::TryFromI
     })
 }
 
-pub fn format_result<T, E: std::fmt::Display>(result: &Result<T, E>) -> String {
+pub(crate) fn format_result<T, E: std::fmt::Display>(result: &Result<T, E>) -> String {
     match result {
         Ok(_) => "done".into(),
         Err(error) => error.to_string(),
     }
 }
 
-pub async fn execute(host: &Host, recorder: &Recorder, member: &Member, command: HostCommand) {
+pub(crate) async fn execute(host: &Host, recorder: &Recorder, member: &Member, command: HostCommand) {
     let message = format!("{command:?}");
     let answer = match command {
         HostCommand::Ticket | HostCommand::NodeTicket => {

@@ -25,8 +25,8 @@ use sim_check::record::{FORGED, Incident};
 use sim_plan::plan::{Action, Plan, Target};
 use tokio::time::sleep;
 
-pub use self::api::create_objects;
-pub use self::health::lie_about_health;
+pub(crate) use self::api::create_objects;
+pub(crate) use self::health::lie_about_health;
 use super::host::Host;
 use super::mesh::SimMesh;
 use super::recorder::Recorder;
@@ -56,14 +56,14 @@ enum HandshakeClaim {
 
 /// Per-machine Byzantine state that survives restarts.
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     is_modified: AtomicBool,
     /// True once every kind of request has been sent. On a node, the authorized requests must also have succeeded.
     has_called: AtomicBool,
 }
 
 /// The Byzantine behaviour of one process.
-pub struct ByzantineMember {
+pub(crate) struct ByzantineMember {
     host: Arc<Host>,
     recorder: Recorder,
     key: SecretKey,
@@ -78,7 +78,7 @@ pub struct ByzantineMember {
 }
 
 /// Returns the machine that the plan makes Byzantine.
-pub fn machine(plan: &Plan) -> Option<u16> {
+pub(crate) fn machine(plan: &Plan) -> Option<u16> {
     plan.steps.iter().find_map(|step| match step.action {
         Action::Corrupt { machine } => Some(machine),
         _ => None,
@@ -86,7 +86,7 @@ pub fn machine(plan: &Plan) -> Option<u16> {
 }
 
 /// Returns the mesh's `Trust` implementation: the Byzantine one if there is one.
-pub fn trust(attacker: Option<&Arc<ByzantineMember>>, honest: &Arc<MemberTrust>) -> Arc<dyn Trust> {
+pub(crate) fn trust(attacker: Option<&Arc<ByzantineMember>>, honest: &Arc<MemberTrust>) -> Arc<dyn Trust> {
     match attacker {
         Some(attacker) => attacker.clone(),
         None => honest.clone(),
@@ -94,7 +94,7 @@ pub fn trust(attacker: Option<&Arc<ByzantineMember>>, honest: &Arc<MemberTrust>)
 }
 
 /// Returns the member's mesh. On a Byzantine machine, incoming requests are intercepted.
-pub fn mesh(attacker: Option<&Arc<ByzantineMember>>, mesh: &Arc<SimMesh>) -> Arc<dyn Mesh> {
+pub(crate) fn mesh(attacker: Option<&Arc<ByzantineMember>>, mesh: &Arc<SimMesh>) -> Arc<dyn Mesh> {
     match attacker {
         Some(attacker) => Arc::new(answers::Intercepted(Arc::clone(attacker), Arc::clone(mesh))),
         None => mesh.clone(),
@@ -140,7 +140,12 @@ impl World<'_> {
 
 impl ByzantineMember {
     /// Returns `None` on an honest machine.
-    pub fn of(host: &Arc<Host>, recorder: &Recorder, key: &SecretKey, trust: &Arc<MemberTrust>) -> Option<Arc<Self>> {
+    pub(crate) fn of(
+        host: &Arc<Host>,
+        recorder: &Recorder,
+        key: &SecretKey,
+        trust: &Arc<MemberTrust>,
+    ) -> Option<Arc<Self>> {
         host.dishonest.is_modified.load(Ordering::Relaxed).then(|| {
             Arc::new(Self {
                 host: Arc::clone(host),
@@ -156,7 +161,7 @@ impl ByzantineMember {
     }
 
     /// Spawns the tasks that send forged messages until the member stops.
-    pub fn start(self: Arc<Self>, member: &Member, mesh: &Arc<SimMesh>) {
+    pub(crate) fn start(self: Arc<Self>, member: &Member, mesh: &Arc<SimMesh>) {
         self.read_disk();
         let spawn = |lying: Pin<Box<dyn Future<Output = ()> + Send>>| {
             let stop = member.stop_token();

@@ -23,7 +23,7 @@ const HUNG_POLL: Duration = Duration::from_millis(20);
 
 /// A machine's disk, which outlives crashes of its process.
 #[derive(Clone)]
-pub struct MachineDisk {
+pub(crate) struct MachineDisk {
     disk: Arc<Mutex<FaultDisk>>,
     sync_ms: Arc<AtomicU64>,
     slow_ms: Arc<AtomicU64>,
@@ -33,7 +33,7 @@ pub struct MachineDisk {
 }
 
 impl MachineDisk {
-    pub fn new(sync_ms: u64) -> Self {
+    pub(crate) fn new(sync_ms: u64) -> Self {
         Self {
             disk: Arc::new(Mutex::new(FaultDisk::new())),
             sync_ms: Arc::new(AtomicU64::new(sync_ms)),
@@ -44,16 +44,16 @@ impl MachineDisk {
     }
 
     /// Returns the disk as the running process sees it.
-    pub fn current(&self) -> FaultDisk {
+    pub(crate) fn current(&self) -> FaultDisk {
         self.disk.lock().clone()
     }
 
     /// Returns [`Self::current`] with a probe.
-    pub fn with_probe(&self) -> Arc<dyn Disk> {
+    pub(crate) fn with_probe(&self) -> Arc<dyn Disk> {
         Arc::new(ProbedDisk(self.current(), self.clone()))
     }
 
-    pub fn state(&self) -> DiskState {
+    pub(crate) fn state(&self) -> DiskState {
         match *self.fault.lock() {
             _ if self.is_hung.load(Ordering::Relaxed) => DiskState::Hung,
             Some(Fault::NoSpace) => DiskState::Full,
@@ -62,18 +62,18 @@ impl MachineDisk {
         }
     }
 
-    pub fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         self.slow_ms.load(Ordering::Relaxed) > 0
     }
 
     /// Starts or ends a hang, which outlasts a crash. It holds the log's writes and the probe. Other file operations
     /// still finish, because they run inline and would block the whole simulation.
-    pub fn set_hung(&self, is_hung: bool) {
+    pub(crate) fn set_hung(&self, is_hung: bool) {
         self.is_hung.store(is_hung, Ordering::Relaxed);
     }
 
     /// Simulates a crash. `fate` determines which unsynced writes the next process sees.
-    pub fn crash(&self, fate: DiskFate, seed: u64) {
+    pub(crate) fn crash(&self, fate: DiskFate, seed: u64) {
         let mut disk = self.disk.lock();
         let next = match fate {
             DiskFate::Kept => disk.copy(),
@@ -86,12 +86,12 @@ impl MachineDisk {
     }
 
     /// Replaces the disk with an empty one.
-    pub fn replace(&self) {
+    pub(crate) fn replace(&self) {
         (*self.disk.lock(), *self.fault.lock()) = (FaultDisk::new(), None);
     }
 
     /// Damages the Raft logs of a machine that is down.
-    pub fn damage_logs(&self, damage: LogDamage) {
+    pub(crate) fn damage_logs(&self, damage: LogDamage) {
         let disk = self.current();
         let mut files = disk.files();
         files.retain(|file| file.iter().any(|part| part == "raft"));
@@ -110,7 +110,7 @@ impl MachineDisk {
     }
 
     /// Injects a fault.
-    pub fn fail(&self, fault: DiskFault) {
+    pub(crate) fn fail(&self, fault: DiskFault) {
         let fault = match fault {
             DiskFault::Eio => Fault::Eio,
             DiskFault::Full => Fault::NoSpace,
@@ -122,7 +122,7 @@ impl MachineDisk {
     }
 
     /// Clears all faults.
-    pub fn repair(&self) {
+    pub(crate) fn repair(&self) {
         self.disk.lock().clear_fault();
         *self.fault.lock() = None;
         self.set_hung(false);
@@ -131,7 +131,7 @@ impl MachineDisk {
 
     /// Returns options for a log on this disk. Queued writes are flushed as one batch after the fsync latency, unless
     /// the machine crashes first.
-    pub fn log_options(&self) -> LogOptions {
+    pub(crate) fn log_options(&self) -> LogOptions {
         let disk = self.clone();
         let waiting = Arc::new(Mutex::new(None::<FlushHandle>));
         let drive = move |drain: FlushHandle| {

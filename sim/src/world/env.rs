@@ -8,7 +8,7 @@ use revoada_core::env::{Clock, Entropy};
 use super::host::{EPOCH_MS, Host};
 
 /// Simulated time, with the host's skew.
-pub struct SimClock {
+pub(crate) struct SimClock {
     pub host: Arc<Host>,
 }
 
@@ -20,7 +20,7 @@ impl Clock for SimClock {
 }
 
 /// Deterministic entropy, from the process's seeded random source.
-pub struct SimEntropy;
+pub(crate) struct SimEntropy;
 
 impl Entropy for SimEntropy {
     fn fill(&self, out: &mut [u8]) {

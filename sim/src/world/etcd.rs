@@ -22,7 +22,7 @@ use super::host::Host;
 const PORT: u16 = 2379;
 
 /// Serves clients until `stop` is cancelled.
-pub async fn listen(entrance: EtcdProxy, stop: CancellationToken) -> std::io::Result<()> {
+pub(crate) async fn listen(entrance: EtcdProxy, stop: CancellationToken) -> std::io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     entrance.member.clone().run(task::isolated("etcd listener", async move {
         while let Some(Ok((stream, _))) = stop.run_until_cancelled(listener.accept()).await {
@@ -33,7 +33,7 @@ pub async fn listen(entrance: EtcdProxy, stop: CancellationToken) -> std::io::Re
 }
 
 /// Makes one call on a new connection.
-pub async fn call(host: &Host, key: &str, call: &Call) -> Outcome {
+pub(crate) async fn call(host: &Host, key: &str, call: &Call) -> Outcome {
     let Ok(Ok(stream)) = timeout(CONNECT_DEADLINE, TcpStream::connect((host.name(), PORT))).await else {
         return Outcome::Refused { code: 0 };
     };
@@ -42,7 +42,7 @@ pub async fn call(host: &Host, key: &str, call: &Call) -> Outcome {
 }
 
 /// Makes one call over `stream`.
-pub async fn exchange(
+pub(crate) async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     key: Bytes,
     call: &Call,

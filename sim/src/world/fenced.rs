@@ -19,7 +19,7 @@ const EVERY: Duration = Duration::from_millis(400);
 const DEADLINE: Duration = Duration::from_secs(4);
 
 /// Issues writes fenced with the current term while the member leads. In-flight writes continue into later terms.
-pub async fn write(host: Arc<Host>, member: Member, stores: Arc<Stores>, stop: CancellationToken) {
+pub(crate) async fn write(host: Arc<Host>, member: Member, stores: Arc<Stores>, stop: CancellationToken) {
     let leadership = member.watch_leadership();
     let mut count = 0_u64;
     loop {

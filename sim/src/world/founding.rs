@@ -25,7 +25,7 @@ use super::runner::{Outcome, World};
 const AWAIT_MS: u64 = 90_000;
 
 /// The part of a machine's state that only these runs have.
-pub struct State {
+pub(crate) struct State {
     secret: JoinSecret,
     has_founded: AtomicBool,
     /// True from the start of the member until the machine's next crash.
@@ -43,7 +43,7 @@ impl Entropy for SharedEntropy {
 }
 
 impl State {
-    pub fn new(plan: &Plan) -> Option<Self> {
+    pub(crate) fn new(plan: &Plan) -> Option<Self> {
         plan.founding().map(|_| Self {
             secret: JoinSecret::generate(&SharedEntropy),
             has_founded: AtomicBool::new(false),
@@ -53,7 +53,7 @@ impl State {
     }
 
     /// Waits until the machine has joined, or must create the cluster.
-    pub async fn wait(&self, host: &Host, recorder: &Recorder, clock: &dyn Clock) -> anyhow::Result<Arrival> {
+    pub(crate) async fn wait(&self, host: &Host, recorder: &Recorder, clock: &dyn Clock) -> anyhow::Result<Arrival> {
         let address = |machine| SocketAddr::new(turmoil::lookup(format!("m{machine}")), MESH_PORT).to_string();
         let name = RequestedName {
             name: host.name(),
@@ -77,7 +77,7 @@ impl State {
     }
 
     /// Observes the start of the member, and lets a founder record the secret.
-    pub async fn started(&self, host: &Host, recorder: &Recorder, member: &Member) -> anyhow::Result<()> {
+    pub(crate) async fn started(&self, host: &Host, recorder: &Recorder, member: &Member) -> anyhow::Result<()> {
         let (at, machine, cluster) = (recorder.stamp(), host.number, member.cluster());
         self.starts.lock().push(MemberStart { at, machine, cluster });
         member.add_founding_secret(&self.secret).await?;

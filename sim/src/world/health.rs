@@ -15,7 +15,7 @@ use super::runner::World;
 
 /// The state that a host shares with the runner.
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     pub drops_probes: AtomicBool,
     pub lies: AtomicBool,
     /// The results of this host's probes.

@@ -50,29 +50,29 @@ use super::recorder::{Recorder, RecordingStores};
 use super::{api_listener, leases, lifecycle, observe};
 
 /// Port of the API endpoints.
-pub const API_PORT: u16 = 6443;
+pub(crate) const API_PORT: u16 = 6443;
 /// Initial port of the mesh.
-pub const MESH_PORT: u16 = 7443;
+pub(crate) const MESH_PORT: u16 = 7443;
 
-pub const VERSION: &str = "0.1.0";
+pub(crate) const VERSION: &str = "0.1.0";
 
 /// Number of fake nodes in runs with workloads, and the time a pod takes to become ready on them.
 const FAKE_NODES: u32 = 5;
 const FAKE_READY_AFTER: Duration = Duration::from_millis(300);
 
 /// Bearer token of the workload's clients.
-pub const TOKEN: &str = "workload";
+pub(crate) const TOKEN: &str = "workload";
 
 /// CA and encryption keys of every simulated cluster. They are fixed because the CA certificate is in the log, which
 /// must be identical in every run of a seed. The certificate is valid from 1970, when the simulated system clock
 /// starts.
 const MATERIAL: &str = include_str!("material.json");
 /// Start of simulated time: 2026-01-01.
-pub const EPOCH_MS: u64 = 1_767_225_600_000;
+pub(crate) const EPOCH_MS: u64 = 1_767_225_600_000;
 
 /// A command from the runner to a host.
 #[derive(Debug, Clone)]
-pub enum HostCommand {
+pub(crate) enum HostCommand {
     /// Join with this ticket.
     Join(Box<Ticket>),
     /// Issue a ticket for control members.
@@ -107,7 +107,7 @@ pub enum HostCommand {
 
 /// Status that a host publishes to the runner, which is outside the host's runtime.
 #[derive(Debug, Clone, Default)]
-pub struct HostStatus {
+pub(crate) struct HostStatus {
     /// Member ID, once the host has joined.
     pub member: Option<MemberId>,
     /// Current role.
@@ -143,7 +143,7 @@ pub struct HostStatus {
 }
 
 /// State of a simulated machine that survives restarts of its process.
-pub struct Host {
+pub(crate) struct Host {
     pub number: u16,
     pub plan: Machine,
     pub disk: MachineDisk,
@@ -191,7 +191,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn new(number: u16, plan: Machine, root: &Path, world: &Plan) -> Self {
+    pub(crate) fn new(number: u16, plan: Machine, root: &Path, world: &Plan) -> Self {
         Self {
             number,
             disk: MachineDisk::new(u64::from(plan.sync_ms)),
@@ -228,11 +228,11 @@ impl Host {
         }
     }
 
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("m{}", self.number)
     }
 
-    pub fn send(&self, command: HostCommand) {
+    pub(crate) fn send(&self, command: HostCommand) {
         self.commands.lock().push_back(command);
         self.command_ready.notify_one();
     }
@@ -248,7 +248,7 @@ impl Host {
     }
 
     /// Returns the current member key. A machine that left or was expelled may rejoin with a new key and a new disk.
-    pub fn key(&self) -> SecretKey {
+    pub(crate) fn key(&self) -> SecretKey {
         let mut seed = [0; 32];
         seed[0] = 1 + self.number as u8;
         seed[1] = self.keys.load(Ordering::Relaxed) as u8;
@@ -256,7 +256,7 @@ impl Host {
     }
 
     /// Resets the host to one that was never a member.
-    pub fn renew(&self) {
+    pub(crate) fn renew(&self) {
         self.keys.fetch_add(1, Ordering::Relaxed);
         self.lifecycle.upgrade();
         self.disk.crash(sim_plan::plan::DiskFate::Lost, 0);
@@ -264,7 +264,7 @@ impl Host {
         *self.status.lock() = HostStatus::default();
     }
 
-    pub fn member_dir(&self) -> PathBuf {
+    pub(crate) fn member_dir(&self) -> PathBuf {
         PathBuf::from(format!("/k{}", self.keys.load(Ordering::Relaxed)))
     }
 }
@@ -327,7 +327,7 @@ enum ExitReason {
 }
 
 /// Entry point of a simulated host. Runs one process lifetime.
-pub async fn run_process(
+pub(crate) async fn run_process(
     host: Arc<Host>,
     recorder: Recorder,
     beacons: BeaconDirectory,
@@ -771,7 +771,7 @@ async fn follow_readiness(member: Member, gate: Arc<ApiRouter>, local: Arc<Local
 }
 
 /// Records whether a member that must be rejected was rejected on its return.
-pub fn record_rejoin_attempt(recorder: &Recorder, at_ms: u64, machine: u16, refused: bool, reason: String) {
+pub(crate) fn record_rejoin_attempt(recorder: &Recorder, at_ms: u64, machine: u16, refused: bool, reason: String) {
     let at = recorder.stamp_at(at_ms);
     recorder.trace(
         at,

@@ -14,7 +14,13 @@ use super::host::Host;
 use super::recorder::Recorder;
 
 /// Repeatedly grants a lease, keeps it alive for a while and lets it expire.
-pub async fn hold(host: Arc<Host>, recorder: Recorder, member: Member, stores: Arc<Stores>, stop: CancellationToken) {
+pub(crate) async fn hold(
+    host: Arc<Host>,
+    recorder: Recorder,
+    member: Member,
+    stores: Arc<Stores>,
+    stop: CancellationToken,
+) {
     const TTL_S: i64 = 4;
     let mut round = 0_u64;
     loop {

@@ -34,7 +34,7 @@ const AFTER_BACKUP_MS: u64 = 1_500;
 const MEETING_MS: u64 = 5_000;
 
 /// Per-machine lifecycle state that survives restarts.
-pub struct State {
+pub(crate) struct State {
     has_old_binary: AtomicBool,
     /// True if the plan raises the Kubernetes version. Other plans gossip no versions.
     upgrades_kubernetes: bool,
@@ -46,7 +46,7 @@ pub struct State {
 }
 
 impl State {
-    pub fn new(machine: u16, plan: &Plan) -> Self {
+    pub(crate) fn new(machine: u16, plan: &Plan) -> Self {
         let upgrade = Action::Upgrade { machine };
         Self {
             has_old_binary: AtomicBool::new(plan.steps.iter().any(|step| step.action == upgrade)),
@@ -61,12 +61,12 @@ impl State {
     }
 
     /// Installs the new binary, which takes effect at the next start.
-    pub fn upgrade(&self) {
+    pub(crate) fn upgrade(&self) {
         self.has_old_binary.store(false, Ordering::Relaxed);
     }
 
     /// Returns the format levels of the installed binary.
-    pub fn levels(&self) -> Levels {
+    pub(crate) fn levels(&self) -> Levels {
         match self.has_old_binary.load(Ordering::Relaxed) {
             true => Levels::default(),
             false => format::SUPPORTED,
@@ -74,7 +74,7 @@ impl State {
     }
 
     /// Returns the installed binary's announcement.
-    pub fn announcement(&self) -> NodeAnnouncement {
+    pub(crate) fn announcement(&self) -> NodeAnnouncement {
         let has_versions = self.upgrades_kubernetes && !self.has_old_binary.load(Ordering::Relaxed);
         NodeAnnouncement {
             kubernetes: has_versions.then(|| kubernetes::report(Features::UNRECORDED.version().minor())),
@@ -82,13 +82,13 @@ impl State {
         }
     }
 
-    pub fn is_separate(&self) -> bool {
+    pub(crate) fn is_separate(&self) -> bool {
         self.is_separate.load(Ordering::Relaxed)
     }
 }
 
 /// Saves a snapshot of the member's state in `host`.
-pub async fn back_up(host: &Host, member: &Member) -> anyhow::Result<()> {
+pub(crate) async fn back_up(host: &Host, member: &Member) -> anyhow::Result<()> {
     let (mut image, _) = member.export_state().await.context("the member has no replica")?;
     let mut saved = Vec::new();
     image.export(&mut saved)?;
@@ -97,7 +97,7 @@ pub async fn back_up(host: &Host, member: &Member) -> anyhow::Result<()> {
 }
 
 /// Raises the Kubernetes version to the newest, and records the acknowledgement.
-pub async fn upgrade_kubernetes(recorder: &Recorder, member: &Member) -> anyhow::Result<()> {
+pub(crate) async fn upgrade_kubernetes(recorder: &Recorder, member: &Member) -> anyhow::Result<()> {
     let newest = *KubernetesVersion::SERVED.last().context("no version is served")?;
     kubernetes::raise(member, newest, "told to".to_owned()).await?;
     recorder.add(|record| record.upgraded_to = Some(newest.minor()));
@@ -105,7 +105,7 @@ pub async fn upgrade_kubernetes(recorder: &Recorder, member: &Member) -> anyhow:
 }
 
 /// Records the member's Kubernetes version at the end of the run, and the one that the plan must reach.
-pub fn record_version(host: &Host, recorder: &Recorder, member: &Member, local: &LocalApi) {
+pub(crate) fn record_version(host: &Host, recorder: &Recorder, member: &Member, local: &LocalApi) {
     let end = FinalVersion {
         at: recorder.stamp(),
         recorded: settings::minor_version(&member.membership_view()),
@@ -120,7 +120,7 @@ pub fn record_version(host: &Host, recorder: &Recorder, member: &Member, local: 
 }
 
 /// Runs a forced recovery and stays on the mesh. The member serves no clients.
-pub async fn run_separate(host: &Host, member: &Member) -> Infallible {
+pub(crate) async fn run_separate(host: &Host, member: &Member) -> Infallible {
     while member.recover(true).await.is_err() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

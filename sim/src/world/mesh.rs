@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
-pub use self::join::{SimJoinDialer, serve_greetings};
+pub(crate) use self::join::{SimJoinDialer, serve_greetings};
 use super::host::Host;
 use super::recorder::Recorder;
 
@@ -47,7 +47,7 @@ const DATAGRAM_AGE_MAX: Duration = Duration::from_secs(1);
 const FRAME_BYTES_MAX: usize = 256 * 1024;
 
 /// Listen addresses of all machines, as multicast beacons would discover them.
-pub type BeaconDirectory = Arc<Mutex<BTreeMap<u16, SocketAddr>>>;
+pub(crate) type BeaconDirectory = Arc<Mutex<BTreeMap<u16, SocketAddr>>>;
 
 #[derive(Serialize, Deserialize)]
 enum HandshakeRequest {
@@ -138,7 +138,7 @@ struct Inner {
 }
 
 /// The mesh endpoint of one machine.
-pub struct SimMesh {
+pub(crate) struct SimMesh {
     inner: Arc<Inner>,
     streams: tokio::sync::Mutex<mpsc::Receiver<IncomingStream>>,
     gossip: tokio::sync::Mutex<mpsc::Receiver<(MemberId, Bytes)>>,
@@ -146,7 +146,7 @@ pub struct SimMesh {
 }
 
 /// Configuration of a [`SimMesh`].
-pub struct SimMeshConfig {
+pub(crate) struct SimMeshConfig {
     pub me: MemberId,
     pub machine: u16,
     pub boot: u64,
@@ -162,7 +162,7 @@ pub struct SimMeshConfig {
 }
 
 impl SimMesh {
-    pub async fn bind(config: SimMeshConfig) -> std::io::Result<Arc<Self>> {
+    pub(crate) async fn bind(config: SimMeshConfig) -> std::io::Result<Arc<Self>> {
         let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), config.port);
         let listener = TcpListener::bind(any).await?;
         let udp = UdpSocket::bind(any).await?;
@@ -203,17 +203,17 @@ impl SimMesh {
         }))
     }
 
-    pub fn local_addr(&self) -> SocketAddr {
+    pub(crate) fn local_addr(&self) -> SocketAddr {
         self.inner.local
     }
 
-    pub async fn join_accept(&self) -> Option<IncomingJoin> {
+    pub(crate) async fn join_accept(&self) -> Option<IncomingJoin> {
         self.joins.lock().await.recv().await
     }
 
     /// Handles a change of the admitted set or epoch: closes links to peers that are no longer admitted, and links of
     /// another epoch.
-    pub fn trust_changed(&self) {
+    pub(crate) fn trust_changed(&self) {
         let epoch = self.inner.trust.hello().epoch;
         let mut peers = self.inner.peers.lock();
         for (id, peer) in peers.iter_mut() {
@@ -226,7 +226,7 @@ impl SimMesh {
         }
     }
 
-    pub fn shutdown(&self) {
+    pub(crate) fn shutdown(&self) {
         self.inner.stopped.store(true, Ordering::Release);
         self.inner.stop.cancel();
         self.inner.beacons.lock().remove(&self.inner.machine);

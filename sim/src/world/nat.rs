@@ -31,7 +31,7 @@ const CALM_AFTER_MS: u64 = 14_000;
 
 /// The state that a host shares with the router.
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     /// The relay and the round trip to each peer.
     pub routes: Mutex<BTreeMap<MemberId, (Option<MemberId>, u64)>>,
     /// The connected peers, and whether each is a preferred relay.

@@ -16,7 +16,7 @@ use super::host::{Host, HostStatus};
 use super::recorder::Recorder;
 
 /// Records the member's membership view, Raft state and leadership on every change.
-pub async fn follow(
+pub(crate) async fn follow(
     host: Arc<Host>,
     recorder: Recorder,
     member: Member,
@@ -154,7 +154,12 @@ pub async fn follow(
 }
 
 /// Records each certificate that the member's API endpoint serves.
-pub async fn certificates(machine: u16, recorder: Recorder, certificates: Arc<Certificates>, stop: CancellationToken) {
+pub(crate) async fn certificates(
+    machine: u16,
+    recorder: Recorder,
+    certificates: Arc<Certificates>,
+    stop: CancellationToken,
+) {
     let mut shown = None;
     loop {
         let until = certificates.serving_until_ms();
@@ -189,7 +194,7 @@ fn is_converged(membership: &MembershipView) -> bool {
 }
 
 /// Returns the member's current state for the final report.
-pub async fn report(host: &Host, member: &Member, stores: &Stores, gate: &ApiRouter) -> FinalState {
+pub(crate) async fn report(host: &Host, member: &Member, stores: &Stores, gate: &ApiRouter) -> FinalState {
     let mut raft = member.raft_state();
     let mut membership = member.membership_view();
     // These reads are atomic: no entry is applied between them.

@@ -21,7 +21,7 @@ use sim_check::record::{Applied, Change, FaultEvent, Record, Restored, Served, T
 const SERVED_EVERY_MS: u64 = 500;
 
 /// Storage prefix of the workload's objects.
-pub const PREFIX: &str = "/registry/core/configmaps/";
+pub(crate) const PREFIX: &str = "/registry/core/configmaps/";
 
 #[derive(Default)]
 struct Inner {
@@ -34,24 +34,24 @@ struct Inner {
 
 /// Cheaply cloneable handle to the record and the trace. All access is from one thread.
 #[derive(Clone, Default)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     order: Arc<AtomicU64>,
     inner: Arc<Mutex<Inner>>,
 }
 
 impl Recorder {
     /// Returns the simulated milliseconds since the start of the run.
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
     }
 
     /// Returns the next timestamp in the total order of observations.
-    pub fn stamp(&self) -> Timestamp {
+    pub(crate) fn stamp(&self) -> Timestamp {
         self.stamp_at(self.now_ms())
     }
 
     /// Like [`Recorder::stamp`], with an explicit time for the runner, which is outside any simulated host.
-    pub fn stamp_at(&self, at_ms: u64) -> Timestamp {
+    pub(crate) fn stamp_at(&self, at_ms: u64) -> Timestamp {
         Timestamp {
             order: self.order.fetch_add(1, Ordering::Relaxed) + 1,
             at_ms,
@@ -59,12 +59,12 @@ impl Recorder {
     }
 
     /// Adds to the record.
-    pub fn add(&self, add: impl FnOnce(&mut Record)) {
+    pub(crate) fn add(&self, add: impl FnOnce(&mut Record)) {
         add(&mut self.inner.lock().record);
     }
 
     /// Appends a line to the trace.
-    pub fn trace(&self, at: Timestamp, text: std::fmt::Arguments<'_>) {
+    pub(crate) fn trace(&self, at: Timestamp, text: std::fmt::Arguments<'_>) {
         use std::fmt::Write as _;
         let mut inner = self.inner.lock();
         // Writing to a string does not fail.
@@ -72,7 +72,7 @@ impl Recorder {
     }
 
     /// Records an injected fault or operator action.
-    pub fn fault(&self, at_ms: u64, kind: &'static str, message: String, machines: Vec<u16>) {
+    pub(crate) fn fault(&self, at_ms: u64, kind: &'static str, message: String, machines: Vec<u16>) {
         let at = self.stamp_at(at_ms);
         self.trace(at, format_args!("FAULT {message}"));
         self.add(|record| {
@@ -86,7 +86,7 @@ impl Recorder {
     }
 
     /// Records that `machine` served `peer`.
-    pub fn served(&self, machine: u16, peer: MemberId) {
+    pub(crate) fn served(&self, machine: u16, peer: MemberId) {
         let now = self.now_ms();
         let fresh = {
             let mut inner = self.inner.lock();
@@ -104,7 +104,7 @@ impl Recorder {
     }
 
     /// Records that `machine` rejected `peer`.
-    pub fn peer_rejected(&self, machine: u16, peer: MemberId, refusal: Refusal) {
+    pub(crate) fn peer_rejected(&self, machine: u16, peer: MemberId, refusal: Refusal) {
         let name: &'static str = match refusal {
             Refusal::Expelled => "expelled",
             Refusal::Left => "left",
@@ -125,7 +125,7 @@ impl Recorder {
     }
 
     /// Returns how often `peer` was rejected for the reason `name`.
-    pub fn rejection_count(&self, peer: MemberId, name: &'static str) -> u64 {
+    pub(crate) fn rejection_count(&self, peer: MemberId, name: &'static str) -> u64 {
         self.inner.lock().peer_rejected.get(&(peer, name)).copied().unwrap_or(0)
     }
 
@@ -134,7 +134,7 @@ impl Recorder {
     }
 
     /// Ends the recording and returns the record and the trace.
-    pub fn finish(&self) -> (Record, String) {
+    pub(crate) fn finish(&self) -> (Record, String) {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
         for lease in &mut inner.record.leases {
@@ -145,7 +145,7 @@ impl Recorder {
 }
 
 /// Application factory whose stores record every applied entry.
-pub struct RecordingStores {
+pub(crate) struct RecordingStores {
     pub stores: Arc<Stores>,
     pub recorder: Recorder,
     pub machine: u16,
@@ -253,7 +253,7 @@ fn batch_changes(payload: &[u8], response: &[u8]) -> Vec<Change> {
 }
 
 /// Extracts the workload's value from a stored object.
-pub fn value_of(stored: &[u8]) -> Option<String> {
+pub(crate) fn value_of(stored: &[u8]) -> Option<String> {
     let object: serde_json::Value = serde_json::from_slice(stored).ok()?;
     Some(object.get("data")?.get("v")?.as_str()?.to_owned())
 }

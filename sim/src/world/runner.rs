@@ -42,7 +42,7 @@ const CONVERGED_MS: u64 = 2_000;
 const REPORT_MS: u64 = 12_000;
 
 /// Result of one run.
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub record: Record,
     pub trace: String,
     pub broken: Vec<Violation>,
@@ -85,7 +85,7 @@ pub(super) struct World<'a> {
 }
 
 /// Runs a plan. `root` is an empty directory for member files that are not on the simulated disk.
-pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
+pub(crate) fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
     let recorder = Recorder::default();
     recorder.add(|record| {
         record.seed = plan.seed;

@@ -12,14 +12,14 @@ use crate::world::{NAMES, World, index_of};
 
 /// The part of the control plane that a restore rewinds.
 #[derive(Clone, Default)]
-pub struct Object {
+pub(crate) struct Object {
     pub wish: Wish,
     pub record: Record,
     pub reports: BTreeMap<String, Report>,
 }
 
 #[derive(Default)]
-pub struct Control {
+pub(crate) struct Control {
     pub object: Object,
     /// The record that a lagging watch delivers.
     pub previous: Record,
@@ -43,7 +43,7 @@ pub struct Control {
 }
 
 impl Control {
-    pub fn new(nodes: usize, zones: usize) -> Self {
+    pub(crate) fn new(nodes: usize, zones: usize) -> Self {
         let facts = |node: usize| NodeFacts {
             eligible: true,
             zone: (node % zones).to_string(),
@@ -67,25 +67,25 @@ impl Control {
     }
 
     /// Returns the object for a write, and wakes the planner.
-    pub fn edit(&mut self) -> &mut Object {
+    pub(crate) fn edit(&mut self) -> &mut Object {
         self.plan_at_ms = 0;
         self.writes += 1;
         &mut self.object
     }
 
     /// Forgets the backups from before the volume's creation. With its disks out of sight, they cannot know of any data.
-    pub fn forget_early_backups(&mut self) {
+    pub(crate) fn forget_early_backups(&mut self) {
         self.backups.retain(|backup| backup.record.in_sync().count() > 0);
     }
 
     /// Returns true if the record is in use, and not rewound.
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.object.record.phase == Phase::Active && self.object.record.incarnation == self.cluster.incarnation
     }
 }
 
 impl World {
-    pub fn run_planner(&mut self) -> Checked {
+    pub(crate) fn run_planner(&mut self) -> Checked {
         let control = &mut self.control;
         for (name, facts) in &mut control.cluster.nodes {
             let node = &self.nodes[index_of(name)];
@@ -180,7 +180,7 @@ impl World {
     }
 
     /// Returns the in-sync nodes whose disk was not wiped.
-    pub fn good_copies(&self) -> Vec<usize> {
+    pub(crate) fn good_copies(&self) -> Vec<usize> {
         let record = &self.control.object.record;
         let present = |name: &&str| {
             let medium = self.nodes[index_of(name)].disk.medium();
@@ -190,7 +190,7 @@ impl World {
         record.in_sync().filter(present).map(index_of).collect()
     }
 
-    pub fn check_durability(&self) -> Checked {
+    pub(crate) fn check_durability(&self) -> Checked {
         for node in self.good_copies().into_iter().filter(|_| self.control.is_active()) {
             let image = self.nodes[node].disk.image();
             let stale = self.history.stale_block(&image.durable, NEVER);

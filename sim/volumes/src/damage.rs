@@ -8,7 +8,7 @@ use crate::workload::Kind;
 use crate::world::{NAMES, World};
 
 impl World {
-    pub fn work_for(&mut self, longest_ms: u64) -> Checked {
+    pub(crate) fn work_for(&mut self, longest_ms: u64) -> Checked {
         self.load = 90;
         let duration_ms = self.rng.u64(0..longest_ms);
         self.pause(duration_ms)?;
@@ -16,7 +16,7 @@ impl World {
         Ok(())
     }
 
-    pub fn back_up(&self, node: usize) -> (Image, Record) {
+    pub(crate) fn back_up(&self, node: usize) -> (Image, Record) {
         let mut image = self.nodes[node].disk.image().clone();
         image.rolled_back = true;
         // Without marks, the reboot leaves the replica its token.
@@ -24,7 +24,7 @@ impl World {
         (image, self.nodes[node].record.clone())
     }
 
-    pub fn roll_back(&mut self, node: usize, (image, record): (Image, Record), down_ms: u64) {
+    pub(crate) fn roll_back(&mut self, node: usize, (image, record): (Image, Record), down_ms: u64) {
         trace!(self, "{} is rolled back", NAMES[node]);
         self.count("rollbacks in the write set");
         self.nodes[node].disk.medium().image = Some(image);
@@ -32,7 +32,7 @@ impl World {
         self.cut_power(node, down_ms);
     }
 
-    pub fn verify_after_rollback(&mut self) -> Checked {
+    pub(crate) fn verify_after_rollback(&mut self) -> Checked {
         self.pause(self.tuning.silent_ms * 6)?;
         self.verify()?;
         for node in self.good_copies() {
@@ -42,7 +42,7 @@ impl World {
     }
 
     /// A machine returns with an older disk, before or after its replica is dropped. No flushed write is lost.
-    pub fn rollback_drill(&mut self) -> Checked {
+    pub(crate) fn rollback_drill(&mut self) -> Checked {
         let Some(node) = self.redundant_copy() else {
             return Ok(());
         };
@@ -70,7 +70,7 @@ impl World {
     }
 
     /// A flush fails on every copy. They are usable again without a reboot, but the device has lost its writes.
-    pub fn failed_sync_drill(&mut self) -> Checked {
+    pub(crate) fn failed_sync_drill(&mut self) -> Checked {
         self.control.no_quorum_until_ms = u64::MAX;
         self.submit(self.primary(), Kind::Write, 0..8);
         for node in self.good_copies() {
@@ -84,7 +84,7 @@ impl World {
     }
 
     /// A secondary, in sync or the target of a resync, is rolled back so quickly that it stays in the write set.
-    pub fn quick_rollback_drill(&mut self) -> Checked {
+    pub(crate) fn quick_rollback_drill(&mut self) -> Checked {
         let Some(node) = self.redundant_copy().filter(|node| *node != self.primary()) else {
             return Ok(());
         };
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// A machine returns with its older memory too. A device on it has a stale cache, and must fail.
-    pub fn memory_rollback_drill(&mut self) -> Checked {
+    pub(crate) fn memory_rollback_drill(&mut self) -> Checked {
         let Some(node) = self.redundant_copy() else {
             return Ok(());
         };
@@ -128,7 +128,7 @@ impl World {
     }
 
     /// The only reachable copy is rolled back to an earlier epoch, and is refused.
-    pub fn lone_rollback_drill(&mut self) -> Checked {
+    pub(crate) fn lone_rollback_drill(&mut self) -> Checked {
         let (node, copies) = (self.primary(), self.good_copies());
         if !copies.contains(&node) {
             return Ok(());
@@ -151,7 +151,7 @@ impl World {
     }
 
     /// A rebuild that cannot read a block says so, and ends once the block is overwritten or discarded.
-    pub fn unreadable_source_drill(&mut self) -> Checked {
+    pub(crate) fn unreadable_source_drill(&mut self) -> Checked {
         let [source, target] = self.good_copies()[..] else {
             return Ok(());
         };

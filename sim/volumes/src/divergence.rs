@@ -10,7 +10,7 @@ const FOREVER_MS: u64 = 1 << 40;
 
 impl World {
     /// All machines lose power, and one returns, perhaps without the last write. It waits for the others or the operator.
-    pub fn lone_reboot_drill(&mut self) -> Checked {
+    pub(crate) fn lone_reboot_drill(&mut self) -> Checked {
         let Some(survivor) = self.redundant_copy() else {
             return Ok(());
         };
@@ -42,7 +42,7 @@ impl World {
 
     /// All machines lose power some time after a write, and one returns. Below format level 7, it serves exactly if it
     /// was not rolled back.
-    pub fn survivor_drill(&mut self) -> Checked {
+    pub(crate) fn survivor_drill(&mut self) -> Checked {
         let Some(survivor) = self.redundant_copy() else {
             return Ok(());
         };
@@ -80,7 +80,7 @@ impl World {
     }
 
     /// The newer copies stay untouched until the operator decides, and the volume then has the chosen content.
-    pub fn divergence_drill(&mut self) -> Checked {
+    pub(crate) fn divergence_drill(&mut self) -> Checked {
         let Some(old) = self.redundant_copy() else {
             return Ok(());
         };
@@ -171,7 +171,7 @@ impl World {
         Ok(())
     }
 
-    pub fn content_of(&self, node: usize) -> Option<Vec<u32>> {
+    pub(crate) fn content_of(&self, node: usize) -> Option<Vec<u32>> {
         Some(self.nodes[node].disk.medium().image.as_ref()?.cached.clone())
     }
 }

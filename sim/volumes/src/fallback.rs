@@ -10,7 +10,7 @@ const FOREVER_MS: u64 = 1 << 40;
 
 impl World {
     /// Checks that no image has lost its last whole state, or passes for whole without it.
-    pub fn check_fallbacks(&self) -> Checked {
+    pub(crate) fn check_fallbacks(&self) -> Checked {
         for (node, name) in self.nodes.iter().zip(NAMES) {
             if let Some(image) = &node.disk.medium().image {
                 ensure!(
@@ -26,7 +26,7 @@ impl World {
     }
 
     /// The sources die during a resync. The target's earlier state can be chosen, also after a restore of the cluster.
-    pub fn lost_source_drill(&mut self) -> Checked {
+    pub(crate) fn lost_source_drill(&mut self) -> Checked {
         let Some(target) = self.redundant_copy().filter(|node| *node != self.primary()) else {
             return Ok(());
         };
@@ -95,7 +95,7 @@ impl World {
     }
 
     /// Sends a node's notice of its stop to every primary that is connected to it.
-    pub fn announce_stop(&mut self, node: usize) {
+    pub(crate) fn announce_stop(&mut self, node: usize) {
         let processes = self.nodes.iter().enumerate().filter(|(other, _)| *other != node);
         let links = processes.filter_map(|(_, other)| other.process.as_ref()?.links[node]);
         for connection in Vec::from_iter(links) {
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// A replica that announces its stop is dropped while it still answers, so no I/O has to wait for it.
-    pub fn planned_stop_drill(&mut self) -> Checked {
+    pub(crate) fn planned_stop_drill(&mut self) -> Checked {
         let Some(node) = self.redundant_copy().filter(|node| *node != self.primary()) else {
             return Ok(());
         };

@@ -7,10 +7,10 @@ use crate::history::BLOCKS_MAX;
 use crate::world::{Event, NAMES, World};
 
 /// A disturbance, applied to a random node.
-pub type Fault = (&'static str, fn(&mut World, usize));
+pub(crate) type Fault = (&'static str, fn(&mut World, usize));
 
 /// Each storm draws its own mix from this list.
-pub const FAULTS: &[Fault] = &[
+pub(crate) const FAULTS: &[Fault] = &[
     ("process kills", |world, node| {
         let down_ms = world.outage_ms();
         world.kill(node, down_ms);
@@ -113,7 +113,7 @@ pub const FAULTS: &[Fault] = &[
 ];
 
 impl World {
-    pub fn outage_ms(&mut self) -> u64 {
+    pub(crate) fn outage_ms(&mut self) -> u64 {
         let longest_ms = [200, 200, 200, 1_000, 1_000, 4_000, 4_000, 20_000][self.rng.usize(0..8)];
         self.rng.u64(0..longest_ms)
     }
@@ -224,7 +224,7 @@ impl World {
             .for_each(|process| process.changed = true);
     }
 
-    pub fn request_snapshot(&mut self) {
+    pub(crate) fn request_snapshot(&mut self) {
         let moment = self.history.next_moment();
         let id = format!("s{moment:06}");
         self.control.requested.insert(id.clone(), moment);
@@ -236,7 +236,7 @@ impl World {
     }
 
     /// Ends all faults. An evacuation continues if the other nodes suffice.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         trace!(self, "the faults end");
         self.stormy = false;
         self.cut_until_ms = Default::default();

@@ -1,14 +1,14 @@
 //! The model of a disk with a write cache: the values that each block may hold, judged only by what devices saw.
 
 /// The largest size of the volume.
-pub const BLOCKS_MAX: usize = 64;
+pub(crate) const BLOCKS_MAX: usize = 64;
 
 /// A device's place in the order of attachments: its first epoch, and a serial number.
-pub type Writer = (u64, u32);
+pub(crate) type Writer = (u64, u32);
 /// A device that attaches after all others.
-pub const FUTURE: Writer = (u64::MAX, 0);
+pub(crate) const FUTURE: Writer = (u64::MAX, 0);
 /// A moment after all others.
-pub const NEVER: u32 = u32::MAX;
+pub(crate) const NEVER: u32 = u32::MAX;
 
 #[derive(Clone)]
 struct Version {
@@ -20,13 +20,13 @@ struct Version {
 }
 
 /// Moments are values of a counter.
-pub struct History {
+pub(crate) struct History {
     blocks: Vec<Vec<Version>>,
     moment: u32,
 }
 
 impl History {
-    pub fn new(content: &[u32]) -> Self {
+    pub(crate) fn new(content: &[u32]) -> Self {
         let first = |block| Version {
             writer: (0, 0),
             value: content.get(block).copied().unwrap_or(0),
@@ -40,12 +40,12 @@ impl History {
         }
     }
 
-    pub fn next_moment(&mut self) -> u32 {
+    pub(crate) fn next_moment(&mut self) -> u32 {
         self.moment += 1;
         self.moment
     }
 
-    pub fn submit(&mut self, writer: Writer, block: usize, value: u32, submitted: u32) {
+    pub(crate) fn submit(&mut self, writer: Writer, block: usize, value: u32, submitted: u32) {
         let versions = &mut self.blocks[block];
         let place = versions.partition_point(|version| version.writer <= writer);
         versions.insert(
@@ -60,7 +60,7 @@ impl History {
         );
     }
 
-    pub fn acknowledge(&mut self, block: usize, submitted: u32) {
+    pub(crate) fn acknowledge(&mut self, block: usize, submitted: u32) {
         let now = self.next_moment();
         if let Some(version) = self.blocks[block]
             .iter_mut()
@@ -71,7 +71,7 @@ impl History {
     }
 
     /// Notes the success of a flush, which covers the writes acknowledged before it was submitted.
-    pub fn flush(&mut self, writer: Writer, submitted: u32) {
+    pub(crate) fn flush(&mut self, writer: Writer, submitted: u32) {
         let now = self.next_moment();
         for versions in &mut self.blocks {
             let mut recent = versions.iter_mut().rev().take_while(|version| version.writer >= writer);
@@ -82,7 +82,7 @@ impl History {
     }
 
     /// Withdraws all promises, as when the operator accepts an older copy.
-    pub fn accept_loss(&mut self) {
+    pub(crate) fn accept_loss(&mut self) {
         self.blocks
             .iter_mut()
             .flatten()
@@ -90,7 +90,7 @@ impl History {
     }
 
     /// Returns true if the reader may find the value, given the flushes that succeeded before the moment.
-    pub fn allows(&self, reader: Writer, block: usize, value: u32, moment: u32) -> bool {
+    pub(crate) fn allows(&self, reader: Writer, block: usize, value: u32, moment: u32) -> bool {
         let mut versions = self.blocks[block]
             .iter()
             .rev()
@@ -103,7 +103,7 @@ impl History {
     }
 
     /// Returns a block of an image that lacks a write flushed before the moment.
-    pub fn stale_block(&self, content: &[u32], moment: u32) -> Option<usize> {
+    pub(crate) fn stale_block(&self, content: &[u32], moment: u32) -> Option<usize> {
         (0..BLOCKS_MAX).find(|block| !self.allows(FUTURE, *block, content.get(*block).copied().unwrap_or(0), moment))
     }
 }

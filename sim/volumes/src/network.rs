@@ -5,7 +5,7 @@ use engenho_replication::{Request, Response};
 use crate::Checked;
 use crate::world::{Event, NAMES, World};
 
-pub struct Connection {
+pub(crate) struct Connection {
     pub from: usize,
     pub to: usize,
     broken: bool,
@@ -19,7 +19,7 @@ impl World {
     }
 
     /// Opens a connection if there is none, and returns true if it did.
-    pub fn dial(&mut self, from: usize, to: usize) -> bool {
+    pub(crate) fn dial(&mut self, from: usize, to: usize) -> bool {
         let reachable = !self.is_cut(from, to) && self.nodes[to].process.is_some();
         let Some(process) = self.nodes[from]
             .process
@@ -39,7 +39,7 @@ impl World {
         true
     }
 
-    pub fn transmit(&mut self, connection: usize, event: Event) {
+    pub(crate) fn transmit(&mut self, connection: usize, event: Event) {
         let stalls = self.stormy && self.rng.u16(0..300) == 0;
         let delay_ms = self.rng.u64(1..=if stalls { 3_000 } else { self.latency_ms_max });
         let is_local = self.connections[connection].from == self.connections[connection].to;
@@ -51,7 +51,7 @@ impl World {
     }
 
     /// Loses all further messages. The dialling end notices that late, or only by its own timeout.
-    pub fn sever(&mut self, connection: usize) {
+    pub(crate) fn sever(&mut self, connection: usize) {
         if !std::mem::replace(&mut self.connections[connection].broken, true) && self.rng.u8(0..20) > 0 {
             let at_ms = self.now_ms + self.rng.u64(0..400);
             self.schedule(at_ms, Event::Reset(connection));
@@ -66,7 +66,7 @@ impl World {
         !self.connections[connection].broken
     }
 
-    pub fn deliver_request(&mut self, connection: usize, request: Request) {
+    pub(crate) fn deliver_request(&mut self, connection: usize, request: Request) {
         let Connection { from, to, .. } = self.connections[connection];
         if self.carries(connection)
             && let Some(process) = &mut self.nodes[to].process
@@ -95,7 +95,7 @@ impl World {
         }
     }
 
-    pub fn deliver_response(&mut self, connection: usize, response: Response) -> Checked {
+    pub(crate) fn deliver_response(&mut self, connection: usize, response: Response) -> Checked {
         let Connection { from, to, .. } = self.connections[connection];
         if self.carries(connection)
             && let Some(process) = &mut self.nodes[from].process
@@ -116,7 +116,7 @@ impl World {
         Ok(())
     }
 
-    pub fn reset(&mut self, connection: usize) -> Checked {
+    pub(crate) fn reset(&mut self, connection: usize) -> Checked {
         let Connection { from, to, .. } = self.connections[connection];
         if let Some(process) = &mut self.nodes[from].process
             && process.links[to].take_if(|link| *link == connection).is_some()

@@ -8,7 +8,7 @@ use crate::workload::Device;
 use crate::world::{Event, NAMES, World, index_of};
 
 /// The data path's memory.
-pub struct Process {
+pub(crate) struct Process {
     pub replica: Replica<SimDisk>,
     pub primary: Primary,
     pub links: [Option<usize>; NAMES.len()],
@@ -19,7 +19,7 @@ pub struct Process {
 }
 
 #[derive(Default)]
-pub struct Node {
+pub(crate) struct Node {
     pub disk: SimDisk,
     /// The record on the node's disk.
     pub record: Record,
@@ -40,7 +40,7 @@ pub struct Node {
 }
 
 impl World {
-    pub fn kill(&mut self, node: usize, down_ms: u64) {
+    pub(crate) fn kill(&mut self, node: usize, down_ms: u64) {
         trace!(self, "{} is killed for {down_ms} ms", NAMES[node]);
         self.nodes[node].process = None;
         self.nodes[node].down_until_ms = self.now_ms + down_ms;
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    pub fn cut_power(&mut self, node: usize, down_ms: u64) {
+    pub(crate) fn cut_power(&mut self, node: usize, down_ms: u64) {
         trace!(self, "{} loses power", NAMES[node]);
         self.count("power cuts");
         self.kill(node, down_ms);
@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Ends the process or the machine if its disk stopped in the middle of the last step.
-    pub fn stop_if_due(&mut self, node: usize) -> bool {
+    pub(crate) fn stop_if_due(&mut self, node: usize) -> bool {
         let due = self.nodes[node].disk.medium().changes_left == Some(0);
         if due {
             let down_ms = self.outage_ms();
@@ -104,7 +104,7 @@ impl World {
         });
     }
 
-    pub fn run_agent(&mut self, node: usize) -> Checked {
+    pub(crate) fn run_agent(&mut self, node: usize) -> Checked {
         if self.nodes[node]
             .stop_at_ms
             .take_if(|at_ms| *at_ms <= self.now_ms)
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    pub fn poll_within(&mut self, node: usize, delay_ms: u64) {
+    pub(crate) fn poll_within(&mut self, node: usize, delay_ms: u64) {
         let at_ms = self.now_ms + delay_ms;
         if !(self.now_ms + 1..=at_ms).contains(&self.nodes[node].poll_at_ms) {
             self.nodes[node].poll_at_ms = at_ms;
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    pub fn poll(&mut self, node: usize) -> Checked {
+    pub(crate) fn poll(&mut self, node: usize) -> Checked {
         let Some(process) = &mut self.nodes[node].process else {
             return Ok(());
         };

@@ -18,7 +18,7 @@ const RECOVERY_MS: u64 = 400_000;
 const PATIENCE_MS: u64 = 20_000;
 
 impl World {
-    pub fn play(&mut self) -> Checked {
+    pub(crate) fn play(&mut self) -> Checked {
         for _ in 0..STORMS {
             self.storm()?;
             if !self.recover()? {
@@ -71,7 +71,7 @@ impl World {
         Ok(())
     }
 
-    pub fn wait_for(&mut self, goal: &str, reached: impl Fn(&Self) -> bool) -> Checked {
+    pub(crate) fn wait_for(&mut self, goal: &str, reached: impl Fn(&Self) -> bool) -> Checked {
         let deadline_ms = self.now_ms + RECOVERY_MS;
         while !reached(self) {
             ensure!(
@@ -85,7 +85,7 @@ impl World {
         Ok(())
     }
 
-    pub fn pause(&mut self, duration_ms: u64) -> Checked {
+    pub(crate) fn pause(&mut self, duration_ms: u64) -> Checked {
         let until_ms = self.now_ms + duration_ms;
         self.wait_for("the clock", |world| world.now_ms >= until_ms)
     }
@@ -122,11 +122,11 @@ impl World {
             && self.good_copies().len() == wish.replicas
     }
 
-    pub fn settle(&mut self) -> Checked {
+    pub(crate) fn settle(&mut self) -> Checked {
         self.wait_for("the desired state", Self::is_settled)
     }
 
-    pub fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         matches!(
             self.control.obstacle,
             Some(
@@ -139,7 +139,7 @@ impl World {
     }
 
     /// Ends the faults and waits for the desired state. Returns false if wipes have left no complete copy.
-    pub fn recover(&mut self) -> Checked<bool> {
+    pub(crate) fn recover(&mut self) -> Checked<bool> {
         self.heal();
         self.load = 0;
         if self.corrupted {
@@ -187,7 +187,7 @@ impl World {
         Ok(true)
     }
 
-    pub fn decide(&mut self, node: String) {
+    pub(crate) fn decide(&mut self, node: String) {
         self.count("decisions of the operator");
         let object = self.control.edit();
         object.wish.decision = Some(Decision {
@@ -206,7 +206,7 @@ impl World {
         copies.max().map(|(_, name)| name.clone())
     }
 
-    pub fn primary(&self) -> usize {
+    pub(crate) fn primary(&self) -> usize {
         index_of(
             self.control
                 .object
@@ -221,13 +221,13 @@ impl World {
         self.good_copies().into_iter().find(|node| *node != self.primary())
     }
 
-    pub fn redundant_copy(&mut self) -> Option<usize> {
+    pub(crate) fn redundant_copy(&mut self) -> Option<usize> {
         let copies = self.good_copies();
         self.rng.choice(&copies).copied().filter(|_| copies.len() > 1)
     }
 
     /// Compares the replicas, and reads and flushes the whole device.
-    pub fn verify(&mut self) -> Checked {
+    pub(crate) fn verify(&mut self) -> Checked {
         self.settle()?;
         let all = blocks(0, self.control.object.record.size_bytes);
         let copies: Vec<_> = self

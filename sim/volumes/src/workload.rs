@@ -14,14 +14,14 @@ use crate::world::{NAMES, World};
 const UNANSWERED_MAX: usize = 8;
 
 #[derive(Clone, Copy)]
-pub enum Kind {
+pub(crate) enum Kind {
     Read,
     Write,
     Discard,
     Flush,
 }
 
-pub struct Operation {
+pub(crate) struct Operation {
     pub io: Io,
     blocks: Range<usize>,
     /// Whether a later device was ready when this was submitted.
@@ -29,7 +29,7 @@ pub struct Operation {
     losses_before: u64,
 }
 
-pub struct Device {
+pub(crate) struct Device {
     pub token: u64,
     pub blocks: usize,
     /// The operations in flight, by the moment of their submission.
@@ -39,12 +39,12 @@ pub struct Device {
 
 impl World {
     /// Counts the events on all disks that can justify the failure of a device.
-    pub fn losses(&self) -> u64 {
+    pub(crate) fn losses(&self) -> u64 {
         self.nodes.iter().map(|node| node.disk.medium().losses).sum()
     }
 
     /// Attaches or detaches as the node's record says. Returns true if it did either.
-    pub fn manage_device(&mut self, node: usize) -> bool {
+    pub(crate) fn manage_device(&mut self, node: usize) -> bool {
         let losses = self.losses();
         let machine = &mut self.nodes[node];
         let Some(process) = &mut machine.process else {
@@ -66,7 +66,7 @@ impl World {
         true
     }
 
-    pub fn observe_device(&mut self, node: usize) -> Checked {
+    pub(crate) fn observe_device(&mut self, node: usize) -> Checked {
         let disturbed = self.corrupted || self.losses() > self.nodes[node].losses_seen;
         let machine = &mut self.nodes[node];
         let Some(process) = &machine.process else { return Ok(()) };
@@ -99,7 +99,7 @@ impl World {
         Ok(())
     }
 
-    pub fn submit_random(&mut self, node: usize) -> Checked {
+    pub(crate) fn submit_random(&mut self, node: usize) -> Checked {
         let Some(size) = self.nodes[node].device.as_ref().map(|device| device.blocks) else {
             return Ok(());
         };
@@ -120,7 +120,7 @@ impl World {
     }
 
     /// Submits an operation, unless it overlaps one in flight: a block device promises no order for those.
-    pub fn submit(&mut self, node: usize, kind: Kind, blocks: Range<usize>) {
+    pub(crate) fn submit(&mut self, node: usize, kind: Kind, blocks: Range<usize>) {
         let losses_before = self.losses();
         let machine = &mut self.nodes[node];
         let Some(device) = &mut machine.device else { return };
@@ -163,7 +163,7 @@ impl World {
         self.poll_within(node, 1);
     }
 
-    pub fn complete(&mut self, node: usize, moment: u32, result: Result<Bytes, IoError>) -> Checked {
+    pub(crate) fn complete(&mut self, node: usize, moment: u32, result: Result<Bytes, IoError>) -> Checked {
         let Some(device) = &mut self.nodes[node].device else {
             return Ok(());
         };

@@ -12,16 +12,16 @@ use crate::network::Connection;
 use crate::node::Node;
 use crate::{Checked, Counts};
 
-pub const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+pub(crate) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// The interval of the planner, the nodes' agents and the workload.
 const TICK_MS: u64 = 100;
 
-pub fn index_of(name: &str) -> usize {
+pub(crate) fn index_of(name: &str) -> usize {
     NAMES.iter().position(|known| *known == name).expect("a simulated node")
 }
 
 #[derive(Debug)]
-pub enum Event {
+pub(crate) enum Event {
     Request(usize, Request),
     Response(usize, Response),
     /// The dialling end notices that the connection is broken.
@@ -30,7 +30,7 @@ pub enum Event {
     Submit(usize),
 }
 
-pub struct World {
+pub(crate) struct World {
     pub rng: Rng,
     pub tracing: bool,
     pub now_ms: u64,
@@ -55,7 +55,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, tracing: bool) -> Self {
+    pub(crate) fn new(seed: u64, tracing: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
         let replicas = [1, 2, 2, 2, 3, 3][rng.usize(0..6)];
         let nodes: Vec<Node> = (0..rng.usize(replicas.max(2)..=replicas + 2))
@@ -111,17 +111,17 @@ impl World {
         }
     }
 
-    pub fn count(&mut self, name: &'static str) {
+    pub(crate) fn count(&mut self, name: &'static str) {
         *self.counts.entry(name).or_default() += 1;
     }
 
-    pub fn schedule(&mut self, at_ms: u64, event: Event) {
+    pub(crate) fn schedule(&mut self, at_ms: u64, event: Event) {
         self.last_event += 1;
         self.events.insert((at_ms, self.last_event), Box::new(event));
     }
 
     /// Advances the time by one tick.
-    pub fn tick(&mut self) -> Checked {
+    pub(crate) fn tick(&mut self) -> Checked {
         let end_ms = self.now_ms + TICK_MS;
         self.run_planner()?;
         for node in 0..self.nodes.len() {

@@ -11,7 +11,7 @@ use super::logs::Logs;
 use super::{Fetched, entries, step};
 
 /// Runs the steps until one fails. Returns that failure, and the unknown errors of the add-on's present containers.
-pub fn run(fetched: &Fetched, common: &Addon, steps: &[String], root: &Path) -> anyhow::Result<Vec<String>> {
+pub(crate) fn run(fetched: &Fetched, common: &Addon, steps: &[String], root: &Path) -> anyhow::Result<Vec<String>> {
     let mut faults = Vec::new();
     for name in steps {
         let status = step::command(fetched, name, root)?.status();

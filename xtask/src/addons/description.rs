@@ -14,7 +14,7 @@ const FILE: &str = "addon.yaml";
 /// An add-on, or the part that all add-ons have in common.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Addon {
+pub(crate) struct Addon {
     /// The name of its folder, which is also the namespace of its checks.
     #[serde(skip)]
     pub name: String,
@@ -47,7 +47,7 @@ pub struct Addon {
 /// The contents of an image, on top of busybox and bash.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Image {
+pub(crate) struct Image {
     /// Files and folders by their path in the image.
     pub files: BTreeMap<String, Source>,
     pub entrypoint: Vec<String>,
@@ -61,7 +61,7 @@ pub struct Image {
 /// A place that files come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Origin {
+pub(crate) enum Origin {
     Debian,
     Conda,
     Pypi,
@@ -75,7 +75,7 @@ pub enum Origin {
 /// A file or folder, written as `ORIGIN:PATH`.
 #[derive(Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Source {
+pub(crate) struct Source {
     pub origin: Origin,
     pub path: PathBuf,
 }
@@ -95,7 +95,7 @@ impl TryFrom<String> for Source {
 
 impl Source {
     /// Returns the path on this machine, given the folder of each origin.
-    pub fn locate(&self, roots: &BTreeMap<Origin, PathBuf>) -> anyhow::Result<PathBuf> {
+    pub(crate) fn locate(&self, roots: &BTreeMap<Origin, PathBuf>) -> anyhow::Result<PathBuf> {
         let root = roots
             .get(&self.origin)
             .with_context(|| format!("the add-on has no packages of {:?}", self.origin))?;
@@ -105,7 +105,7 @@ impl Source {
 
 impl Addon {
     /// Reads the description in a folder.
-    pub fn read(folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn read(folder: &Path) -> anyhow::Result<Self> {
         let file = folder.join(FILE);
         let read = || Self::parse(&fs::read_to_string(&file)?);
         Ok(Self {
@@ -116,7 +116,7 @@ impl Addon {
     }
 
     /// Parses a description.
-    pub fn parse(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let addon: Self = engenho_yaml::config::from_str(text)?;
         let has_reasons = addon.known.iter().all(|known| !known.reason.trim().is_empty());
         ensure!(has_reasons, "a known error has no reason");
@@ -134,7 +134,7 @@ impl Addon {
     }
 
     /// Reads the named add-ons from the subfolders, or all if no name is given. The result is sorted by name.
-    pub fn read_all(folder: &Path, wanted: &[String]) -> anyhow::Result<Vec<Self>> {
+    pub(crate) fn read_all(folder: &Path, wanted: &[String]) -> anyhow::Result<Vec<Self>> {
         let folders = super::entries(folder).into_iter().filter(|path| path.is_dir());
         let found: Vec<_> = folders
             .filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()))
@@ -161,7 +161,7 @@ impl Addon {
     }
 
     /// Returns the prefixes of `NAMESPACE/POD` that select the add-on's pods.
-    pub fn pod_prefixes(&self) -> Vec<String> {
+    pub(crate) fn pod_prefixes(&self) -> Vec<String> {
         let whole = self
             .namespace
             .iter()
@@ -174,7 +174,7 @@ impl Addon {
     }
 
     /// Returns true if `NAMESPACE/POD/CONTAINER` belongs to the add-on.
-    pub fn owns(&self, container: &str) -> bool {
+    pub(crate) fn owns(&self, container: &str) -> bool {
         self.pod_prefixes().iter().any(|prefix| container.starts_with(prefix))
     }
 
@@ -184,7 +184,7 @@ impl Addon {
     }
 
     /// Returns upstream's chart, if the folder of programs has it.
-    pub fn chart(&self, programs: Option<&Path>) -> Option<PathBuf> {
+    pub(crate) fn chart(&self, programs: Option<&Path>) -> Option<PathBuf> {
         let (charts, name) = (programs?.join("charts"), self.chart.as_ref()?);
         [charts.join(name), charts.join(format!("{name}.tgz"))]
             .into_iter()
@@ -192,7 +192,7 @@ impl Addon {
     }
 
     /// Returns a file that the add-on needs and the folder of programs lacks.
-    pub fn missing(&self, programs: Option<&Path>) -> Option<PathBuf> {
+    pub(crate) fn missing(&self, programs: Option<&Path>) -> Option<PathBuf> {
         if let Some(name) = &self.chart
             && self.chart(programs).is_none()
             && !self.folder.join("manifests.yaml").exists()

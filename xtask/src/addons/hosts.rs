@@ -16,7 +16,7 @@ use crate::conformance::cluster::INIT;
 
 const DEADLINE: Duration = Duration::from_secs(180);
 /// The containers' logs in a data directory.
-pub const POD_LOGS: &str = "log/pods";
+pub(crate) const POD_LOGS: &str = "log/pods";
 /// Keeps a host's changes to `/etc` and `/opt`, where CNI plugins install themselves, off this machine.
 const OVERLAYS: &str = r#"set -e
 mount -t tmpfs tmpfs /mnt
@@ -27,7 +27,7 @@ done
 "#;
 
 /// The members, and the processes that keep their hosts' namespaces alive.
-pub struct Hosts {
+pub(crate) struct Hosts {
     pub members: Vec<MemberProcess>,
     /// True if each host has a PID namespace. The process of a member is then a child of `nsenter`.
     has_own_pids: bool,
@@ -36,7 +36,7 @@ pub struct Hosts {
 
 impl Hosts {
     /// Forms a cluster that pulls all images from the registry. The members' logs go to `out`.
-    pub async fn start(
+    pub(crate) async fn start(
         testbed: &NetnsTestbed,
         registry: SocketAddr,
         binary: &Path,
@@ -107,7 +107,7 @@ impl Hosts {
     }
 
     /// Returns each host's `/var/log/pods`.
-    pub fn pod_logs(&self) -> Vec<PathBuf> {
+    pub(crate) fn pod_logs(&self) -> Vec<PathBuf> {
         self.members
             .iter()
             .map(|member| member.data_dir().join(POD_LOGS))
@@ -115,7 +115,7 @@ impl Hosts {
     }
 
     /// Waits until every member sees all voters, and returns the index of the leader.
-    pub async fn settled(&self) -> anyhow::Result<usize> {
+    pub(crate) async fn settled(&self) -> anyhow::Result<usize> {
         let settled = |status: &StatusReport| match status.live_votes() == self.members.len() {
             true => status.unsettled().map_or(Ok(()), Err),
             false => Err(format!("{} members vote", status.live_votes())),
@@ -133,7 +133,7 @@ impl Hosts {
     }
 
     /// Kills the leader's process, and starts it again once another member leads, if there is one.
-    pub async fn fail_over(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn fail_over(&mut self) -> anyhow::Result<()> {
         let leader = self.settled().await?;
         let member = &mut self.members[leader];
         if self.has_own_pids {

@@ -17,7 +17,7 @@ use crate::conformance::{debian, existing};
 const MANYLINUX: &str = "libstdc++.so.6 libpthread.so.0 librt.so.1 libdl.so.2 libutil.so.1 libresolv.so.2";
 
 /// Builds an image.
-pub fn build(image: &Image, roots: &Roots) -> anyhow::Result<TestImage> {
+pub(crate) fn build(image: &Image, roots: &Roots) -> anyhow::Result<TestImage> {
     let busybox = Path::new(BUSYBOX);
     let sources = Sources {
         programs: busybox.parent().unwrap_or(busybox),

@@ -12,7 +12,7 @@ const MEMBER_ERRORS: [&str; 3] = [" WARN ", " ERROR ", "panicked at"];
 /// A regular expression that does not match the empty line.
 #[derive(Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Pattern(Regex);
+pub(crate) struct Pattern(Regex);
 
 impl TryFrom<String> for Pattern {
     type Error = anyhow::Error;
@@ -27,7 +27,7 @@ impl TryFrom<String> for Pattern {
 /// The writer of a log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Side {
+pub(crate) enum Side {
     #[default]
     Pod,
     Member,
@@ -36,7 +36,7 @@ pub enum Side {
 /// A half of a run. The kill of the leader separates them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub(crate) enum Phase {
     Before,
     After,
 }
@@ -44,7 +44,7 @@ pub enum Phase {
 /// An error that does not fail the run.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Known {
+pub(crate) struct Known {
     pattern: Pattern,
     pub reason: String,
     #[serde(default)]
@@ -53,7 +53,7 @@ pub struct Known {
 }
 
 /// Returns true if the line is an error that none of the descriptions knows.
-pub fn is_unknown_error(line: &str, side: Side, phase: Phase, addons: &[&Addon]) -> bool {
+pub(crate) fn is_unknown_error(line: &str, side: Side, phase: Phase, addons: &[&Addon]) -> bool {
     let is_error = match side {
         Side::Member => MEMBER_ERRORS.iter().any(|level| line.contains(level)),
         Side::Pod => addons

@@ -10,7 +10,7 @@ use super::entries;
 use super::judge::Side;
 
 /// One log file.
-pub struct Log {
+pub(crate) struct Log {
     pub side: Side,
     /// The member's name, or `NAMESPACE/POD/CONTAINER`.
     pub name: String,
@@ -21,7 +21,7 @@ pub struct Log {
 
 impl Log {
     /// Returns the lines that were completed since the last call.
-    pub fn new_lines(&mut self) -> io::Result<String> {
+    pub(crate) fn new_lines(&mut self) -> io::Result<String> {
         self.file.read_to_end(&mut self.unfinished)?;
         let end = self
             .unfinished
@@ -48,11 +48,11 @@ fn message(line: &str) -> &str {
 
 /// Logs by device and inode, which a rotation does not change.
 #[derive(Default)]
-pub struct Logs(pub BTreeMap<(u64, u64), Log>);
+pub(crate) struct Logs(pub BTreeMap<(u64, u64), Log>);
 
 impl Logs {
     /// Follows a file, unless it is already followed.
-    pub fn follow(&mut self, path: &Path, side: Side, name: String) -> io::Result<()> {
+    pub(crate) fn follow(&mut self, path: &Path, side: Side, name: String) -> io::Result<()> {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
         let log = Log {
@@ -66,7 +66,7 @@ impl Logs {
     }
 
     /// Follows the new files in a host's `/var/log/pods`.
-    pub fn discover(&mut self, pods: &Path) -> io::Result<()> {
+    pub(crate) fn discover(&mut self, pods: &Path) -> io::Result<()> {
         let name_of = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         for pod in entries(pods) {
             let prefix = name_of(&pod).split('_').take(2).collect::<Vec<_>>().join("/");

@@ -28,7 +28,7 @@ const IN_VM: &str = "ENGENHO_IN_DEBIAN_VM";
 
 /// Arguments of `addons`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Add-ons to run, which then fail if a program or chart is missing [default: all]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
@@ -116,7 +116,7 @@ impl Totals {
 }
 
 /// Runs the add-ons. Fails if one of them failed, or if none ran.
-pub fn run(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if let Some(reason) = NetnsTestbed::missing().or_else(engenho_harness::images::missing) {
         bail!("cannot run pods on this machine: {reason}");
     }

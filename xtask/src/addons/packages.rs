@@ -11,13 +11,13 @@ use super::description::{Addon, Origin};
 use crate::conformance::debian;
 
 /// The interpreter that goes into images with packages from PyPI.
-pub const PYTHON: &str = "/usr/bin/python3";
+pub(crate) const PYTHON: &str = "/usr/bin/python3";
 
 /// The folder of each origin that an add-on has.
-pub type Roots = BTreeMap<Origin, PathBuf>;
+pub(crate) type Roots = BTreeMap<Origin, PathBuf>;
 
 /// Returns a package manager that the add-on needs and the machine lacks.
-pub fn missing_manager(addon: &Addon) -> Option<&'static str> {
+pub(crate) fn missing_manager(addon: &Addon) -> Option<&'static str> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut managers = addon.packages.keys().filter_map(|origin| match origin {
         Origin::Debian => Some("apt-get"),
@@ -30,7 +30,7 @@ pub fn missing_manager(addon: &Addon) -> Option<&'static str> {
 }
 
 /// Downloads the packages that no earlier run has.
-pub fn fetch(addon: &Addon, programs: Option<&Path>) -> anyhow::Result<Roots> {
+pub(crate) fn fetch(addon: &Addon, programs: Option<&Path>) -> anyhow::Result<Roots> {
     let mut roots = Roots::from([(Origin::Here, addon.folder.clone())]);
     roots.extend(programs.map(|programs| (Origin::Programs, programs.to_owned())));
     for (origin, packages) in &addon.packages {

@@ -18,7 +18,7 @@ fn folder() -> anyhow::Result<PathBuf> {
 }
 
 /// Builds and stores an image, unless its description, its files and the builder are unchanged.
-pub fn store(reference: &str, image: &Image, roots: &Roots) -> anyhow::Result<()> {
+pub(crate) fn store(reference: &str, image: &Image, roots: &Roots) -> anyhow::Result<()> {
     let (name, tag) = reference.split_once(':').context("want NAME:TAG")?;
     let mut inputs = blake3::Hasher::new();
     inputs
@@ -58,7 +58,7 @@ fn hash_files(hasher: &mut blake3::Hasher, path: &Path) -> anyhow::Result<()> {
 }
 
 /// Serves the stored images until the process is dropped.
-pub fn serve(address: SocketAddr) -> anyhow::Result<Child> {
+pub(crate) fn serve(address: SocketAddr) -> anyhow::Result<Child> {
     Command::new(BUSYBOX)
         .args(["httpd", "-f", "-c", "/dev/null", "-p", &address.to_string(), "-h"])
         .arg(folder()?)

@@ -7,12 +7,12 @@ use super::Fetched;
 use crate::conformance::debian;
 
 /// A link to the network namespace of a cluster's clients, in the cluster's folder.
-pub const NETNS: &str = "netns";
+pub(crate) const NETNS: &str = "netns";
 /// The names of all steps.
-pub const NAMES: [&str; 5] = ["install", "before", "after", "e2e", "remove"];
+pub(crate) const NAMES: [&str; 5] = ["install", "before", "after", "e2e", "remove"];
 
 /// Returns the command of a step on the cluster in the folder `root`.
-pub fn command(fetched: &Fetched, step: &str, root: &Path) -> anyhow::Result<Command> {
+pub(crate) fn command(fetched: &Fetched, step: &str, root: &Path) -> anyhow::Result<Command> {
     let Fetched { addon, roots } = fetched;
     let variable = |origin| format!("{origin:?}_ROOT").to_uppercase();
     let mut replacements = Vec::new();

@@ -23,13 +23,13 @@ use super::{Fetched, Setup, registry, step};
 use crate::conformance::cluster::{HOSTS, resolver};
 
 /// The owner of the faults that belong to no single add-on.
-pub const CLUSTER: &str = "the cluster";
+pub(crate) const CLUSTER: &str = "the cluster";
 const REGISTRY_PORT: u16 = 5000;
 const STEP_DEADLINE: Duration = Duration::from_secs(1200);
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Faults by the name of their add-on, or by [`CLUSTER`].
-pub type Faults = BTreeMap<String, Vec<String>>;
+pub(crate) type Faults = BTreeMap<String, Vec<String>>;
 
 struct Trial<'a> {
     setup: &'a Setup<'a>,
@@ -42,7 +42,7 @@ struct Trial<'a> {
 }
 
 /// Runs add-ons that have the same flags in one new cluster, and removes it.
-pub fn run(setup: &Setup, addons: &[Fetched], out: &Path) -> anyhow::Result<Faults> {
+pub(crate) fn run(setup: &Setup, addons: &[Fetched], out: &Path) -> anyhow::Result<Faults> {
     // Avoid /tmp and /run, because each host mounts its own.
     let root = PathBuf::from(format!("/var/tmp/engenho-addons-{}", std::process::id()));
     fs::create_dir(&root).with_context(|| format!("failed to create {}", root.display()))?;

@@ -26,7 +26,7 @@ const IDLE_PROBES: usize = 300;
 
 /// Arguments of `bench content`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Run only these benchmarks
     #[arg(
         long,
@@ -59,7 +59,7 @@ enum Part {
 }
 
 /// Runs the selected benchmarks on hosts in new network namespaces.
-pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot run the image benchmark on this machine: {reason}");
     }

@@ -22,7 +22,7 @@ const DEADLINE_PER_THOUSAND: Duration = Duration::from_secs(30);
 const IDLE: Duration = Duration::from_secs(30);
 
 /// Creates Deployments and waits until all their pods are ready.
-pub async fn measure(binary: &Path, args: &ControlArgs) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &ControlArgs) -> anyhow::Result<Report> {
     let mut cluster = Cluster::empty(binary)?;
     let mut member = cluster.next_member();
     let nodes = args.nodes.to_string();
@@ -120,7 +120,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list["items"].as_array().into_iter().flatten()
 }
 
-pub fn deployment(number: u32, replicas: u32) -> Value {
+pub(crate) fn deployment(number: u32, replicas: u32) -> Value {
     let labels = json!({"app": format!("d{number}")});
     json!({
         "apiVersion": "apps/v1",

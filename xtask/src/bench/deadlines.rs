@@ -18,7 +18,7 @@ const NAMESPACE: &str = "bench";
 const SETTLED: Duration = Duration::from_secs(120);
 
 /// Runs the benchmark.
-pub fn measure(runtime: &Runtime, binary: &Path) -> anyhow::Result<Report> {
+pub(crate) fn measure(runtime: &Runtime, binary: &Path) -> anyhow::Result<Report> {
     let mut rows = node::measure_failures(binary)?;
     progress("refusing starts, and stopping a member");
     rows.extend(runtime.block_on(exits(binary))?);

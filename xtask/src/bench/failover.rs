@@ -21,7 +21,7 @@ const TRIALS_ON_ONE_MAX: usize = 10;
 const MIB: f64 = 1024.0 * 1024.0;
 
 /// Runs the benchmark.
-pub async fn measure(binary: &Path, args: &FailoverArgs) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &FailoverArgs) -> anyhow::Result<Report> {
     let bytes = std::fs::metadata(binary)?.len();
     let mut rows = vec![Row::single("binary size", bytes as f64 / MIB, "MiB", Some(60.0))];
     progress("starting single members");

@@ -22,14 +22,14 @@ const IDLE: Duration = Duration::from_secs(20);
 
 /// Arguments of `bench gossip`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Cluster sizes to measure, in increasing order
     #[arg(long, value_delimiter = ',', default_value = "10,50,200", value_parser = clap::value_parser!(u16).range(8..=250))]
     members: Vec<u16>,
 }
 
 /// Grows one cluster to each size in turn.
-pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     ensure!(args.members.is_sorted(), "--members must be in increasing order");
     let (mut cluster, mut rows) = (Cluster::found(binary).await?, Vec::new());
     for size in args.members.iter().map(|size| usize::from(*size)) {

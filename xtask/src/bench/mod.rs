@@ -22,7 +22,7 @@ use clap::{Subcommand, ValueEnum};
 
 /// Arguments of `bench`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     benchmark: Benchmark,
     /// engenho binary to benchmark [default: build with the `release` profile]
@@ -71,7 +71,7 @@ enum Benchmark {
 
 /// Arguments of `bench backups`.
 #[derive(clap::Args)]
-pub struct BackupsArgs {
+pub(crate) struct BackupsArgs {
     /// restic binary to compare with
     #[arg(long, value_name = "FILE")]
     restic: PathBuf,
@@ -87,7 +87,7 @@ pub struct BackupsArgs {
 
 /// Arguments of `bench volumes`.
 #[derive(clap::Args)]
-pub struct VolumesArgs {
+pub(crate) struct VolumesArgs {
     /// Duration of pgbench, and time limit of the random reads, in seconds
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: u32,
@@ -106,7 +106,7 @@ pub struct VolumesArgs {
 
 /// Arguments of `bench small`.
 #[derive(clap::Args)]
-pub struct SmallArgs {
+pub(crate) struct SmallArgs {
     /// Duration without the failover and the upgrade, in seconds; the last quarter is idle
     #[arg(long, default_value_t = 3_600, value_parser = clap::value_parser!(u64).range(4..=604_800))]
     seconds: u64,
@@ -117,7 +117,7 @@ pub struct SmallArgs {
 
 /// Arguments of `bench node`.
 #[derive(clap::Args)]
-pub struct NodeArgs {
+pub(crate) struct NodeArgs {
     /// Number of Services, each with three endpoints
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(20..=20_000))]
     services: u32,
@@ -128,7 +128,7 @@ pub struct NodeArgs {
 
 /// Arguments of `bench control`.
 #[derive(clap::Args)]
-pub struct ControlArgs {
+pub(crate) struct ControlArgs {
     /// Number of fake nodes
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     nodes: u32,
@@ -142,7 +142,7 @@ pub struct ControlArgs {
 
 /// Arguments of `bench api`.
 #[derive(clap::Args)]
-pub struct ApiArgs {
+pub(crate) struct ApiArgs {
     /// Number of pods in the memory measurement
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(10_000..=1_000_000))]
     pods: u32,
@@ -161,7 +161,7 @@ pub struct ApiArgs {
 
 /// Arguments of `bench failover`.
 #[derive(clap::Args)]
-pub struct FailoverArgs {
+pub(crate) struct FailoverArgs {
     /// Number of times to kill the leader
     #[arg(long, default_value_t = 30)]
     trials: usize,
@@ -186,7 +186,7 @@ enum Output {
 }
 
 /// Runs the selected benchmark and prints its report. Fails if a target is missed.
-pub fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let binary = release(args.binary.as_deref())?;
     let report = match args.benchmark {
@@ -230,13 +230,13 @@ fn release(binary: Option<&Path>) -> anyhow::Result<PathBuf> {
 }
 
 /// Builds the engenho binary with `profile` (`dev` or `release`) and returns its path.
-pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
+pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     build_with(Command::new(cargo), profile, &[])
 }
 
 /// [`build`] with a prepared command and further flags for cargo.
-pub fn build_with(mut cargo: Command, profile: &str, flags: &[String]) -> anyhow::Result<PathBuf> {
+pub(crate) fn build_with(mut cargo: Command, profile: &str, flags: &[String]) -> anyhow::Result<PathBuf> {
     let arguments = [
         "build",
         "-p",

@@ -32,7 +32,7 @@ const NAMESPACE: &str = "bench";
 const MIB: f64 = 1024.0 * 1024.0;
 
 /// Runs the benchmark on hosts in new network namespaces, with the client outside them.
-pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
+pub(crate) fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
     require_pods()?;
     let with_containerd = match (Containerd::is_installed(), args.no_containerd) {
         (true, false) => true,
@@ -62,7 +62,7 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
 }
 
 /// Measures the pod network between two hosts, with and without encryption.
-pub fn measure_encryption(binary: &Path) -> anyhow::Result<Report> {
+pub(crate) fn measure_encryption(binary: &Path) -> anyhow::Result<Report> {
     require_pods()?;
     let mut rows = Vec::new();
     Testbed::with(binary, "embedded", &mut rows, encryption::measure)?;
@@ -70,7 +70,7 @@ pub fn measure_encryption(binary: &Path) -> anyhow::Result<Report> {
 }
 
 /// Measures the deletion of abusive pods, and the failure of a host behind a Service.
-pub fn measure_failures(binary: &Path) -> anyhow::Result<Vec<Row>> {
+pub(crate) fn measure_failures(binary: &Path) -> anyhow::Result<Vec<Row>> {
     require_pods()?;
     let mut rows = Vec::new();
     Testbed::with(binary, "embedded", &mut rows, failures::measure)?;
@@ -78,7 +78,7 @@ pub fn measure_failures(binary: &Path) -> anyhow::Result<Vec<Row>> {
 }
 
 /// Runs a host with pods under a memory limit, beside two other voters.
-pub fn measure_small(binary: &Path, args: &SmallArgs) -> anyhow::Result<Report> {
+pub(crate) fn measure_small(binary: &Path, args: &SmallArgs) -> anyhow::Result<Report> {
     require_pods()?;
     let mut rows = Vec::new();
     Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
@@ -88,7 +88,7 @@ pub fn measure_small(binary: &Path, args: &SmallArgs) -> anyhow::Result<Report> 
 }
 
 /// Measures volumes on two hosts and a witness.
-pub fn measure_volumes(binary: &Path, args: &VolumesArgs) -> anyhow::Result<Report> {
+pub(crate) fn measure_volumes(binary: &Path, args: &VolumesArgs) -> anyhow::Result<Report> {
     require_volumes()?;
     let (programs, mut rows) = (args.programs.find()?, Vec::new());
     Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
@@ -98,7 +98,7 @@ pub fn measure_volumes(binary: &Path, args: &VolumesArgs) -> anyhow::Result<Repo
 }
 
 /// Measures backups and restores on one host, beside restic.
-pub fn measure_backups(binary: &Path, args: &BackupsArgs) -> anyhow::Result<Report> {
+pub(crate) fn measure_backups(binary: &Path, args: &BackupsArgs) -> anyhow::Result<Report> {
     require_volumes()?;
     let programs = args.programs.find()?;
     let mut rows = Vec::new();

@@ -9,7 +9,7 @@ use serde::Serialize;
 /// One benchmark result.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Row {
+pub(crate) struct Row {
     /// Name of the measurement.
     pub what: String,
     /// Number of samples.
@@ -33,7 +33,7 @@ pub struct Row {
 
 impl Row {
     /// Returns a row of durations in seconds. The target applies to the 99th percentile.
-    pub fn times(what: &str, samples: &Samples, bound: Option<Duration>) -> Self {
+    pub(crate) fn times(what: &str, samples: &Samples, bound: Option<Duration>) -> Self {
         let seconds = |time: Option<Duration>| time.map(|time| (time.as_secs_f64() * 1000.0).round() / 1000.0);
         let p99 = samples.percentile(99);
         Self {
@@ -49,7 +49,7 @@ impl Row {
     }
 
     /// Returns a row for a single value that must not exceed `bound`.
-    pub fn single(what: &str, value: f64, unit: &'static str, bound: Option<f64>) -> Self {
+    pub(crate) fn single(what: &str, value: f64, unit: &'static str, bound: Option<f64>) -> Self {
         Self {
             what: what.to_owned(),
             samples: 1,
@@ -65,7 +65,7 @@ impl Row {
 
 impl Row {
     /// Returns a row for a single value that must be at least `bound`.
-    pub fn at_least(what: &str, value: f64, unit: &'static str, bound: f64) -> Self {
+    pub(crate) fn at_least(what: &str, value: f64, unit: &'static str, bound: f64) -> Self {
         Self {
             kept: value >= bound,
             bound: Some(bound),
@@ -77,7 +77,7 @@ impl Row {
 /// All results of one benchmark run.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
+pub(crate) struct Report {
     /// Number of CPUs on the machine.
     pub cpus: usize,
     /// The results.
@@ -86,7 +86,7 @@ pub struct Report {
 
 impl Report {
     /// Creates a report for this machine.
-    pub fn new(rows: Vec<Row>) -> Self {
+    pub(crate) fn new(rows: Vec<Row>) -> Self {
         Self {
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
             rows,
@@ -94,7 +94,7 @@ impl Report {
     }
 
     /// Returns the number of missed targets.
-    pub fn missed(&self) -> usize {
+    pub(crate) fn missed(&self) -> usize {
         self.rows.iter().filter(|row| !row.kept).count()
     }
 }

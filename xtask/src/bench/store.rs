@@ -38,7 +38,7 @@ const LOADS: [(Operation, usize); 10] = [
 
 /// Arguments of `bench store`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Run only these benchmarks
     #[arg(long, value_enum, value_delimiter = ',', default_value = "one,three,size")]
     only: Vec<Part>,
@@ -124,7 +124,7 @@ impl Servers {
 }
 
 /// Runs the selected benchmarks.
-pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     let mut rows = Vec::new();
     for part in &args.only {
         rows.extend(match part {

@@ -12,15 +12,15 @@ use super::workload::database_objects;
 use super::world::{World, until};
 
 /// Name of the add-on's namespace and database.
-pub const DATABASE: &str = "orders";
+pub(crate) const DATABASE: &str = "orders";
 /// The value that [`break_and_repair`] writes without the quotes that it needs.
-pub const PASSWORD: &str = "hunter2-7c1f09";
+pub(crate) const PASSWORD: &str = "hunter2-7c1f09";
 /// The time for which a slow program leaves the file incomplete.
 const PAUSE: Duration = Duration::from_secs(6);
 
 /// The file's state, as its author sees it.
 #[derive(Debug, Clone, Default)]
-pub struct Addon {
+pub(crate) struct Addon {
     node_port: u16,
     /// Stands in the ConfigMap `version`, and increases with each edit.
     pub version: u64,
@@ -46,7 +46,7 @@ impl Addon {
     }
 
     /// Returns the file's text.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.documents().concat()
     }
 }
@@ -57,7 +57,7 @@ async fn folder(world: &World, preferred: usize) -> anyhow::Result<PathBuf> {
 }
 
 /// Writes the file for the first time.
-pub async fn install(world: &mut World, node_port: u16) -> anyhow::Result<()> {
+pub(crate) async fn install(world: &mut World, node_port: u16) -> anyhow::Result<()> {
     world.addon.node_port = node_port;
     save(world).await
 }
@@ -77,7 +77,7 @@ fn sync(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Waits until the cluster has the last version of the file.
-pub async fn is_applied(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn is_applied(world: &World) -> anyhow::Result<()> {
     until("the add-on file is applied", async || {
         let applied = applied_version(world).await?;
         ensure!(
@@ -99,7 +99,7 @@ async fn applied_version(world: &World) -> anyhow::Result<u64> {
 }
 
 /// Saves a new version of the file. Each way leaves it empty, incomplete or missing for a while, or changes its form.
-pub async fn edit(world: &mut World, step: &Step) -> anyhow::Result<()> {
+pub(crate) async fn edit(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let path = folder(world, step.machine).await?.join(world.addon.file_name());
     until("the add-on file reaches the replica", async || {
         // An incomplete file also has the version. An edit of it would conflict with the rest, which is on its way.
@@ -143,7 +143,7 @@ async fn write_slowly(path: &Path, first: &str, whole: &str) -> anyhow::Result<(
 }
 
 /// Saves a second file with a syntax error in a password, waits for the report, and removes the file.
-pub async fn break_and_repair(world: &World, step: &Step) -> anyhow::Result<()> {
+pub(crate) async fn break_and_repair(world: &World, step: &Step) -> anyhow::Result<()> {
     let machine = &world.machines[world.replicas(step.machine).await?[0]];
     let name = world.unique("broken") + ".yaml";
     let path = machine.member.data_dir().join("addons").join(&name);
@@ -164,7 +164,7 @@ pub async fn break_and_repair(world: &World, step: &Step) -> anyhow::Result<()> 
 }
 
 /// Checks that a restore kept the newer file on some machine, and puts it back as its author would.
-pub async fn recover_after_restore(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn recover_after_restore(world: &mut World) -> anyhow::Result<()> {
     let newest = format!(r#""version": "{}""#, world.addon.version);
     let is_newest = |path: &PathBuf| fs::read_to_string(path).is_ok_and(|text| text.contains(&newest));
     let is_addon = |path: &PathBuf| path.components().any(|part| part.as_os_str() == "addons");

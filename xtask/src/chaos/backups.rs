@@ -11,14 +11,14 @@ use super::workload::create_all;
 use super::world::{World, until};
 
 /// The format level of the kinds of `backup.engenho.io`.
-pub const FORMAT_LEVEL: u64 = 6;
+pub(crate) const FORMAT_LEVEL: u64 = 6;
 const API_VERSION: &str = "backup.engenho.io/v1alpha1";
-pub const PASSPHRASE: &str = "chaos-backups-51c7e2";
+pub(crate) const PASSPHRASE: &str = "chaos-backups-51c7e2";
 /// The schedule's interval of a minute, its grace period, and the longest transfer that the leader allows for.
 const AGE_MAX: Duration = Duration::from_secs(180);
 
 /// Creates a repository that all machines share, and a schedule in each namespace with databases.
-pub async fn schedule(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn schedule(world: &World) -> anyhow::Result<()> {
     let directory = world.root.join("backups");
     fs::create_dir(&directory)?;
     fs::write(directory.with_extension("passphrase"), PASSPHRASE)?;
@@ -39,7 +39,7 @@ pub async fn schedule(world: &World) -> anyhow::Result<()> {
 }
 
 /// Gives the repository to the cluster's new epoch, as the manual says to do after a restore.
-pub async fn take_over(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn take_over(world: &World) -> anyhow::Result<()> {
     let repository = format!("--repository={}", world.root.join("backups").display());
     let passphrase = format!("--passphrase-file={}", world.root.join("backups.passphrase").display());
     let command = ["volume", "backup", "--all", "--take-over", &repository, &passphrase];
@@ -50,7 +50,7 @@ pub async fn take_over(world: &World) -> anyhow::Result<()> {
 }
 
 /// Checks the invariant. Without `may_alarm`, only a backup will do, as when the cluster has had time to recover.
-pub async fn are_recent(world: &World, may_alarm: bool) -> anyhow::Result<()> {
+pub(crate) async fn are_recent(world: &World, may_alarm: bool) -> anyhow::Result<()> {
     for database in world
         .writer
         .record()

@@ -15,7 +15,7 @@ use super::writer::{Database, SECRETS};
 use super::{addon, backups, resources};
 
 /// Runs all checks.
-pub async fn all(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn all(world: &mut World) -> anyhow::Result<()> {
     members_live(world)?;
     let settled = world.settled().await;
     members_live(world)?;
@@ -41,7 +41,7 @@ pub async fn all(world: &mut World) -> anyhow::Result<()> {
 }
 
 /// Fails if a member has exited.
-pub fn members_live(world: &World) -> anyhow::Result<()> {
+pub(crate) fn members_live(world: &World) -> anyhow::Result<()> {
     for machine in &world.machines {
         let member = &machine.member;
         ensure!(
@@ -246,7 +246,7 @@ async fn rare_image_is_kept(world: &World) -> anyhow::Result<()> {
 }
 
 /// Fails if a log has a panic or a secret.
-pub fn logs_are_clean(world: &World) -> anyhow::Result<()> {
+pub(crate) fn logs_are_clean(world: &World) -> anyhow::Result<()> {
     let secrets = [
         Some(addon::PASSWORD),
         Some(backups::PASSPHRASE),

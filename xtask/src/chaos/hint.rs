@@ -32,7 +32,7 @@ fn advice(message: &str) -> Option<Advice<'_>> {
 }
 
 /// Follows the hint in a command's error message. Returns the flags to add when the command is repeated.
-pub async fn follow<'a>(machine: &Machine, message: &'a str) -> anyhow::Result<Vec<&'a str>> {
+pub(crate) async fn follow<'a>(machine: &Machine, message: &'a str) -> anyhow::Result<Vec<&'a str>> {
     let Some(advice) = advice(message) else {
         bail!("the error has no hint that can be followed: {message}");
     };

@@ -12,7 +12,7 @@ const ODD_NUMBERS: [i64; 5] = [-1, 0, 65_535, 65_536, i32::MAX as i64];
 
 /// Changes one field outside `metadata` and `status`: a list or map gets many entries, and a text or number gets a long
 /// or an odd value.
-pub fn inflate(object: &mut Value, rng: &mut StdRng) {
+pub(crate) fn inflate(object: &mut Value, rng: &mut StdRng) {
     let mut pointers = Vec::new();
     for (name, value) in object.as_object().into_iter().flatten() {
         if !matches!(name.as_str(), "apiVersion" | "kind" | "metadata" | "status") {

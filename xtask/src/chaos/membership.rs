@@ -26,7 +26,7 @@ async fn drained(world: &World, index: usize) -> anyhow::Result<()> {
 }
 
 /// Drains a member and releases it.
-pub async fn drain(world: &mut World, index: usize) -> anyhow::Result<()> {
+pub(crate) async fn drain(world: &mut World, index: usize) -> anyhow::Result<()> {
     drained(world, index).await?;
     release(world, index).await
 }
@@ -42,7 +42,7 @@ async fn release(world: &mut World, index: usize) -> anyhow::Result<()> {
 }
 
 /// Changes a member's class to node, where it must not have the site's private key, and back.
-pub async fn class(world: &mut World, index: usize) -> anyhow::Result<()> {
+pub(crate) async fn class(world: &mut World, index: usize) -> anyhow::Result<()> {
     drained(world, index).await?;
     let (machine, other) = (&world.machines[index], world.other_than(index)?);
     other.engenho(&["class", machine.name(), "node"]).await?;
@@ -78,7 +78,7 @@ async fn remove(on: &Machine, args: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Expels a machine that is off. When it comes back, the operator follows its hint to join it again.
-pub async fn expel(world: &mut World, index: usize) -> anyhow::Result<()> {
+pub(crate) async fn expel(world: &mut World, index: usize) -> anyhow::Result<()> {
     world.machines[index].power_off(&world.testbed).await?;
     let (name, other) = (world.machines[index].name(), world.other_than(index)?);
     until(&format!("{name} is reported as dead"), async || {
@@ -99,7 +99,7 @@ pub async fn expel(world: &mut World, index: usize) -> anyhow::Result<()> {
 }
 
 /// Leaves the cluster, deletes the member's data while a share is mounted in its data directory, and joins again.
-pub async fn leave(world: &mut World, index: usize) -> anyhow::Result<()> {
+pub(crate) async fn leave(world: &mut World, index: usize) -> anyhow::Result<()> {
     let share = world.root.join("share");
     let foreign = share.join("auto.elsewhere.20260101T000000.000Z.snapshot");
     fs::create_dir_all(&share)?;
@@ -134,7 +134,7 @@ async fn rejoin(world: &mut World, index: usize) -> anyhow::Result<()> {
 }
 
 /// Stops a member, removes its pods and images, and starts it again.
-pub async fn reset(world: &mut World, index: usize) -> anyhow::Result<()> {
+pub(crate) async fn reset(world: &mut World, index: usize) -> anyhow::Result<()> {
     let machine = &mut world.machines[index];
     machine.member.stop(DEADLINE).await?;
     machine.engenho(&["reset", "--yes", "--force"]).await?;

@@ -30,14 +30,14 @@ use anyhow::{Context, bail, ensure};
 use engenho_harness::{NetnsTestbed, Uplink, images, volumes};
 
 use self::plan::{Action, Plan};
-pub use self::workload::{collection, deployment, ingress, service};
+pub(crate) use self::workload::{collection, deployment, ingress, service};
 use self::world::World;
 use crate::host_programs::HostPrograms;
 use crate::machine::{Impairment, sandbox};
 
 /// Arguments of `chaos`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Seeds to run, as FIRST..END or one number
     #[arg(long, value_name = "RANGE", default_value = "0..10", value_parser = seeds)]
     seeds: Range<u64>,
@@ -103,7 +103,7 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 /// Runs all seeds, and fails if one of them did.
-pub fn run(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if let (true, Some(binary), Some(out)) = (args.inside, &args.binary, &args.out) {
         return run_inside(args, binary, out);
     }

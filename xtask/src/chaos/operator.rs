@@ -12,7 +12,7 @@ use super::world::{DEADLINE, World, until};
 use super::{addon, hint, workload};
 
 /// A snapshot that the operator saved.
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     path: String,
     passphrase_file: String,
     /// Index of the machine that saved it.
@@ -24,13 +24,13 @@ pub struct Snapshot {
 }
 
 /// A user's kubeconfig.
-pub struct Kubeconfig {
+pub(crate) struct Kubeconfig {
     pub user: String,
     pub path: PathBuf,
 }
 
 /// Saves a snapshot outside the cluster's machines.
-pub async fn snapshot(world: &mut World, step: &Step) -> anyhow::Result<()> {
+pub(crate) async fn snapshot(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let file = |name: &str| world.root.join(name).display().to_string();
     let saved = Snapshot {
         path: file("cluster.snapshot"),
@@ -54,7 +54,7 @@ pub async fn snapshot(world: &mut World, step: &Step) -> anyhow::Result<()> {
 
 /// Restores the last snapshot in place, as the manual and the command's hint say. The snapshot lacks a claim, a
 /// revocation and an add-on edit, none of which may be lost.
-pub async fn restore(world: &mut World, step: &Step) -> anyhow::Result<()> {
+pub(crate) async fn restore(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let kubeconfig = issue(world).await?;
     if world.snapshot.is_none() {
         snapshot(world, step).await?;
@@ -118,7 +118,7 @@ pub async fn restore(world: &mut World, step: &Step) -> anyhow::Result<()> {
 }
 
 /// Starts a rotation. [`finish_rotation`] waits for its end.
-pub async fn rotate(world: &mut World, step: &Step) -> anyhow::Result<()> {
+pub(crate) async fn rotate(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let keys: &[&str] = match step.variant % 2 {
         0 => &["encryption-key"],
         _ => &["all", "--now"],
@@ -139,7 +139,7 @@ pub async fn rotate(world: &mut World, step: &Step) -> anyhow::Result<()> {
 }
 
 /// Waits until a rotation has dropped the old keys after `started`, and saves the new passphrase as the command says.
-pub async fn finish_rotation(world: &World, started: SystemTime) -> anyhow::Result<()> {
+pub(crate) async fn finish_rotation(world: &World, started: SystemTime) -> anyhow::Result<()> {
     let started_ms = u64::try_from(started.duration_since(UNIX_EPOCH)?.as_millis())?;
     world.settled().await?;
     until("the rotation is complete", async || {
@@ -156,7 +156,7 @@ pub async fn finish_rotation(world: &World, started: SystemTime) -> anyhow::Resu
 }
 
 /// Issues a kubeconfig and revokes it.
-pub async fn revoke(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn revoke(world: &mut World) -> anyhow::Result<()> {
     let kubeconfig = issue(world).await?;
     revoke_issued(world, kubeconfig).await
 }
@@ -181,7 +181,7 @@ async fn revoke_issued(world: &mut World, kubeconfig: Kubeconfig) -> anyhow::Res
 }
 
 /// Restarts the members one at a time. Nothing goes wrong in that, so none may log an error.
-pub async fn restart(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn restart(world: &mut World) -> anyhow::Result<()> {
     let lengths: Vec<usize> = world
         .machines
         .iter()
@@ -205,7 +205,7 @@ pub async fn restart(world: &mut World) -> anyhow::Result<()> {
 }
 
 /// Runs the previous release on one member until the cluster has settled, then the current binary again.
-pub async fn roll_back(world: &mut World, step: &Step) -> anyhow::Result<()> {
+pub(crate) async fn roll_back(world: &mut World, step: &Step) -> anyhow::Result<()> {
     // The flag matters only to a new cluster, and the previous release may not know it.
     let flags = &mut world.machines[step.machine].member.flags;
     flags.retain(|flag| !flag.starts_with("--format-level="));
@@ -220,7 +220,7 @@ pub async fn roll_back(world: &mut World, step: &Step) -> anyhow::Result<()> {
 }
 
 /// Rolls out a copy of the binary that has another hash.
-pub async fn upgrade(world: &mut World, step: &Step) -> anyhow::Result<()> {
+pub(crate) async fn upgrade(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let new = world.root.join("upgraded.engenho");
     fs::copy(&world.binary, &new)?;
     let suffix = world.unique("upgrade");

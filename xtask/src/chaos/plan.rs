@@ -11,7 +11,7 @@ use crate::machine::Impairment;
 
 /// The machines and settings of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Layout {
+pub(crate) struct Layout {
     /// Number of machines.
     pub machines: u8,
     /// True if Services and Ingresses get virtual IPs. The API has one, except with NAT.
@@ -24,7 +24,7 @@ pub struct Layout {
 
 impl Layout {
     /// Returns the layout with a public machine and two homes. They share no link for virtual IPs.
-    pub fn behind_nat(self) -> Self {
+    pub(crate) fn behind_nat(self) -> Self {
         Self {
             machines: 3,
             has_pool: false,
@@ -34,14 +34,14 @@ impl Layout {
     }
 
     /// Returns whether the others have no quorum without this machine.
-    pub fn is_only_relay(self, machine: usize) -> bool {
+    pub(crate) fn is_only_relay(self, machine: usize) -> bool {
         self.has_nat && machine == 0
     }
 }
 
 /// An action of an operator or a tenant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Action {
+pub(crate) enum Action {
     /// Save a snapshot
     Snapshot,
     /// Restore the last snapshot, after a revocation, a new claim and an add-on edit
@@ -116,7 +116,7 @@ impl Action {
 
 /// A failure of one machine, or of all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// SIGKILL to the member. Its pods keep running.
     Kill,
     /// The machine loses its processes, its network state and all writes that were not synced.
@@ -142,7 +142,7 @@ impl Fault {
 
 /// A fault with its target and timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Injection {
+pub(crate) struct Injection {
     pub fault: Fault,
     /// Index of the machine; `None` for the leader's.
     pub machine: Option<usize>,
@@ -154,7 +154,7 @@ pub struct Injection {
 
 /// An action, possibly with a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Step {
+pub(crate) struct Step {
     pub action: Action,
     /// Index of the machine that the action is about.
     pub machine: usize,
@@ -164,7 +164,7 @@ pub struct Step {
 }
 
 /// An endless sequence of steps.
-pub struct Plan {
+pub(crate) struct Plan {
     pub layout: Layout,
     /// If there are any, every step has one of them.
     pub only_faults: Vec<Impairment>,
@@ -175,7 +175,7 @@ pub struct Plan {
 
 impl Plan {
     /// Returns the plan of a seed. If `only` is empty, it has all actions.
-    pub fn new(seed: u64, only: &[Action], has_faults: bool) -> Self {
+    pub(crate) fn new(seed: u64, only: &[Action], has_faults: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let machines = [3, 3, 3, 4, 5][rng.random_range(0..5)];
         let actions = if only.is_empty() {
@@ -199,7 +199,7 @@ impl Plan {
     }
 
     /// Returns the next step.
-    pub fn next_step(&mut self) -> Step {
+    pub(crate) fn next_step(&mut self) -> Step {
         use Fault::*;
         let (rng, machines) = (&mut self.rng, 0..usize::from(self.layout.machines));
         let action = self.actions.choose(rng).copied().unwrap_or(Action::Snapshot);

@@ -17,7 +17,7 @@ const GROWTH_DESCRIPTORS_MAX: usize = 40;
 const TEMPORARY_EXTENSIONS: [&str; 5] = ["tmp", "part", "partial", "new", "temp"];
 
 /// The use of resources. Roles and pods move, so it has the maximum or the sum over all machines.
-pub struct Usage {
+pub(crate) struct Usage {
     anonymous_bytes: u64,
     descriptors: usize,
     mounts: Vec<String>,
@@ -26,7 +26,7 @@ pub struct Usage {
 
 impl Usage {
     /// Measures the running members.
-    pub fn of(world: &World) -> anyhow::Result<Self> {
+    pub(crate) fn of(world: &World) -> anyhow::Result<Self> {
         let mut usage = Self {
             anonymous_bytes: 0,
             descriptors: 0,
@@ -54,7 +54,7 @@ impl Usage {
 }
 
 /// Fails if a member's memory has ever been over the limit since it started.
-pub fn peaks_are_bounded(world: &World) -> anyhow::Result<()> {
+pub(crate) fn peaks_are_bounded(world: &World) -> anyhow::Result<()> {
     for (_, machine) in world.healthy() {
         let pid = machine.member.pid().context("a member is not running")?;
         let peak = engenho_harness::status_bytes(pid, "status", "VmHWM:")?;
@@ -69,7 +69,7 @@ pub fn peaks_are_bounded(world: &World) -> anyhow::Result<()> {
 }
 
 /// Waits until the usage is back at the level that the same workloads had before the first step.
-pub async fn return_to(world: &World, baseline: &Usage) -> anyhow::Result<()> {
+pub(crate) async fn return_to(world: &World, baseline: &Usage) -> anyhow::Result<()> {
     until("resources return to their level", async || {
         let now = Usage::of(world)?;
         let (memory, before) = (now.anonymous_bytes, baseline.anonymous_bytes);

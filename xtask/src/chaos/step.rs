@@ -12,7 +12,7 @@ use super::{addon, checks, membership, operator, tenant};
 use crate::machine::Impaired;
 
 /// Carries out a step. Afterwards all machines are on, and all members have been started.
-pub async fn run(world: &mut World, step: &Step) -> anyhow::Result<()> {
+pub(crate) async fn run(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let (started, mut ongoing) = (SystemTime::now(), None);
     if let Some(injection) = step.injection.filter(|injection| injection.is_during) {
         ongoing = Some(Ongoing::inject(world, injection).await?);

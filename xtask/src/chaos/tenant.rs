@@ -24,13 +24,13 @@ const GRACE_SECONDS: u64 = 1800;
 const FORCED_STOP: Duration = Duration::from_secs(45);
 
 /// A namespace and its user.
-pub struct Tenant {
+pub(crate) struct Tenant {
     namespace: String,
     token: String,
 }
 
 /// Creates a tenant, who carries out the step's action. The API may refuse any of the tenant's objects.
-pub async fn act(world: &World, step: &Step) -> anyhow::Result<Tenant> {
+pub(crate) async fn act(world: &World, step: &Step) -> anyhow::Result<Tenant> {
     let tenant = Tenant::new(world).await?;
     match step.action {
         Action::TakePorts => tenant.take_ports(world).await?,
@@ -89,7 +89,7 @@ impl Tenant {
     }
 
     /// Deletes the namespace as an administrator.
-    pub async fn remove(self, world: &World) -> anyhow::Result<()> {
+    pub(crate) async fn remove(self, world: &World) -> anyhow::Result<()> {
         world.delete(&format!("/api/v1/namespaces/{}", self.namespace)).await
     }
 

@@ -12,15 +12,15 @@ use super::world::{World, until};
 use super::writer::Database;
 
 /// The site's host name.
-pub const HOST: &str = "shop.example.test";
+pub(crate) const HOST: &str = "shop.example.test";
 /// An imported image that only the first machine has. A Deployment without replicas names it.
-pub const RARE_IMAGE: &str = "localhost/tests/rare:1";
+pub(crate) const RARE_IMAGE: &str = "localhost/tests/rare:1";
 /// The database on a replicated volume.
-pub const REPLICATED: &str = "replicated";
+pub(crate) const REPLICATED: &str = "replicated";
 const FIRST_NODE_PORT: u16 = 30_100;
 
 /// A self-signed certificate of [`HOST`].
-pub struct Site {
+pub(crate) struct Site {
     pub certificate: String,
     pub key: String,
     /// The generated secret value that the site's pods respond with, once it is known.
@@ -29,7 +29,7 @@ pub struct Site {
 
 impl Site {
     /// Generates a key and a certificate.
-    pub fn new() -> anyhow::Result<Self> {
+    pub(crate) fn new() -> anyhow::Result<Self> {
         let made = rcgen::generate_simple_self_signed([HOST.to_owned()])?;
         Ok(Self {
             certificate: made.cert.pem(),
@@ -39,14 +39,14 @@ impl Site {
     }
 
     /// Returns the TLS Secret `tls`.
-    pub fn tls_secret(&self) -> Value {
+    pub(crate) fn tls_secret(&self) -> Value {
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "type": "kubernetes.io/tls",
             "stringData": {"tls.crt": self.certificate, "tls.key": self.key}})
     }
 }
 
 /// Returns a Deployment of the test server. `container` has further fields of its container.
-pub fn deployment(name: &str, replicas: u32, mut container: Value) -> Value {
+pub(crate) fn deployment(name: &str, replicas: u32, mut container: Value) -> Value {
     container["name"] = "server".into();
     if container["image"].is_null() {
         container["image"] = images::SERVER.into();
@@ -58,13 +58,13 @@ pub fn deployment(name: &str, replicas: u32, mut container: Value) -> Value {
 }
 
 /// Returns a Service for port 80 of a [`deployment`].
-pub fn service(name: &str) -> Value {
+pub(crate) fn service(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
         "spec": {"selector": {"app": name}, "ports": [{"port": 80}]}})
 }
 
 /// Returns an Ingress that sends these path prefixes of a host to the Service `web`.
-pub fn ingress(name: &str, host: &str, paths: impl IntoIterator<Item = String>) -> Value {
+pub(crate) fn ingress(name: &str, host: &str, paths: impl IntoIterator<Item = String>) -> Value {
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     let path = |path| json!({"path": path, "pathType": "Prefix", "backend": backend});
     let paths: Vec<Value> = paths.into_iter().map(path).collect();
@@ -73,14 +73,14 @@ pub fn ingress(name: &str, host: &str, paths: impl IntoIterator<Item = String>) 
 }
 
 /// Returns an Ingress for [`HOST`] with the certificate in the Secret `tls`.
-pub fn site_ingress() -> Value {
+pub(crate) fn site_ingress() -> Value {
     let mut ingress = ingress("web", HOST, ["/".to_owned()]);
     ingress["spec"]["tls"] = json!([{"hosts": [HOST], "secretName": "tls"}]);
     ingress
 }
 
 /// Returns a SecretSource `random` of generated values, and a Secret `session` with this many references to it.
-pub fn generated_secret(references: usize) -> [Value; 2] {
+pub(crate) fn generated_secret(references: usize) -> [Value; 2] {
     let source = json!({"apiVersion": "cofre.engenho.io/v1alpha1", "kind": "SecretSource",
         "metadata": {"name": "random"}, "spec": {"generate": {"type": "token", "rotation": "never"}}});
     let mut data = json!({"NAME": "cofre://random/name"});
@@ -93,7 +93,7 @@ pub fn generated_secret(references: usize) -> [Value; 2] {
 }
 
 /// Returns the claim, Deployment and Service of a database.
-pub fn database_objects(name: &str, node_port: u16) -> [Value; 3] {
+pub(crate) fn database_objects(name: &str, node_port: u16) -> [Value; 3] {
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}}});
     let container = json!({"args": ["serve", "--journal", format!("/data/{name}.journal")],
@@ -109,7 +109,7 @@ pub fn database_objects(name: &str, node_port: u16) -> [Value; 3] {
 }
 
 /// Returns the URL path of the collection that has objects of this kind.
-pub fn collection(namespace: &str, object: &Value) -> String {
+pub(crate) fn collection(namespace: &str, object: &Value) -> String {
     let version = object["apiVersion"].as_str().unwrap_or("v1");
     let plural = match object["kind"].as_str().unwrap_or_default().to_lowercase() {
         kind if kind == "endpoints" => kind,
@@ -122,7 +122,7 @@ pub fn collection(namespace: &str, object: &Value) -> String {
 }
 
 /// Creates objects in a namespace as an administrator.
-pub async fn create_all(world: &World, namespace: &str, objects: &[Value]) -> anyhow::Result<()> {
+pub(crate) async fn create_all(world: &World, namespace: &str, objects: &[Value]) -> anyhow::Result<()> {
     for object in objects {
         world.create(&collection(namespace, object), object).await?;
     }
@@ -130,7 +130,7 @@ pub async fn create_all(world: &World, namespace: &str, objects: &[Value]) -> an
 }
 
 /// Imports the images that the operator keeps on a machine.
-pub async fn import_images(world: &World, index: usize) -> anyhow::Result<()> {
+pub(crate) async fn import_images(world: &World, index: usize) -> anyhow::Result<()> {
     let machine = &world.machines[index];
     let archive = world.images.archive.to_string_lossy();
     machine.engenho(&["image", "import", &archive]).await?;
@@ -142,7 +142,7 @@ pub async fn import_images(world: &World, index: usize) -> anyhow::Result<()> {
 }
 
 /// Deploys the site, a database from an add-on file, and one on a replicated volume.
-pub async fn deploy(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn deploy(world: &mut World) -> anyhow::Result<()> {
     let namespace = json!({"metadata": {"name": "shop"}});
     world.create("/api/v1/namespaces", &namespace).await?;
     create_all(world, "shop", &generated_secret(1)).await?;
@@ -165,7 +165,7 @@ pub async fn deploy(world: &mut World) -> anyhow::Result<()> {
 }
 
 /// Deploys another database through the API, and returns its name.
-pub async fn add_database(world: &World) -> anyhow::Result<String> {
+pub(crate) async fn add_database(world: &World) -> anyhow::Result<String> {
     let name = world.unique("db");
     create_all(world, "shop", &database_objects(&name, register_database(world, &name))).await?;
     first_record(world).await.map(|()| name)
@@ -199,7 +199,7 @@ async fn first_record(world: &World) -> anyhow::Result<()> {
 }
 
 /// Returns the address of the gateway that serves Ingresses.
-pub async fn gateway(world: &World) -> anyhow::Result<IpAddr> {
+pub(crate) async fn gateway(world: &World) -> anyhow::Result<IpAddr> {
     let ingress = world
         .get("/apis/networking.k8s.io/v1/namespaces/shop/ingresses/web")
         .await?;
@@ -208,7 +208,7 @@ pub async fn gateway(world: &World) -> anyhow::Result<IpAddr> {
 }
 
 /// Requests the site over TLS, trusting only its owner's certificate. Returns the secret value in the response.
-pub async fn visit(world: &World) -> anyhow::Result<String> {
+pub(crate) async fn visit(world: &World) -> anyhow::Result<String> {
     let address = SocketAddr::new(gateway(world).await?, 443);
     let (mut browser, _) = Browser::connect_tls(address, HOST, world.site.certificate.as_bytes()).await?;
     let response = browser.get(HOST, "/").await?;

@@ -19,9 +19,9 @@ use super::writer::Writer;
 use crate::machine::Machine;
 
 /// Deadline of every wait. It allows for unoptimised builds on a busy machine.
-pub const DEADLINE: Duration = Duration::from_secs(180);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 /// The virtual IP of the API.
-pub const API_VIP: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 50);
+pub(crate) const API_VIP: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 50);
 const POOL: &str = "192.168.77.100-192.168.77.149";
 const VOLUMES_FORMAT_LEVEL: u64 = 5;
 const POLL: Duration = Duration::from_millis(400);
@@ -34,12 +34,12 @@ evictionPressureTransitionPeriod: 5s
 ";
 
 /// Polls until `ask` succeeds.
-pub async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub(crate) async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     eventually_every(what, DEADLINE, POLL, ask).await
 }
 
 /// Everything that a run has.
-pub struct World {
+pub(crate) struct World {
     pub testbed: NetnsTestbed,
     pub layout: Layout,
     pub machines: Vec<Machine>,
@@ -76,7 +76,7 @@ fn highest_format_level(binary: &Path) -> anyhow::Result<u64> {
 
 impl World {
     /// Creates the machines. Nothing runs on them yet.
-    pub fn new(
+    pub(crate) fn new(
         testbed: NetnsTestbed,
         layout: Layout,
         root: &Path,
@@ -135,7 +135,7 @@ impl World {
     }
 
     /// Forms the cluster and deploys the workloads.
-    pub async fn start(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn start(&mut self) -> anyhow::Result<()> {
         self.form().await?;
         self.keep_passphrase().await?;
         workload::deploy(self).await?;
@@ -146,7 +146,7 @@ impl World {
     }
 
     /// Forms the cluster and imports the images.
-    pub async fn form(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn form(&mut self) -> anyhow::Result<()> {
         let (first, others) = self.machines.split_first_mut().context("no machines")?;
         first.start().await?;
         let ticket = first.member.ticket(u32::from(self.layout.machines)).await?;
@@ -164,29 +164,29 @@ impl World {
     }
 
     /// Returns a name that no earlier call returned.
-    pub fn unique(&self, prefix: &str) -> String {
+    pub(crate) fn unique(&self, prefix: &str) -> String {
         format!("{prefix}-{}", self.names.replace(self.names.get() + 1))
     }
 
     /// Returns the machines that run a member and have no fault, with their indexes.
-    pub fn healthy(&self) -> impl Iterator<Item = (usize, &Machine)> {
+    pub(crate) fn healthy(&self) -> impl Iterator<Item = (usize, &Machine)> {
         let all = self.machines.iter().enumerate();
         all.filter(|(index, machine)| Some(*index) != self.faulty && machine.member.is_running())
     }
 
     /// Returns a healthy machine other than this one.
-    pub fn other_than(&self, index: usize) -> anyhow::Result<&Machine> {
+    pub(crate) fn other_than(&self, index: usize) -> anyhow::Result<&Machine> {
         let found = self.healthy().find(|(other, _)| *other != index);
         Ok(found.context("no other member is running")?.1)
     }
 
     /// Returns a healthy machine.
-    pub fn any(&self) -> anyhow::Result<&Machine> {
+    pub(crate) fn any(&self) -> anyhow::Result<&Machine> {
         self.other_than(usize::MAX)
     }
 
     /// Returns the indexes of the healthy voters and standbys, starting at `preferred`.
-    pub async fn replicas(&self, preferred: usize) -> anyhow::Result<Vec<usize>> {
+    pub(crate) async fn replicas(&self, preferred: usize) -> anyhow::Result<Vec<usize>> {
         let status = self.any()?.member.status().await?;
         let names = [status.names_of("voter"), status.names_of("standby")].concat();
         let replicas = self.healthy().filter(|(_, machine)| names.contains(&machine.name()));
@@ -197,17 +197,17 @@ impl World {
     }
 
     /// Returns an administrator's client. It reads the kubeconfig again, which a rotation replaces.
-    pub fn api(&self) -> anyhow::Result<ApiClient> {
+    pub(crate) fn api(&self) -> anyhow::Result<ApiClient> {
         self.any()?.member.api()
     }
 
     /// Reads an object or a list as an administrator, once.
-    pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.api()?.get(path).await?.want(200)?.json()
     }
 
     /// Creates an object as an administrator, unless it exists.
-    pub async fn create(&self, collection: &str, object: &Value) -> anyhow::Result<()> {
+    pub(crate) async fn create(&self, collection: &str, object: &Value) -> anyhow::Result<()> {
         until(&format!("an object is created in {collection}"), async || {
             let reply = self.api()?.post(collection, object).await?;
             match reply.status {
@@ -219,7 +219,7 @@ impl World {
     }
 
     /// Deletes an object as an administrator, and waits until it is gone.
-    pub async fn delete(&self, path: &str) -> anyhow::Result<()> {
+    pub(crate) async fn delete(&self, path: &str) -> anyhow::Result<()> {
         until(&format!("{path} is deleted"), async || {
             let reply = self.api()?.delete(path).await?;
             ensure!(reply.status == 404, "status {}: {}", reply.status, reply.text());
@@ -229,12 +229,12 @@ impl World {
     }
 
     /// Returns a node port on a healthy machine.
-    pub fn node_port(&self, port: u16) -> anyhow::Result<SocketAddr> {
+    pub(crate) fn node_port(&self, port: u16) -> anyhow::Result<SocketAddr> {
         Ok((self.any()?.host.address, port).into())
     }
 
     /// Waits until all running members agree that the cluster has its formation, and returns the status.
-    pub async fn settled(&self) -> anyhow::Result<StatusReport> {
+    pub(crate) async fn settled(&self) -> anyhow::Result<StatusReport> {
         until("the cluster has its formation", async || {
             let mut last: Option<StatusReport> = None;
             for (_, machine) in self.healthy() {
@@ -252,12 +252,12 @@ impl World {
     }
 
     /// Returns the file with the passphrase of scheduled snapshots, as the operator last saved it.
-    pub fn kept_passphrase(&self) -> String {
+    pub(crate) fn kept_passphrase(&self) -> String {
         self.root.join("kept.passphrase").display().to_string()
     }
 
     /// Saves the output of `engenho keys passphrase`, as the manual says to do at first and after a rotation.
-    pub async fn keep_passphrase(&self) -> anyhow::Result<()> {
+    pub(crate) async fn keep_passphrase(&self) -> anyhow::Result<()> {
         let replica = &self.machines[self.replicas(0).await?[0]];
         Ok(fs::write(
             self.kept_passphrase(),
@@ -266,14 +266,14 @@ impl World {
     }
 
     /// Returns a summary of the acknowledged writes.
-    pub fn acknowledged(&self) -> String {
+    pub(crate) fn acknowledged(&self) -> String {
         let record = self.writer.record();
         let records: usize = record.databases.iter().map(|database| database.records.len()).sum();
         format!("{} Secrets and {records} records acknowledged", record.secrets.len())
     }
 
     /// Writes each member's status and the cluster's main objects next to the logs, as far as they can be read.
-    pub async fn save_state(&self) {
+    pub(crate) async fn save_state(&self) {
         for (_, machine) in self.healthy() {
             if let Ok(status) = machine.member.cli(&["status"]).await {
                 let path = self.root.join(machine.name()).with_extension("status");
@@ -291,7 +291,7 @@ impl World {
     }
 
     /// Removes the machines.
-    pub fn remove(mut self) -> anyhow::Result<()> {
+    pub(crate) fn remove(mut self) -> anyhow::Result<()> {
         for machine in &mut self.machines {
             machine.remove(&self.testbed)?;
         }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::machine::Machine;
 
 /// The collection of the written Secrets.
-pub const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+pub(crate) const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const SECRET_INTERVAL: Duration = Duration::from_millis(700);
 const SECRET_TIMEOUT: Duration = Duration::from_secs(5);
 const RECORD_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,7 +22,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A journal on a volume.
 #[derive(Debug, Clone)]
-pub struct Database {
+pub(crate) struct Database {
     pub name: String,
     pub node_port: u16,
     /// The acknowledged records.
@@ -33,21 +33,21 @@ pub struct Database {
 
 /// The acknowledged writes.
 #[derive(Debug, Clone, Default)]
-pub struct Record {
+pub(crate) struct Record {
     /// Names of Secrets, in order. Each has its name as its value.
     pub secrets: Vec<String>,
     pub databases: Vec<Database>,
 }
 
 /// Writes until it is dropped. Failed writes are not repeated, and promise nothing.
-pub struct Writer {
+pub(crate) struct Writer {
     record: Arc<Mutex<Record>>,
     tasks: JoinSet<()>,
 }
 
 impl Writer {
     /// Starts writing through all machines in turn.
-    pub fn start(machines: &[Machine]) -> Self {
+    pub(crate) fn start(machines: &[Machine]) -> Self {
         let (record, mut tasks) = (Arc::<Mutex<Record>>::default(), JoinSet::new());
         let kubeconfigs = machines.iter().map(|machine| machine.member.kubeconfig());
         tasks.spawn(write_secrets(kubeconfigs.collect(), Arc::clone(&record)));
@@ -57,17 +57,17 @@ impl Writer {
     }
 
     /// Stops writing.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.tasks.abort_all();
     }
 
     /// Returns a copy of the record.
-    pub fn record(&self) -> Record {
+    pub(crate) fn record(&self) -> Record {
         lock(&self.record).clone()
     }
 
     /// Changes the record.
-    pub fn update(&self, change: impl FnOnce(&mut Record)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Record)) {
         change(&mut lock(&self.record));
     }
 }

@@ -14,12 +14,12 @@ use tokio::process::{Child, Command};
 use super::{Plan, Suite, debian, upgrade};
 
 /// Number of members.
-pub const HOSTS: u8 = 3;
+pub(crate) const HOSTS: u8 = 3;
 const SETTLED: Duration = Duration::from_secs(90);
 
 /// PID 1 of a host. Its arguments are the host name, the scratch folder and the member's command line. The suite mounts
 /// host paths and expects the kubelet's usual folder.
-pub const INIT: &str = r#"set -e
+pub(crate) const INIT: &str = r#"set -e
 name=$1 root=$2
 shift 2
 echo "$name" >/proc/sys/kernel/hostname
@@ -35,7 +35,7 @@ wait $!"#;
 
 /// The member that receives the suite's API requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum EntryPoint {
+pub(crate) enum EntryPoint {
     /// The leader of three voters
     Leader,
     /// The worker in a cluster with one voter, one standby and one worker
@@ -45,7 +45,7 @@ pub enum EntryPoint {
 }
 
 /// Running members and the servers that they need.
-pub struct Cluster {
+pub(crate) struct Cluster {
     members: Vec<MemberProcess>,
     _registry: TestRegistry,
     _resolver: Child,
@@ -142,7 +142,7 @@ impl Cluster {
     }
 
     /// Waits until roles are stable and returns the kubeconfig of the member in that role.
-    pub async fn kubeconfig(&self, entry: EntryPoint) -> anyhow::Result<PathBuf> {
+    pub(crate) async fn kubeconfig(&self, entry: EntryPoint) -> anyhow::Result<PathBuf> {
         let settled = |status: &StatusReport| status.unsettled().map_or(Ok(()), Err);
         let status = self.members[0].until("roles are stable", SETTLED, settled).await?;
         let name = match entry {
@@ -168,7 +168,7 @@ impl Cluster {
     }
 
     /// Kills the members. Returns the names of those that had already exited.
-    pub async fn stop(&mut self) -> anyhow::Result<Vec<String>> {
+    pub(crate) async fn stop(&mut self) -> anyhow::Result<Vec<String>> {
         let mut exited = Vec::new();
         for member in &mut self.members {
             match member.is_running() {
@@ -181,7 +181,7 @@ impl Cluster {
 }
 
 /// Starts an upstream DNS server that answers NXDOMAIN to everything, so that lookups along a search path do not time out.
-pub fn resolver(debian: &Path, out: &Path) -> anyhow::Result<Child> {
+pub(crate) fn resolver(debian: &Path, out: &Path) -> anyhow::Result<Child> {
     Command::new(debian.join("usr/sbin/dnsmasq"))
         .args(["--keep-in-foreground", "--conf-file=/dev/null", "--user=root"])
         .args(["--pid-file=", "--log-facility=-", "--no-resolv", "--no-hosts"])

@@ -8,7 +8,7 @@ use super::report::Spec;
 
 /// The names in a comparison's messages.
 #[derive(Clone, Copy, Default)]
-pub struct Names<'a> {
+pub(crate) struct Names<'a> {
     pub suite: &'a str,
     pub ours: &'a str,
     pub reference: &'a str,
@@ -16,7 +16,7 @@ pub struct Names<'a> {
 
 /// The differences between two runs.
 #[derive(Default)]
-pub struct Comparison<'a> {
+pub(crate) struct Comparison<'a> {
     names: Names<'a>,
     both: usize,
     only_ours: usize,
@@ -36,7 +36,7 @@ fn has_failed(spec: &Spec) -> bool {
 
 impl<'a> Comparison<'a> {
     /// A test that engenho skipped or did not reach counts as failed if it passed on the reference.
-    pub fn new(names: Names<'a>, engenho: &[Spec], reference: &[Spec], exceptions: &[(&str, &str)]) -> Self {
+    pub(crate) fn new(names: Names<'a>, engenho: &[Spec], reference: &[Spec], exceptions: &[(&str, &str)]) -> Self {
         let mut result = Self {
             names,
             ..Self::default()
@@ -91,7 +91,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Fails on an unlisted difference, or if too few tests passed on the reference.
-    pub fn verdict(&self) -> anyhow::Result<()> {
+    pub(crate) fn verdict(&self) -> anyhow::Result<()> {
         ensure!(self.failures.is_empty(), "{} tests failed", self.failures.len());
         ensure!(
             self.both + self.excepted > self.reference_failures,

@@ -12,13 +12,13 @@ const PACKAGES: &str =
     "apache2-bin bind9-dnsutils conntrack curl dnsmasq-base etcd-server iperf iproute2 netcat-openbsd nginx";
 
 /// Returns Debian's shared library directory, relative to the root.
-pub fn libraries() -> String {
+pub(crate) fn libraries() -> String {
     format!("lib/{}-linux-gnu", std::env::consts::ARCH)
 }
 
 /// Returns `LD_LIBRARY_PATH` for programs unpacked under `root`. Libraries already installed on the machine are not
 /// downloaded.
-pub fn library_path(root: &Path) -> OsString {
+pub(crate) fn library_path(root: &Path) -> OsString {
     let mut path = root.join("usr").join(libraries()).into_os_string();
     path.push(":");
     path.push(root.join(libraries()));
@@ -26,7 +26,7 @@ pub fn library_path(root: &Path) -> OsString {
 }
 
 /// Returns the folder that keeps downloads between runs.
-pub fn tools() -> anyhow::Result<PathBuf> {
+pub(crate) fn tools() -> anyhow::Result<PathBuf> {
     std::env::var_os("ENGENHO_TOOLS")
         .map(PathBuf::from)
         .or_else(|| Some(std::env::home_dir()?.join(".cache/engenho-tools")))
@@ -34,7 +34,7 @@ pub fn tools() -> anyhow::Result<PathBuf> {
 }
 
 /// Downloads and unpacks the e2e suite's packages unless that was done before. Returns the root of their files.
-pub fn unpack() -> anyhow::Result<PathBuf> {
+pub(crate) fn unpack() -> anyhow::Result<PathBuf> {
     let folder = tools()?.join("e2e-debian");
     let (archives, root, stamp) = (folder.join("archives"), folder.join("root"), folder.join("stamp"));
     if fs::read_to_string(&stamp).is_ok_and(|packages| packages == PACKAGES) {
@@ -47,7 +47,7 @@ pub fn unpack() -> anyhow::Result<PathBuf> {
 }
 
 /// Unpacks the space-separated packages into `root`, with those of their dependencies that are not installed.
-pub fn download(packages: &str, archives: &Path, root: &Path) -> anyhow::Result<()> {
+pub(crate) fn download(packages: &str, archives: &Path, root: &Path) -> anyhow::Result<()> {
     static IS_UPDATED: AtomicBool = AtomicBool::new(false);
     fs::create_dir_all(archives.join("partial"))?;
     if !IS_UPDATED.swap(true, Ordering::Relaxed) {
@@ -68,7 +68,7 @@ pub fn download(packages: &str, archives: &Path, root: &Path) -> anyhow::Result<
 }
 
 /// Runs a package manager, and shows its errors if it fails.
-pub fn run(command: &mut Command) -> anyhow::Result<()> {
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
     let output = command
         .output()
         .with_context(|| format!("failed to run {command:?}; the images are made of its packages"))?;

@@ -11,13 +11,13 @@ use super::debian;
 use super::rootfs::Rootfs;
 use super::versions::SuiteVersion;
 
-pub const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh
+pub(crate) const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh
 daemon:x:1:1:daemon:/usr/sbin:/bin/false
 bin:x:2:2:bin:/bin:/bin/false
 www-data:x:33:33:www-data:/var/www:/bin/false
 nobody:x:65534:65534:nobody:/home:/bin/false
 ";
-pub const GROUP: &str = "root:x:0:
+pub(crate) const GROUP: &str = "root:x:0:
 daemon:x:1:
 bin:x:2:
 tty:x:5:
@@ -51,7 +51,7 @@ const HTTPD_FOREGROUND: &str = "#!/bin/sh
 rm -f /usr/local/apache2/logs/httpd.pid
 exec /usr/local/apache2/bin/httpd -d /usr/local/apache2 -f conf/httpd.conf -DFOREGROUND
 ";
-pub const NGINX_CONF: &str = "user www-data;
+pub(crate) const NGINX_CONF: &str = "user www-data;
 worker_processes 1;
 error_log /var/log/nginx/error.log warn;
 pid /var/run/nginx.pid;
@@ -60,7 +60,7 @@ http { access_log /var/log/nginx/access.log; server { listen 80; root /usr/share
 ";
 
 /// Builds all images, each with its name below `registry.k8s.io`.
-pub fn build(
+pub(crate) fn build(
     tags: &SuiteVersion,
     programs: &Path,
     debian: &Path,
@@ -169,7 +169,7 @@ pub fn build(
 }
 
 /// Sources of the images' files. Each method returns an image that others extend; they share its layers.
-pub struct Sources<'a> {
+pub(crate) struct Sources<'a> {
     pub programs: &'a Path,
     pub debian: &'a Path,
     /// The test server, which also stands in for small programs.
@@ -184,7 +184,7 @@ impl Sources<'_> {
         root.libraries_of(&program)
     }
 
-    pub fn busybox(&self) -> anyhow::Result<Rootfs<'_>> {
+    pub(crate) fn busybox(&self) -> anyhow::Result<Rootfs<'_>> {
         let busybox = self.programs.join("busybox");
         let mut root = Rootfs::new(self.debian);
         let image = ImageBuilder::new().busybox(&busybox);
@@ -215,7 +215,7 @@ impl Sources<'_> {
         Ok(root)
     }
 
-    pub fn bash(&self) -> anyhow::Result<Rootfs<'_>> {
+    pub(crate) fn bash(&self) -> anyhow::Result<Rootfs<'_>> {
         let mut root = self.distribution()?;
         root.packaged("bin/bash", "bin/bash")?;
         root.edit(ImageBuilder::layer);
@@ -263,7 +263,7 @@ impl Sources<'_> {
         Ok(root.image.entrypoint(&["/agnhost"]))
     }
 
-    pub fn httpd(&self) -> anyhow::Result<ImageBuilder> {
+    pub(crate) fn httpd(&self) -> anyhow::Result<ImageBuilder> {
         let mut root = self.distribution()?;
         let at = |path: &str| format!("usr/local/apache2/{path}");
         root.packaged("usr/sbin/apache2", &at("bin/httpd"))?;
@@ -285,7 +285,7 @@ impl Sources<'_> {
         Ok(image.cmd(&["httpd-foreground"]).working_dir("/usr/local/apache2"))
     }
 
-    pub fn nginx(&self) -> anyhow::Result<ImageBuilder> {
+    pub(crate) fn nginx(&self) -> anyhow::Result<ImageBuilder> {
         let mut root = self.distribution()?;
         root.packaged("usr/sbin/nginx", "usr/sbin/nginx")?;
         root.folders("var/lib/nginx");

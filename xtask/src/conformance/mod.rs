@@ -1,11 +1,11 @@
 //! `cargo xtask conformance`: runs upstream's e2e suite against three members in namespaces and prints the failures.
 
-pub mod cluster;
-pub mod compare;
-pub mod debian;
-pub mod images;
-pub mod report;
-pub mod rootfs;
+pub(crate) mod cluster;
+pub(crate) mod compare;
+pub(crate) mod debian;
+pub(crate) mod images;
+pub(crate) mod report;
+pub(crate) mod rootfs;
 mod suite;
 mod upgrade;
 mod versions;
@@ -35,7 +35,7 @@ const PROGRAMS: [&str; 6] = [
 
 /// Arguments of `conformance`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory with e2e.test, ginkgo, agnhost, sample-apiserver and regression-issue-74839 from Kubernetes, and
     /// an unpatched busybox
     #[arg(long, value_name = "DIR")]
@@ -73,7 +73,7 @@ pub struct Args {
 }
 
 /// Sets up the cluster, runs the tests and removes the cluster. Fails if a test failed.
-pub fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot create hosts on this machine: {reason}");
     }
@@ -187,7 +187,7 @@ impl Plan<'_> {
     }
 }
 
-pub fn existing(path: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn existing(path: &Path) -> anyhow::Result<PathBuf> {
     path.canonicalize()
         .with_context(|| format!("failed to find {}", path.display()))
 }

@@ -18,7 +18,7 @@ struct SuiteReport {
 /// The result of a test, or of the suite's setup or teardown.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Spec {
+pub(crate) struct Spec {
     container_hierarchy_texts: Option<Vec<String>>,
     leaf_node_type: String,
     leaf_node_text: String,
@@ -34,7 +34,7 @@ struct Failure {
 }
 
 /// Parses a report.
-pub fn parse(json: &[u8]) -> serde_json::Result<Vec<Spec>> {
+pub(crate) fn parse(json: &[u8]) -> serde_json::Result<Vec<Spec>> {
     let suites: Vec<SuiteReport> = serde_json::from_slice(json)?;
     let specs = suites.into_iter().filter_map(|suite| suite.spec_reports);
     Ok(specs.flatten().collect())
@@ -42,7 +42,7 @@ pub fn parse(json: &[u8]) -> serde_json::Result<Vec<Spec>> {
 
 impl Spec {
     /// Returns the result of a test that Ginkgo did not run.
-    pub fn test(name: &str, state: &str) -> Self {
+    pub(crate) fn test(name: &str, state: &str) -> Self {
         Self {
             container_hierarchy_texts: None,
             leaf_node_type: "It".to_owned(),
@@ -53,18 +53,18 @@ impl Spec {
     }
 
     /// Returns true for a test, and false for setup or teardown.
-    pub fn is_test(&self) -> bool {
+    pub(crate) fn is_test(&self) -> bool {
         self.leaf_node_type == "It"
     }
 
     /// Returns the full name, as ginkgo matches it.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let texts = self.container_hierarchy_texts.iter().flatten();
         let texts = texts.chain([&self.leaf_node_text]).filter(|text| !text.is_empty());
         texts.map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let name = match self.is_test() {
             true => self.name(),
             false => self.leaf_node_type.clone(),
@@ -78,7 +78,7 @@ impl Spec {
 
 /// The results of all selected tests.
 #[derive(Debug, Default)]
-pub struct Report {
+pub(crate) struct Report {
     not_run: BTreeSet<String>,
     passed: usize,
     skipped: Vec<String>,
@@ -87,7 +87,7 @@ pub struct Report {
 
 impl Report {
     /// Returns a report in which none of `tests` has run yet.
-    pub fn expecting(tests: &[String]) -> Self {
+    pub(crate) fn expecting(tests: &[String]) -> Self {
         Self {
             not_run: tests.iter().cloned().collect(),
             ..Self::default()
@@ -95,7 +95,7 @@ impl Report {
     }
 
     /// Adds the results of one run of ginkgo.
-    pub fn add(&mut self, specs: Vec<Spec>) {
+    pub(crate) fn add(&mut self, specs: Vec<Spec>) {
         for spec in specs {
             match (spec.state.as_str(), &spec.failure) {
                 // Not selected, or not reached in time. A test that skips itself gives a reason.
@@ -109,12 +109,12 @@ impl Report {
     }
 
     /// Adds a failure that belongs to no test.
-    pub fn add_fault(&mut self, fault: String) {
+    pub(crate) fn add_fault(&mut self, fault: String) {
         self.failed.push(fault);
     }
 
     /// Fails unless every test ran and passed, or skipped itself where that is allowed.
-    pub fn verdict(&self, allow_skips: bool) -> anyhow::Result<()> {
+    pub(crate) fn verdict(&self, allow_skips: bool) -> anyhow::Result<()> {
         ensure!(self.failed.is_empty(), "{} tests failed", self.failed.len());
         ensure!(self.not_run.is_empty(), "{} tests did not run", self.not_run.len());
         ensure!(

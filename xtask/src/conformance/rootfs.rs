@@ -11,7 +11,7 @@ use engenho_harness::images::ImageBuilder;
 use super::debian;
 
 /// The root file system of an image under construction. Paths in the image have no leading slash.
-pub struct Rootfs<'a> {
+pub(crate) struct Rootfs<'a> {
     /// The layers so far.
     pub image: ImageBuilder,
     debian: &'a Path,
@@ -20,7 +20,7 @@ pub struct Rootfs<'a> {
 
 impl<'a> Rootfs<'a> {
     /// Creates an empty root filesystem. `debian` is the root of the unpacked packages.
-    pub fn new(debian: &'a Path) -> Self {
+    pub(crate) fn new(debian: &'a Path) -> Self {
         Self {
             image: ImageBuilder::new(),
             debian,
@@ -29,36 +29,36 @@ impl<'a> Rootfs<'a> {
     }
 
     /// Changes the image through its builder.
-    pub fn edit(&mut self, change: impl FnOnce(ImageBuilder) -> ImageBuilder) {
+    pub(crate) fn edit(&mut self, change: impl FnOnce(ImageBuilder) -> ImageBuilder) {
         self.image = change(std::mem::take(&mut self.image));
     }
 
     /// Adds a world-readable text file.
-    pub fn text(&mut self, path: &str, text: &str) {
+    pub(crate) fn text(&mut self, path: &str, text: &str) {
         self.edit(|image| image.file(path, 0o644, text));
     }
 
     /// Adds a symbolic link.
-    pub fn symlink(&mut self, path: &str, target: &str) {
+    pub(crate) fn symlink(&mut self, path: &str, target: &str) {
         self.edit(|image| image.symlink(path, target));
     }
 
     /// Adds the directories in the space-separated list `paths`.
-    pub fn folders(&mut self, paths: &str) {
+    pub(crate) fn folders(&mut self, paths: &str) {
         for path in paths.split(' ') {
             self.edit(|image| image.folder(path, 0o755));
         }
     }
 
     /// Copies a file into the image.
-    pub fn copy(&mut self, from: &Path, path: &str, mode: u32) -> anyhow::Result<()> {
+    pub(crate) fn copy(&mut self, from: &Path, path: &str, mode: u32) -> anyhow::Result<()> {
         let content = fs::read(from).with_context(|| format!("failed to read {}", from.display()))?;
         self.edit(|image| image.file(path, mode, content));
         Ok(())
     }
 
     /// Adds a Debian program or library at `path`, from the unpacked packages or else from this machine.
-    pub fn packaged(&mut self, from: &str, path: &str) -> anyhow::Result<()> {
+    pub(crate) fn packaged(&mut self, from: &str, path: &str) -> anyhow::Result<()> {
         let roots = [self.debian, &self.debian.join("usr"), Path::new("/")].map(|root| root.join(from));
         let found = roots.iter().find(|file| file.is_file());
         let found = found.with_context(|| format!("/{from} is neither installed nor in a downloaded package"))?;
@@ -67,7 +67,7 @@ impl<'a> Rootfs<'a> {
     }
 
     /// Adds the shared libraries of `program` that are not yet in the image.
-    pub fn libraries_of(&mut self, program: &Path) -> anyhow::Result<()> {
+    pub(crate) fn libraries_of(&mut self, program: &Path) -> anyhow::Result<()> {
         let output = Command::new("ldd")
             .arg(program)
             .env("LD_LIBRARY_PATH", debian::library_path(self.debian))

@@ -18,7 +18,7 @@ const PHASE_TIMEOUT: &str = "90m";
 
 /// A set of upstream's tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Suite {
+pub(crate) enum Suite {
     /// The conformance tests; none may be skipped
     Conformance,
     /// Other tests that need no cloud provider, feature gate, CSI image or special host
@@ -66,12 +66,12 @@ fn regex(pattern: &str) -> Regex {
 
 impl Suite {
     /// Returns the tests in `all` that belong to this suite.
-    pub fn select(self, all: BTreeSet<String>) -> Vec<String> {
+    pub(crate) fn select(self, all: BTreeSet<String>) -> Vec<String> {
         all.into_iter().filter(|name| self.contains(name)).collect()
     }
 
     /// Returns whether a test may skip itself because the cluster lacks something.
-    pub fn allows_skips(self) -> bool {
+    pub(crate) fn allows_skips(self) -> bool {
         self != Self::Conformance
     }
 
@@ -108,7 +108,7 @@ impl Suite {
 }
 
 /// Runs `e2e.test`.
-pub struct Ginkgo {
+pub(crate) struct Ginkgo {
     programs: PathBuf,
     kubectl: PathBuf,
     out: PathBuf,
@@ -118,7 +118,7 @@ pub struct Ginkgo {
 
 impl Ginkgo {
     /// Logs and reports go to `out`. kubectl is the first of `ENGENHO_KUBECTL`, or else the one in `PATH`.
-    pub fn new(programs: &Path, out: &Path, suite: Suite) -> anyhow::Result<Self> {
+    pub(crate) fn new(programs: &Path, out: &Path, suite: Suite) -> anyhow::Result<Self> {
         let path = out.join("testdriver.yaml");
         let written = suite
             .storage_driver()
@@ -135,7 +135,7 @@ impl Ginkgo {
     }
 
     /// Returns the names of all tests.
-    pub fn list(&self) -> anyhow::Result<BTreeSet<String>> {
+    pub(crate) fn list(&self) -> anyhow::Result<BTreeSet<String>> {
         let mut command = self.command("list")?;
         command.arg("--dry-run").arg(self.programs.join("e2e.test"));
         command.arg("--").args(&self.driver_flag);
@@ -150,7 +150,13 @@ impl Ginkgo {
     }
 
     /// Runs each of the tests once.
-    pub async fn run(&self, phase: &str, tests: &[&String], procs: u8, kubeconfig: &Path) -> anyhow::Result<Vec<Spec>> {
+    pub(crate) async fn run(
+        &self,
+        phase: &str,
+        tests: &[&String],
+        procs: u8,
+        kubeconfig: &Path,
+    ) -> anyhow::Result<Vec<Spec>> {
         let mut command = tokio::process::Command::from(self.command(phase)?);
         command
             .args(["-v", "--silence-skips", "--seed=1"])

@@ -22,7 +22,7 @@ const WORKLOADS: [&str; 3] = ["DaemonSet", "Deployment", "StatefulSet"];
 type Pods = BTreeMap<String, Value>;
 
 /// Rolls out `binary` and raises the cluster to `version`. Fails if a write is lost or a container restarts.
-pub async fn perform(
+pub(crate) async fn perform(
     members: &[MemberProcess],
     binary: &Path,
     version: KubernetesVersion,

@@ -4,7 +4,7 @@ use anyhow::bail;
 use engenho_features::KubernetesVersion;
 
 /// The size of one version's suite, and its image tags from upstream's `test/utils/image/manifest.go`.
-pub struct SuiteVersion {
+pub(crate) struct SuiteVersion {
     pub conformance_tests: usize,
     pub agnhost: &'static [&'static str],
     /// Name and tag.
@@ -25,7 +25,7 @@ pub struct SuiteVersion {
 
 impl SuiteVersion {
     /// Returns the suite of a Kubernetes version.
-    pub fn of(version: KubernetesVersion) -> anyhow::Result<Self> {
+    pub(crate) fn of(version: KubernetesVersion) -> anyhow::Result<Self> {
         Ok(match version.minor() {
             34 => Self {
                 conformance_tests: 424,

@@ -5,15 +5,15 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Mount point of cgroup v2, or the directory of the v1 hierarchies.
-pub const ROOT: &str = "/sys/fs/cgroup";
+pub(crate) const ROOT: &str = "/sys/fs/cgroup";
 /// containerd's default, and critest's choice for a runtime that does not report the cgroupfs driver.
 const PARENTS: [&str; 2] = ["k8s.io", "test.slice"];
 
 /// The parent cgroups that did not exist before the run. Dropping it removes them, unless they are in use.
-pub struct NewParents(Vec<PathBuf>);
+pub(crate) struct NewParents(Vec<PathBuf>);
 
 impl NewParents {
-    pub fn below(root: &Path) -> Self {
+    pub(crate) fn below(root: &Path) -> Self {
         let hierarchies = if root.join("cgroup.controllers").exists() {
             vec![root.to_owned()]
         } else {

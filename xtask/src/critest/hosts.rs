@@ -60,13 +60,13 @@ crictl rmp --force --all
 "#;
 
 #[derive(Clone, Copy)]
-pub enum Runtime {
+pub(crate) enum Runtime {
     Embedded,
     Containerd,
 }
 
 /// The inputs that both hosts share.
-pub struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     pub args: &'a Args,
     /// Holds the programs and the hosts' directories.
     pub root: &'a Path,
@@ -76,13 +76,13 @@ pub struct Plan<'a> {
 }
 
 /// The results on one runtime.
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub specs: Vec<Spec>,
     pub crictl_works: bool,
 }
 
 /// Returns the directory of the CNI plugins, which both runtimes use.
-pub fn cni_plugins() -> anyhow::Result<&'static str> {
+pub(crate) fn cni_plugins() -> anyhow::Result<&'static str> {
     let mut dirs = ["/opt/cni/bin", "/usr/lib/cni"].into_iter();
     dirs.find(|dir| Path::new(dir).join("ptp").exists())
         .context("no CNI plugins; install containernetworking-plugins and containerd")
@@ -90,7 +90,7 @@ pub fn cni_plugins() -> anyhow::Result<&'static str> {
 
 impl Plan<'_> {
     /// Runs the tests. The host's processes and mounts end with them.
-    pub async fn run(&self, runtime: Runtime, host: &Host, registry: SocketAddr) -> anyhow::Result<Outcome> {
+    pub(crate) async fn run(&self, runtime: Runtime, host: &Host, registry: SocketAddr) -> anyhow::Result<Outcome> {
         let dir = &host.data_dir;
         let endpoint = format!("unix://{}/cri.sock", dir.display());
         self.configure(dir, &endpoint, registry)?;

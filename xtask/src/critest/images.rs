@@ -7,12 +7,12 @@ use engenho_harness::images::{ImageBuilder, TestImage};
 use crate::conformance::images::{GROUP, NGINX_CONF, PASSWD, Sources};
 
 /// The image of most containers.
-pub const BUSYBOX: &str = "e2e-test-images/busybox:1.29-2";
+pub(crate) const BUSYBOX: &str = "e2e-test-images/busybox:1.29-2";
 /// containerd's sandbox image. It differs from the pause image that tests remove.
-pub const SANDBOX: &str = "pause:sandbox";
+pub(crate) const SANDBOX: &str = "pause:sandbox";
 
 /// Builds all images, each with its name without the registry.
-pub fn build(from: &Sources<'_>) -> anyhow::Result<Vec<(String, TestImage)>> {
+pub(crate) fn build(from: &Sources<'_>) -> anyhow::Result<Vec<(String, TestImage)>> {
     let mut images = Vec::new();
     let mut add = |name: &str, image: ImageBuilder| images.push((name.to_owned(), image.build()));
     let staging = |name: &str| format!("k8s-staging-cri-tools/{name}");

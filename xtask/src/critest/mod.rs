@@ -28,7 +28,7 @@ const NAMES: Names<'static> = Names {
 
 /// Arguments of `critest`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory with critest and crictl from cri-tools 1.36, and an unpatched busybox
     #[arg(long, value_name = "DIR")]
     programs: PathBuf,
@@ -50,7 +50,7 @@ pub struct Args {
 }
 
 /// Runs the suite on both runtimes. Fails if a test passes only on containerd, unless it is a listed exception.
-pub fn run(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let program = |name: &str| existing(&args.programs.join(name)).context("see critest in docs/TESTING.md");
     let (critest, crictl) = (program("critest")?, program("crictl")?);
     program("busybox")?;

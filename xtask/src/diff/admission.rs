@@ -27,7 +27,7 @@ const GROUPS: [(&str, usize); 6] = [
 const MUTATING_POLICY: &str = "mutating-policy";
 
 /// Creates the webhooks and policies that this Kubernetes version has, and waits until each acts on both servers.
-pub async fn install(run: &Run) -> anyhow::Result<()> {
+pub(crate) async fn install(run: &Run) -> anyhow::Result<()> {
     let served = resources::of_version(run.servers.upstream(), "admissionregistration.k8s.io/v1").await?;
     let mut objects = run.corpus.admission.clone();
     objects.retain(|object| served.iter().any(|resource| resource.holds(object)));
@@ -53,13 +53,13 @@ pub async fn install(run: &Run) -> anyhow::Result<()> {
 }
 
 /// Returns an administrator whose requests pass through a random choice of webhooks and policies.
-pub fn user(generator: &mut Generator<'_>) -> User {
+pub(crate) fn user(generator: &mut Generator<'_>) -> User {
     let chosen = GROUPS.iter().filter(|(_, percent)| generator.chance(*percent));
     member_of(&chosen.map(|(group, _)| *group).collect::<Vec<_>>())
 }
 
 /// Like [`user`], and a mutating webhook also makes `change` to `object`.
-pub fn patching_user(generator: &mut Generator<'_>, object: &Value, change: &Change<'_>) -> User {
+pub(crate) fn patching_user(generator: &mut Generator<'_>, object: &Value, change: &Change<'_>) -> User {
     let path = pointer(&change.path);
     let operation = match (&change.value, object.pointer(&path)) {
         (None, _) => json!({"op": "remove", "path": path}),

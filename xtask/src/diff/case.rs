@@ -31,7 +31,7 @@ const SAMPLE_NODE: &str = "node-a";
 
 /// The aspect of its requests that a case varies, in addition to the object's fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Variation {
+pub(crate) enum Variation {
     /// Only the fields
     Fields,
     /// The API version of each request, for custom resources that have several
@@ -44,7 +44,7 @@ pub enum Variation {
 
 impl Variation {
     /// The variations in the order in which they run, with their relative shares of the requests.
-    pub const SHARES: [(Self, usize); 4] = [
+    pub(crate) const SHARES: [(Self, usize); 4] = [
         (Self::Fields, 7),
         (Self::Versions, 3),
         (Self::Users, 5),
@@ -53,7 +53,7 @@ impl Variation {
 }
 
 /// A resource under test.
-pub struct Subject<'a> {
+pub(crate) struct Subject<'a> {
     /// Namespace for samples that do not specify one.
     pub namespace: String,
     run: &'a Run,
@@ -67,7 +67,7 @@ pub struct Subject<'a> {
 
 impl<'a> Subject<'a> {
     /// Picks the resource's samples from `samples`. Without any, objects are generated from the schema alone.
-    pub fn new(
+    pub(crate) fn new(
         run: &'a Run,
         resource: &'a Resource,
         versions: Vec<&'a Resource>,
@@ -87,18 +87,18 @@ impl<'a> Subject<'a> {
     }
 
     /// Returns this resource's relative share of the requests.
-    pub fn weight(&self) -> usize {
+    pub(crate) fn weight(&self) -> usize {
         self.samples.len().clamp(1, WEIGHT_MAX)
     }
 
     /// Returns whether the variation applies to this resource.
-    pub fn has(&self, variation: Variation) -> bool {
+    pub(crate) fn has(&self, variation: Variation) -> bool {
         // kube-apiserver is no reference for autoscalers: across versions, the same apply has a conflict only at times.
         variation != Variation::Versions || (self.versions.len() > 1 && self.resource.group != "autoscaling")
     }
 
     /// Runs one case. Returns the number of writes.
-    pub async fn run_case(&self, variation: Variation, number: usize) -> anyhow::Result<usize> {
+    pub(crate) async fn run_case(&self, variation: Variation, number: usize) -> anyhow::Result<usize> {
         let (run, id, seed) = (self.run, self.resource.id(), self.run.args.seed);
         let vary = format!("{variation:?}").to_lowercase();
         let label = match variation {

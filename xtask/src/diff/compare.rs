@@ -8,11 +8,11 @@ use super::servers::Response;
 use super::webhook::SEEN;
 
 /// Pseudo-path of a difference in the status code.
-pub const STATUS_CODE: &str = "(status code)";
+pub(crate) const STATUS_CODE: &str = "(status code)";
 
 /// One difference between the two responses.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
-pub struct Difference {
+pub(crate) struct Difference {
     /// A field without list indices, or a part of the response in parentheses.
     pub path: String,
     pub upstream: String,
@@ -20,7 +20,7 @@ pub struct Difference {
 }
 
 /// Compares status codes and, for accepted requests, the bodies and the calls of webhooks and policies.
-pub fn responses([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
+pub(crate) fn responses([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
     let mut found = Vec::new();
     if upstream.status != engenho.status {
         found.push(Difference {
@@ -51,7 +51,7 @@ fn calls_only_in(response: &Response, other: &Response) -> String {
 
 /// Compares the watch events of one write: their types in order and, if those are equal, their objects. Each list of
 /// differences comes with the name of its event.
-pub fn events([upstream, engenho]: &[Vec<Value>; 2]) -> Vec<(String, Vec<Difference>)> {
+pub(crate) fn events([upstream, engenho]: &[Vec<Value>; 2]) -> Vec<(String, Vec<Difference>)> {
     let types = |events: &[Value]| {
         let types: Vec<&str> = events.iter().filter_map(|event| event["type"].as_str()).collect();
         format!("[{}]", types.join(", "))
@@ -76,7 +76,7 @@ pub fn events([upstream, engenho]: &[Vec<Value>; 2]) -> Vec<(String, Vec<Differe
 
 /// Returns a single difference, instead of one per field, if only kube-apiserver responds to a DELETE with an empty
 /// object.
-pub fn empty_object([upstream, engenho]: &[Response; 2]) -> Option<Difference> {
+pub(crate) fn empty_object([upstream, engenho]: &[Response; 2]) -> Option<Difference> {
     let is_empty =
         |response: &Response| response.body["kind"] != "Status" && response.body["metadata"]["name"].is_null();
     (upstream.is_success() && engenho.is_success() && is_empty(upstream) && !is_empty(engenho)).then(|| Difference {
@@ -87,7 +87,7 @@ pub fn empty_object([upstream, engenho]: &[Response; 2]) -> Option<Difference> {
 }
 
 /// Compares the error messages and warnings of responses with equal status codes.
-pub fn messages([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
+pub(crate) fn messages([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
     let texts = |response: &Response| {
         [
             ("(message)", summary(response)),
@@ -106,7 +106,7 @@ pub fn messages([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
 }
 
 /// Returns the status code, followed by the message for an error.
-pub fn summary(response: &Response) -> String {
+pub(crate) fn summary(response: &Response) -> String {
     match response.body["message"].as_str() {
         Some(message) if !response.is_success() => format!("{} {message}", response.status),
         _ => response.status.to_string(),

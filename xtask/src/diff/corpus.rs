@@ -8,11 +8,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Candidate values by `Definition.field`, definition, format, field name or JSON type.
-pub type Candidates = BTreeMap<String, Vec<Value>>;
+pub(crate) type Candidates = BTreeMap<String, Vec<Value>>;
 
 /// Contents of `values.yaml`.
 #[derive(Deserialize, Default)]
-pub struct Values {
+pub(crate) struct Values {
     /// Values that pass validation, for fields whose schema does not define the valid values.
     pub valid: Candidates,
     /// Values at and beyond the limits of validation.
@@ -21,7 +21,7 @@ pub struct Values {
 
 /// Contents of `samples.yaml` and `values.yaml`.
 #[derive(Deserialize)]
-pub struct Corpus {
+pub(crate) struct Corpus {
     /// Objects that admission plugins depend on. Created once, in order.
     pub fixtures: Vec<Value>,
     /// Webhook configurations and policies. Created last, because they disable shortcuts in the write path.
@@ -38,7 +38,7 @@ pub struct Corpus {
 
 impl Corpus {
     /// Reads both files.
-    pub fn load() -> anyhow::Result<Self> {
+    pub(crate) fn load() -> anyhow::Result<Self> {
         Ok(Self {
             values: read("values.yaml")?,
             ..read("samples.yaml")?
@@ -47,7 +47,7 @@ impl Corpus {
 }
 
 /// Reads a YAML file of `xtask/diff/`.
-pub fn read<T: DeserializeOwned>(name: &str) -> anyhow::Result<T> {
+pub(crate) fn read<T: DeserializeOwned>(name: &str) -> anyhow::Result<T> {
     let path = crate::workspace().join("xtask/diff").join(name);
     let parse = || {
         anyhow::Ok(serde_json::from_value(

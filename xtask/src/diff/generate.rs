@@ -12,7 +12,7 @@ use super::schema::{Field, Schemas};
 const OPTIONAL_DEPTH_MAX: usize = 4;
 
 /// The seeded source of all choices in one case.
-pub struct Generator<'a> {
+pub(crate) struct Generator<'a> {
     pub schemas: &'a Schemas,
     values: &'a Values,
     rng: StdRng,
@@ -20,7 +20,7 @@ pub struct Generator<'a> {
 
 impl<'a> Generator<'a> {
     /// Creates a generator. The same seed produces the same choices.
-    pub fn new(schemas: &'a Schemas, values: &'a Values, seed: &str) -> Self {
+    pub(crate) fn new(schemas: &'a Schemas, values: &'a Values, seed: &str) -> Self {
         Self {
             schemas,
             values,
@@ -29,38 +29,38 @@ impl<'a> Generator<'a> {
     }
 
     /// Returns a number in `0..end`.
-    pub fn below(&mut self, end: usize) -> usize {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
         self.rng.random_range(0..end.max(1))
     }
 
     /// Returns true with a probability of `percent` in 100.
-    pub fn chance(&mut self, percent: usize) -> bool {
+    pub(crate) fn chance(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 
     /// Returns a random item, or `None` if there are none.
-    pub fn pick<'i, T>(&mut self, items: &'i [T]) -> Option<&'i T> {
+    pub(crate) fn pick<'i, T>(&mut self, items: &'i [T]) -> Option<&'i T> {
         items.choose(&mut self.rng)
     }
 
     /// Returns one of the valid values listed under `key`.
-    pub fn listed(&mut self, key: &str) -> Value {
+    pub(crate) fn listed(&mut self, key: &str) -> Value {
         let listed = self.values.valid.get(key).map_or(&[][..], Vec::as_slice);
         self.pick(listed).cloned().unwrap_or_default()
     }
 
     /// Returns a value that is meant to pass validation.
-    pub fn valid(&mut self, field: Field<'a>) -> Value {
+    pub(crate) fn valid(&mut self, field: Field<'a>) -> Value {
         self.valid_at(field, 0)
     }
 
     /// Returns an object with only the required properties.
-    pub fn minimal(&mut self, field: Field<'a>) -> Value {
+    pub(crate) fn minimal(&mut self, field: Field<'a>) -> Value {
         self.valid_at(field, OPTIONAL_DEPTH_MAX)
     }
 
     /// Returns a value of the right type that is at or beyond a validation limit.
-    pub fn edge(&mut self, field: Field<'a>) -> Value {
+    pub(crate) fn edge(&mut self, field: Field<'a>) -> Value {
         let keys = keys(field).into_iter().chain([field.keyword("type").to_owned()]);
         match self.candidate(&self.values.edge, keys, field) {
             Some(value) => value.clone(),
@@ -171,7 +171,7 @@ fn keys(field: Field<'_>) -> [String; 4] {
 }
 
 /// Returns Go's zero value for the field's type.
-pub fn zero(field: Field<'_>) -> Value {
+pub(crate) fn zero(field: Field<'_>) -> Value {
     match field.keyword("type") {
         "object" => json!({}),
         "array" => json!([]),

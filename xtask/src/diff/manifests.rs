@@ -26,16 +26,16 @@ const CRD: &str = "CustomResourceDefinition";
 const CACHED: [&str; 2] = ["LimitRange", "ResourceQuota"];
 
 /// Timeout for a new CRD to be served, or for an authorizer or admission plugin to see a new object.
-pub const PROPAGATION: Duration = Duration::from_secs(60);
+pub(crate) const PROPAGATION: Duration = Duration::from_secs(60);
 
 /// An object and the file it came from.
-pub struct Document {
+pub(crate) struct Document {
     pub file: String,
     pub object: Value,
 }
 
 /// Reads the objects of all files below a folder: Namespaces first, then CRDs, then the rest in the order of the files.
-pub fn read(folder: &Path) -> anyhow::Result<Vec<Document>> {
+pub(crate) fn read(folder: &Path) -> anyhow::Result<Vec<Document>> {
     let mut documents = Vec::new();
     collect(folder, &mut documents)?;
     ensure!(
@@ -103,7 +103,7 @@ fn parse(text: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 /// Creates and applies each object on both servers and compares. Returns the resources of the CRDs among them.
-pub async fn apply(run: &Run, documents: &[Document]) -> anyhow::Result<Vec<Resource>> {
+pub(crate) async fn apply(run: &Run, documents: &[Document]) -> anyhow::Result<Vec<Resource>> {
     let mut served = resources::discover(run.servers.upstream()).await?;
     let mut custom = Vec::new();
     let mut skipped: BTreeMap<String, usize> = BTreeMap::new();
@@ -215,7 +215,7 @@ async fn wait_until_served(run: &Run, definition: &Value) -> anyhow::Result<Vec<
 }
 
 /// Creates a namespace with its default ServiceAccount, as a controller would, unless they exist.
-pub async fn ensure_namespace(run: &Run, name: &str) -> anyhow::Result<()> {
+pub(crate) async fn ensure_namespace(run: &Run, name: &str) -> anyhow::Result<()> {
     let accounts = format!("/api/v1/namespaces/{name}/serviceaccounts");
     // The label is upstream's default, and lifts engenho's limits on the generated users.
     let namespace = json!({"name": name, "labels": {"pod-security.kubernetes.io/enforce": "privileged"}});
@@ -231,7 +231,7 @@ pub async fn ensure_namespace(run: &Run, name: &str) -> anyhow::Result<()> {
 }
 
 /// Creates objects on both servers, without comparing. Retries each until admission has seen the objects it depends on.
-pub async fn install(run: &Run, objects: &[Value]) -> anyhow::Result<()> {
+pub(crate) async fn install(run: &Run, objects: &[Value]) -> anyhow::Result<()> {
     let served = resources::discover(run.servers.upstream()).await?;
     for object in objects {
         let resource = served.iter().find(|resource| resource.holds(object));

@@ -8,7 +8,7 @@
 mod admission;
 mod case;
 mod compare;
-pub mod corpus;
+pub(crate) mod corpus;
 mod generate;
 mod manifests;
 mod mutate;
@@ -43,7 +43,7 @@ const CONCURRENCY: usize = 4;
 
 /// Arguments of `diff`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
@@ -122,7 +122,7 @@ impl Run {
 }
 
 /// Starts both servers, sends the requests and prints the differences. Fails if one of them is not a known difference.
-pub fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let report = Report::load()?;
     let documents = args.manifests.as_deref().map(manifests::read).transpose()?;

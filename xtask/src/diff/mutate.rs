@@ -9,7 +9,7 @@ use super::schema::Field;
 
 /// One step of a path into an object.
 #[derive(Debug, Clone)]
-pub enum Step<'a> {
+pub(crate) enum Step<'a> {
     Key(String),
     /// An index, which may be the list's length, and the list's declared schema.
     Index(usize, &'a Value),
@@ -17,7 +17,7 @@ pub enum Step<'a> {
 
 /// Sets or removes the value at a path whose parent exists.
 #[derive(Debug, Clone, Default)]
-pub struct Change<'a> {
+pub(crate) struct Change<'a> {
     pub path: Vec<Step<'a>>,
     /// `None` removes the value.
     pub value: Option<Value>,
@@ -25,7 +25,7 @@ pub struct Change<'a> {
 
 impl Change<'_> {
     /// Returns the changed object. An empty path changes nothing.
-    pub fn apply(&self, object: &Value) -> Value {
+    pub(crate) fn apply(&self, object: &Value) -> Value {
         let mut changed = object.clone();
         let Some((last, parents)) = self.path.split_last() else {
             return changed;
@@ -43,7 +43,7 @@ impl Change<'_> {
     }
 
     /// Returns the path without indices, such as `spec.containers[].image`.
-    pub fn field(&self) -> String {
+    pub(crate) fn field(&self) -> String {
         let mut text = String::new();
         for step in &self.path {
             let _ = match step {
@@ -66,7 +66,7 @@ impl fmt::Display for Change<'_> {
 }
 
 /// Returns the JSON pointer (RFC 6901) of a path.
-pub fn pointer(path: &[Step<'_>]) -> String {
+pub(crate) fn pointer(path: &[Step<'_>]) -> String {
     let segment = |step: &Step<'_>| match step {
         Step::Key(key) => format!("/{}", key.replace('~', "~0").replace('/', "~1")),
         Step::Index(index, _) => format!("/{index}"),
@@ -75,7 +75,12 @@ pub fn pointer(path: &[Step<'_>]) -> String {
 }
 
 /// Chooses a change of `object`. Fields at or below a property named `focus` are preferred.
-pub fn choose<'a>(generator: &mut Generator<'a>, object: &Value, schema: Field<'a>, focus: Option<&str>) -> Change<'a> {
+pub(crate) fn choose<'a>(
+    generator: &mut Generator<'a>,
+    object: &Value,
+    schema: Field<'a>,
+    focus: Option<&str>,
+) -> Change<'a> {
     let mut walk = Walk {
         generator,
         focus,

@@ -21,14 +21,14 @@ const TIMES: [(&str, &str); 2] = [
 
 /// The values that one server assigned to one object, by placeholder.
 #[derive(Debug, Default)]
-pub struct Assigned {
+pub(crate) struct Assigned {
     values: Vec<(Value, Value)>,
     resource_version: Option<Value>,
 }
 
 impl Assigned {
     /// Collects the assigned values of a stored object.
-    pub fn of(object: &Value) -> Self {
+    pub(crate) fn of(object: &Value) -> Self {
         let values = assigned(object)
             .into_iter()
             .map(|(name, value)| (json!(format!("<{name}>")), value.clone()));
@@ -39,7 +39,7 @@ impl Assigned {
     }
 
     /// Replaces the placeholders in a request by this server's values.
-    pub fn fill(&self, request: &Request) -> Request {
+    pub(crate) fn fill(&self, request: &Request) -> Request {
         let mut request = request.clone();
         if let Some(body) = &mut request.body {
             let version = self
@@ -54,7 +54,7 @@ impl Assigned {
     }
 
     /// Replaces assigned values in the response to `request`. Times from `started` on count as assigned.
-    pub fn normalize(&self, body: &mut Value, request: &Request, started: &str) {
+    pub(crate) fn normalize(&self, body: &mut Value, request: &Request, started: &str) {
         // The response to a list or a `deletecollection`.
         if body["kind"].as_str().is_some_and(|kind| kind.ends_with("List"))
             && let Some(Value::Array(items)) = body.get_mut("items")

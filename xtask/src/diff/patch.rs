@@ -8,13 +8,13 @@ use super::mutate::{Change, Step, pointer};
 use super::servers::Request;
 
 /// Content type of a JSON merge patch.
-pub const MERGE: &str = "application/merge-patch+json";
+pub(crate) const MERGE: &str = "application/merge-patch+json";
 const JSON: &str = "application/json-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
 /// Returns a PATCH request.
-pub fn patch(path: &str, content_type: &'static str, body: Value) -> Request {
+pub(crate) fn patch(path: &str, content_type: &'static str, body: Value) -> Request {
     Request {
         content_type,
         ..Request::new(Method::PATCH, path, Some(body))
@@ -22,12 +22,12 @@ pub fn patch(path: &str, content_type: &'static str, body: Value) -> Request {
 }
 
 /// Returns a server-side apply request, without a field manager.
-pub fn apply(path: &str, body: Value) -> Request {
+pub(crate) fn apply(path: &str, body: Value) -> Request {
     patch(path, APPLY, body)
 }
 
 /// Returns a request of a random type that applies `change` to the `stored` object.
-pub fn update(generator: &mut Generator<'_>, path: &str, stored: &Value, change: &Change<'_>) -> Request {
+pub(crate) fn update(generator: &mut Generator<'_>, path: &str, stored: &Value, change: &Change<'_>) -> Request {
     let changed = change.apply(stored);
     let partial = |style| partial(style, &change.path, stored, &changed, change.value.is_none());
     match generator.below(20) {
@@ -66,7 +66,7 @@ pub fn update(generator: &mut Generator<'_>, path: &str, stored: &Value, change:
 
 /// Returns an apply of some of the fields in `stored`'s spec, so that managers share, take over and give up fields.
 /// Now and then a field is null, as when a template renders a bare key.
-pub fn apply_some(generator: &mut Generator<'_>, path: &str, stored: &Value) -> Request {
+pub(crate) fn apply_some(generator: &mut Generator<'_>, path: &str, stored: &Value) -> Request {
     let metadata = json!({"name": stored["metadata"]["name"]});
     let mut body = json!({"apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": metadata});
     for (name, value) in stored["spec"].as_object().into_iter().flatten() {

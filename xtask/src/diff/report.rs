@@ -17,7 +17,7 @@ const PRINTED_MAX: usize = 1500;
 
 /// A difference and the request that showed it.
 #[derive(Serialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// `apps/v1/Deployment`, followed by a space and the subresource if there is one.
     pub kind: String,
     #[serde(flatten)]
@@ -93,14 +93,14 @@ struct Tally {
 }
 
 /// The results of a run.
-pub struct Report {
+pub(crate) struct Report {
     known: Vec<KnownDifference>,
     tally: RefCell<Tally>,
 }
 
 impl Report {
     /// Creates an empty report and loads the known differences from `known.yaml`.
-    pub fn load() -> anyhow::Result<Self> {
+    pub(crate) fn load() -> anyhow::Result<Self> {
         let mut known = Vec::new();
         for Entry { compat, when } in corpus::read::<Vec<Entry>>("known.yaml")? {
             ensure!(!when.is_empty(), "the known difference `{compat}` matches everything");
@@ -119,24 +119,24 @@ impl Report {
     }
 
     /// Counts a write.
-    pub fn count_write(&self, kind: &str, is_accepted: bool) {
+    pub(crate) fn count_write(&self, kind: &str, is_accepted: bool) {
         let mut tally = self.tally.borrow_mut();
         let (accepted, refused) = tally.writes.entry(kind.to_owned()).or_default();
         *(if is_accepted { accepted } else { refused }) += 1;
     }
 
     /// Counts a read of a stored object.
-    pub fn count_read(&self) {
+    pub(crate) fn count_read(&self) {
         self.tally.borrow_mut().reads += 1;
     }
 
     /// Counts watch events that were compared.
-    pub fn count_events(&self, count: usize) {
+    pub(crate) fn count_events(&self, count: usize) {
         self.tally.borrow_mut().events += count;
     }
 
     /// Records a difference.
-    pub fn add(&self, finding: Finding) {
+    pub(crate) fn add(&self, finding: Finding) {
         let mut tally = self.tally.borrow_mut();
         match self.known.iter().find(|known| known.matches(&finding)) {
             Some(known) => *tally.known.entry(known.compat.clone()).or_default() += 1,
@@ -145,7 +145,7 @@ impl Report {
     }
 
     /// Prints each group of differences with its shortest request, then the counts. Fails if there is a group.
-    pub fn print(&self, took: Duration) -> anyhow::Result<()> {
+    pub(crate) fn print(&self, took: Duration) -> anyhow::Result<()> {
         let tally = self.tally.borrow();
         let mut groups: BTreeMap<_, Vec<&Finding>> = BTreeMap::new();
         for finding in &tally.findings {
@@ -206,7 +206,7 @@ impl Report {
     }
 
     /// Writes all unexpected differences as JSON lines.
-    pub fn write(&self, path: &Path) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, path: &Path) -> anyhow::Result<()> {
         let mut lines = String::new();
         for finding in &self.tally.borrow().findings {
             lines += &serde_json::to_string(finding)?;

@@ -9,7 +9,7 @@ const CONNECT: [&str; 5] = ["attach", "exec", "log", "portforward", "proxy"];
 
 /// A resource or subresource in one API version.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Resource {
+pub(crate) struct Resource {
     /// The plural, or the name of the subresource.
     pub name: String,
     pub kind: String,
@@ -25,39 +25,39 @@ pub struct Resource {
 
 impl Resource {
     /// Returns the `apiVersion` of the resource's objects.
-    pub fn api_version(&self) -> String {
+    pub(crate) fn api_version(&self) -> String {
         format!("{}/{}", self.group, self.version)
             .trim_start_matches('/')
             .to_owned()
     }
 
     /// Returns an identifier such as `apps/v1/Deployment`.
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         format!("{}/{}", self.api_version(), self.kind)
     }
 
     /// Returns whether the object is of this kind and version.
-    pub fn holds(&self, object: &Value) -> bool {
+    pub(crate) fn holds(&self, object: &Value) -> bool {
         object["kind"] == self.kind && object["apiVersion"] == self.api_version()
     }
 
     /// Returns whether the resource supports `verb`.
-    pub fn allows(&self, verb: &str) -> bool {
+    pub(crate) fn allows(&self, verb: &str) -> bool {
         self.verbs.iter().any(|allowed| allowed == verb)
     }
 
     /// Returns the subresource called `name`.
-    pub fn subresource(&self, name: &str) -> Option<&Resource> {
+    pub(crate) fn subresource(&self, name: &str) -> Option<&Resource> {
         self.subresources.iter().find(|subresource| subresource.name == name)
     }
 
     /// Returns the URL path of the resource's API version.
-    pub fn root(&self) -> String {
+    pub(crate) fn root(&self) -> String {
         root(&self.api_version())
     }
 
     /// Returns the URL path of the collection. `namespace` is ignored for a cluster-scoped resource.
-    pub fn collection(&self, namespace: &str) -> String {
+    pub(crate) fn collection(&self, namespace: &str) -> String {
         match self.namespaced {
             true => format!("{}/namespaces/{namespace}/{}", self.root(), self.name),
             false => format!("{}/{}", self.root(), self.name),
@@ -73,7 +73,7 @@ fn root(api_version: &str) -> String {
 }
 
 /// Lists the resources that can be created, in all API versions.
-pub async fn discover(client: &ApiClient) -> anyhow::Result<Vec<Resource>> {
+pub(crate) async fn discover(client: &ApiClient) -> anyhow::Result<Vec<Resource>> {
     let groups = client.get("/apis").await?.want(200)?.json()?;
     let groups = groups["groups"].as_array().into_iter().flatten();
     let versions = groups.flat_map(|group| group["versions"].as_array().into_iter().flatten());
@@ -89,7 +89,7 @@ pub async fn discover(client: &ApiClient) -> anyhow::Result<Vec<Resource>> {
 }
 
 /// Lists the resources of one API version that can be created. Empty if the version is not served.
-pub async fn of_version(client: &ApiClient, api_version: &str) -> anyhow::Result<Vec<Resource>> {
+pub(crate) async fn of_version(client: &ApiClient, api_version: &str) -> anyhow::Result<Vec<Resource>> {
     let reply = client.get(&root(api_version)).await?;
     if reply.status == 404 {
         return Ok(Vec::new());

@@ -11,13 +11,13 @@ use super::resources::Resource;
 
 /// Schema definitions by their full name.
 #[derive(Default)]
-pub struct Schemas {
+pub(crate) struct Schemas {
     definitions: BTreeMap<String, Value>,
 }
 
 /// A position in a schema. List items and map values keep the owner and name of their list or map.
 #[derive(Debug, Clone, Copy)]
-pub struct Field<'a> {
+pub(crate) struct Field<'a> {
     /// Short name of the definition that declares the field.
     pub owner: &'a str,
     pub name: &'a str,
@@ -31,12 +31,12 @@ pub struct Field<'a> {
 
 impl<'a> Field<'a> {
     /// Returns a string keyword of the schema, or "".
-    pub fn keyword(&self, name: &str) -> &'a str {
+    pub(crate) fn keyword(&self, name: &str) -> &'a str {
         self.schema[name].as_str().unwrap_or_default()
     }
 
     /// Returns the names of the declared properties.
-    pub fn properties(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+    pub(crate) fn properties(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         self.schema["properties"]
             .as_object()
             .into_iter()
@@ -45,21 +45,21 @@ impl<'a> Field<'a> {
     }
 
     /// Returns whether the property is required.
-    pub fn requires(&self, name: &str) -> bool {
+    pub(crate) fn requires(&self, name: &str) -> bool {
         self.schema["required"]
             .as_array()
             .is_some_and(|names| names.iter().any(|required| required == name))
     }
 
     /// Returns whether the field is a map with arbitrary keys.
-    pub fn is_map(&self) -> bool {
+    pub(crate) fn is_map(&self) -> bool {
         self.schema["additionalProperties"].is_object()
     }
 }
 
 impl Schemas {
     /// Downloads the documents of the resources' API versions. Waits for new CRDs to be published.
-    pub async fn download(client: &ApiClient, resources: &[&Resource]) -> anyhow::Result<Self> {
+    pub(crate) async fn download(client: &ApiClient, resources: &[&Resource]) -> anyhow::Result<Self> {
         let mut schemas = Self::default();
         for root in resources
             .iter()
@@ -81,14 +81,14 @@ impl Schemas {
     }
 
     /// Adds the definitions in a JSON object.
-    pub fn add(&mut self, definitions: Value) {
+    pub(crate) fn add(&mut self, definitions: Value) {
         if let Value::Object(definitions) = definitions {
             self.definitions.extend(definitions);
         }
     }
 
     /// Returns the schema of a resource's objects.
-    pub fn of(&self, resource: &Resource) -> anyhow::Result<Field<'_>> {
+    pub(crate) fn of(&self, resource: &Resource) -> anyhow::Result<Field<'_>> {
         let api_version = resource.api_version();
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version.as_str()));
         let is_it = |gvk: &Value| gvk["kind"] == resource.kind && gvk["group"] == group && gvk["version"] == version;
@@ -103,7 +103,7 @@ impl Schemas {
     }
 
     /// Returns a definition by its full name.
-    pub fn named(&self, name: &str) -> Option<Field<'_>> {
+    pub(crate) fn named(&self, name: &str) -> Option<Field<'_>> {
         let (name, schema) = self.definitions.get_key_value(name)?;
         let definition = name.rsplit('.').next().unwrap_or_default();
         Some(Field {
@@ -116,7 +116,7 @@ impl Schemas {
     }
 
     /// Returns the schema of an object's property or of a map's value.
-    pub fn child<'a>(&'a self, parent: Field<'a>, key: &str) -> Option<Field<'a>> {
+    pub(crate) fn child<'a>(&'a self, parent: Field<'a>, key: &str) -> Option<Field<'a>> {
         match parent.schema["properties"]
             .as_object()
             .and_then(|properties| properties.get_key_value(key))
@@ -129,7 +129,7 @@ impl Schemas {
     }
 
     /// Returns the schema of a list's items.
-    pub fn item<'a>(&'a self, list: Field<'a>) -> Option<Field<'a>> {
+    pub(crate) fn item<'a>(&'a self, list: Field<'a>) -> Option<Field<'a>> {
         Some(self.field(list.owner, list.name, list.schema.get("items")?))
     }
 

@@ -17,11 +17,11 @@ use crate::upstream::{self, Upstream};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Index of kube-apiserver in every pair. engenho is the other.
-pub const UPSTREAM: usize = 0;
+pub(crate) const UPSTREAM: usize = 0;
 
 /// The sender of a request. The default is the administrator.
 #[derive(Debug, Clone, Default)]
-pub struct User {
+pub(crate) struct User {
     /// A service account's token on each server.
     pub tokens: Option<[String; 2]>,
     /// `Impersonate-` headers, without that prefix.
@@ -32,7 +32,7 @@ pub struct User {
 
 impl User {
     /// Adds an `Impersonate-` header.
-    pub fn impersonating(mut self, attribute: &'static str, value: &str) -> Self {
+    pub(crate) fn impersonating(mut self, attribute: &'static str, value: &str) -> Self {
         self.impersonated.push((attribute, value.to_owned()));
         self
     }
@@ -71,7 +71,7 @@ impl fmt::Display for User {
 
 /// A request. Its body may hold the placeholders of [`super::normalize`].
 #[derive(Debug, Clone)]
-pub struct Request {
+pub(crate) struct Request {
     pub method: Method,
     pub path: String,
     /// Encoded `name=value` pairs.
@@ -83,7 +83,7 @@ pub struct Request {
 
 impl Request {
     /// Creates a request with a JSON body.
-    pub fn new(method: Method, path: &str, body: Option<Value>) -> Self {
+    pub(crate) fn new(method: Method, path: &str, body: Option<Value>) -> Self {
         Self {
             method,
             path: path.to_owned(),
@@ -95,19 +95,19 @@ impl Request {
     }
 
     /// Adds a query parameter.
-    pub fn with(mut self, parameter: &str) -> Self {
+    pub(crate) fn with(mut self, parameter: &str) -> Self {
         self.query.push(parameter.to_owned());
         self
     }
 
     /// Sets the sender.
-    pub fn by(mut self, user: &User) -> Self {
+    pub(crate) fn by(mut self, user: &User) -> Self {
         self.user = user.clone();
         self
     }
 
     /// Returns the same request as a dry run.
-    pub fn dry_run(&self) -> Self {
+    pub(crate) fn dry_run(&self) -> Self {
         let mut request = self.clone().with("dryRun=All");
         // The server ignores the query of a DELETE that has a body.
         if let (&Method::DELETE, Some(Value::Object(options))) = (&request.method, &mut request.body) {
@@ -117,7 +117,7 @@ impl Request {
     }
 
     /// Returns whether the request is a dry run.
-    pub fn is_dry_run(&self) -> bool {
+    pub(crate) fn is_dry_run(&self) -> bool {
         self.query.iter().any(|parameter| parameter == "dryRun=All")
     }
 
@@ -140,7 +140,7 @@ impl fmt::Display for Request {
 
 /// A response. The status is 0 if the server reset the stream, as after a panic.
 #[derive(Debug, Clone, Default)]
-pub struct Response {
+pub(crate) struct Response {
     pub status: u16,
     /// Sorted `Warning` headers.
     pub warnings: Vec<String>,
@@ -149,13 +149,13 @@ pub struct Response {
 
 impl Response {
     /// Returns whether the status is 2xx.
-    pub fn is_success(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
 }
 
 /// kube-apiserver and one engenho member without controllers.
-pub struct Servers {
+pub(crate) struct Servers {
     /// RFC 3339 time of the first server's start. Later times in a response were set by a server.
     pub started: String,
     upstream: Upstream,
@@ -166,7 +166,7 @@ pub struct Servers {
 
 impl Servers {
     /// Starts both servers on loopback.
-    pub async fn start(binary: &Path, kube_apiserver: &Path, etcd: &Path) -> anyhow::Result<Self> {
+    pub(crate) async fn start(binary: &Path, kube_apiserver: &Path, etcd: &Path) -> anyhow::Result<Self> {
         let upstream = Upstream::start(kube_apiserver, etcd).await?;
         let mut cluster = Cluster::empty(binary)?;
         let tokens = format!(
@@ -204,17 +204,17 @@ impl Servers {
     }
 
     /// Returns a kube-apiserver client, for discovery and schemas.
-    pub fn upstream(&self) -> &ApiClient {
+    pub(crate) fn upstream(&self) -> &ApiClient {
         &self.upstream.client
     }
 
     /// Returns a client of each server.
-    pub fn clients(&self) -> &[ApiClient; 2] {
+    pub(crate) fn clients(&self) -> &[ApiClient; 2] {
         &self.clients
     }
 
     /// Sends each server its request, concurrently.
-    pub async fn send(&self, requests: [&Request; 2]) -> anyhow::Result<[Response; 2]> {
+    pub(crate) async fn send(&self, requests: [&Request; 2]) -> anyhow::Result<[Response; 2]> {
         let (upstream, engenho) = tokio::join!(self.send_to(0, requests[0]), self.send_to(1, requests[1]));
         Ok([
             upstream.with_context(|| format!("kube-apiserver failed on {}", requests[0]))?,
@@ -223,7 +223,7 @@ impl Servers {
     }
 
     /// Sends a request to one server. Fails if the server hangs or is gone.
-    pub async fn send_to(&self, server: usize, request: &Request) -> anyhow::Result<Response> {
+    pub(crate) async fn send_to(&self, server: usize, request: &Request) -> anyhow::Result<Response> {
         let connection = self.connections[server].with_headers(request.user.headers(server)?);
         let exchange = Box::pin(exchange(&connection, request));
         match tokio::time::timeout(DEADLINE, exchange).await? {
@@ -239,7 +239,7 @@ impl Servers {
     }
 
     /// Stops both servers and removes their files.
-    pub async fn stop(self) -> anyhow::Result<()> {
+    pub(crate) async fn stop(self) -> anyhow::Result<()> {
         self.upstream.stop().await?;
         self.cluster.finish().await
     }

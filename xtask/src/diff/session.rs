@@ -22,7 +22,7 @@ use super::watch::{self, Watches};
 const SETTLE: Duration = Duration::from_secs(60);
 
 /// The result of a request to both servers.
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// True if both servers accepted the request.
     pub is_accepted: bool,
     /// True if the responses differ only where the stored objects already differed.
@@ -32,7 +32,7 @@ pub struct Outcome {
 }
 
 /// The lifecycle of one object on both servers.
-pub struct Session<'a> {
+pub(crate) struct Session<'a> {
     /// The path of the object.
     pub path: String,
     /// kube-apiserver's normalised object without managed fields. `None` once the stored objects differ or are deleted.
@@ -52,7 +52,7 @@ pub struct Session<'a> {
 
 impl<'a> Session<'a> {
     /// Creates a session for the object at `path`. `replay` is the command that repeats it.
-    pub fn new(run: &'a Run, resource: &'a Resource, path: String, replay: String) -> Self {
+    pub(crate) fn new(run: &'a Run, resource: &'a Resource, path: String, replay: String) -> Self {
         let (assigned, diverged, history) = Default::default();
         Self {
             path,
@@ -70,7 +70,7 @@ impl<'a> Session<'a> {
 
     /// Sends a write and compares the responses. Unless it is a dry run, the stored objects and the watch events are
     /// then compared too.
-    pub async fn write(&mut self, request: &Request, change: &Change<'_>) -> anyhow::Result<Outcome> {
+    pub(crate) async fn write(&mut self, request: &Request, change: &Change<'_>) -> anyhow::Result<Outcome> {
         let is_stored = !request.is_dry_run();
         if is_stored && self.watches.is_none() && self.resource.allows("watch") {
             self.watches = Some(Box::pin(Watches::start(&self.run.servers, &self.path)).await?);
@@ -110,7 +110,7 @@ impl<'a> Session<'a> {
     }
 
     /// Sends a GET and compares the responses. Returns kube-apiserver's if both have it.
-    pub async fn read(&mut self, request: &Request) -> anyhow::Result<Option<Value>> {
+    pub(crate) async fn read(&mut self, request: &Request) -> anyhow::Result<Option<Value>> {
         let responses = self.exchange(request).await?.1;
         self.run.report.count_read();
         self.report_new(request, &Change::default(), compare::responses(&responses), false);
@@ -118,7 +118,7 @@ impl<'a> Session<'a> {
     }
 
     /// Removes the object from both servers, without comparing, so that its addresses and ports are free again.
-    pub async fn clean_up(&self) -> anyhow::Result<()> {
+    pub(crate) async fn clean_up(&self) -> anyhow::Result<()> {
         if self.history.is_empty() || self.run.corpus.settled.contains_key(&self.resource.kind) {
             return Ok(());
         }

@@ -25,7 +25,7 @@ const FURTHER_RIGHTS: [(&str, &str, &str); 3] = [
 ];
 
 /// The users who act on one object.
-pub struct Users<'a> {
+pub(crate) struct Users<'a> {
     pub all: Vec<User>,
     run: &'a Run,
     resource: &'a Resource,
@@ -38,7 +38,7 @@ pub struct Users<'a> {
 
 impl<'a> Users<'a> {
     /// Creates the users on both servers, and waits until their roles are in effect.
-    pub async fn create(
+    pub(crate) async fn create(
         run: &'a Run,
         generator: &mut Generator<'_>,
         resource: &'a Resource,
@@ -85,7 +85,7 @@ impl<'a> Users<'a> {
     }
 
     /// Waits until both Node authorizers agree on the node's access to the object. Upstream's graph lags behind writes.
-    pub async fn settle(&self) -> anyhow::Result<()> {
+    pub(crate) async fn settle(&self) -> anyhow::Result<()> {
         let resource = self.resource;
         let namespace = if resource.namespaced { &self.namespace } else { "" };
         let get = json!({
@@ -107,7 +107,7 @@ impl<'a> Users<'a> {
     }
 
     /// Deletes the roles, bindings and service account.
-    pub async fn clean_up(&self) -> anyhow::Result<()> {
+    pub(crate) async fn clean_up(&self) -> anyhow::Result<()> {
         for path in self.created.iter().rev() {
             self.send(&Request::new(Method::DELETE, path, None)).await?;
         }

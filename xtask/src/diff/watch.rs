@@ -12,11 +12,11 @@ use super::servers::Servers;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// One object's watches, in the order of the servers.
-pub struct Watches([Watch; 2]);
+pub(crate) struct Watches([Watch; 2]);
 
 impl Watches {
     /// Starts to watch the object at `path`, which need not exist.
-    pub async fn start(servers: &Servers, path: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn start(servers: &Servers, path: &str) -> anyhow::Result<Self> {
         let (collection, name) = path.rsplit_once('/').context("the path has no name")?;
         let selected = format!("{collection}?fieldSelector=metadata.name%3D{name}");
         let [upstream, engenho] = servers
@@ -27,7 +27,7 @@ impl Watches {
     }
 
     /// Returns each server's events since the last call. `stored` is its response to a GET of the object.
-    pub async fn events(&mut self, stored: [&Value; 2]) -> [Vec<Value>; 2] {
+    pub(crate) async fn events(&mut self, stored: [&Value; 2]) -> [Vec<Value>; 2] {
         let [upstream, engenho] = &mut self.0;
         tokio::join!(upstream.catch_up(stored[0]), engenho.catch_up(stored[1])).into()
     }
@@ -77,7 +77,7 @@ impl Watch {
 }
 
 /// Drops the events that a controller caused: all but the one that has the resourceVersion of `response`.
-pub fn retain_own(events: &mut Vec<Value>, response: &Value) {
+pub(crate) fn retain_own(events: &mut Vec<Value>, response: &Value) {
     events.retain(|event| version(&event["object"]) == version(response));
 }
 

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::{ServerConfig, crypto};
 
 /// Start of the warnings in which webhooks and policies describe the request that they saw.
-pub const SEEN: &str = "seen by ";
+pub(crate) const SEEN: &str = "seen by ";
 
 /// The fields of a Gadget that conversion renames: the section, the name in v1 and the name in v2.
 const RENAMED: [(&str, &str, &str); 5] = [
@@ -29,14 +29,14 @@ const RENAMED: [(&str, &str, &str); 5] = [
 ];
 
 /// An HTTPS server on loopback. It ends with the runtime.
-pub struct Webhooks {
+pub(crate) struct Webhooks {
     url: String,
     ca_bundle: String,
 }
 
 impl Webhooks {
     /// Starts the server.
-    pub async fn start() -> anyhow::Result<Self> {
+    pub(crate) async fn start() -> anyhow::Result<Self> {
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
         let config = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
@@ -67,7 +67,7 @@ impl Webhooks {
     }
 
     /// Replaces `$webhooks` and `$caBundle` in a fixture.
-    pub fn fill(&self, fixture: &Value) -> anyhow::Result<Value> {
+    pub(crate) fn fill(&self, fixture: &Value) -> anyhow::Result<Value> {
         let text = fixture.to_string().replace("$webhooks", &self.url);
         Ok(serde_json::from_str(&text.replace("$caBundle", &self.ca_bundle))?)
     }

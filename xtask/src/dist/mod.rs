@@ -52,7 +52,7 @@ const INHERITED: [&str; 19] = [
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     step: Option<Step>,
     /// Binary to package, for either architecture [default: build with the `dist` profile]
@@ -175,7 +175,7 @@ impl Arch {
     }
 }
 
-pub fn run(args: Args) -> Result<()> {
+pub(crate) fn run(args: Args) -> Result<()> {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     // The key is read first, because the build is long.
     let (release, signer) = match &args.step {

@@ -9,7 +9,7 @@ use super::source::{Source, list, text};
 
 /// Lists whose contents depend only on the Kubernetes version. The server itself creates the objects that depend on its
 /// configuration (the `kubernetes` Service, its IPAddress and ServiceCIDR) or on the process (Leases).
-pub const LISTS: [&str; 9] = [
+pub(crate) const LISTS: [&str; 9] = [
     "api_v1_namespaces",
     "apis_apiregistration.k8s.io_v1_apiservices",
     "apis_flowcontrol.apiserver.k8s.io_v1_flowschemas",
@@ -22,7 +22,7 @@ pub const LISTS: [&str; 9] = [
 ];
 
 /// Generates the table.
-pub fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut out = String::from("\n");
     for name in LISTS {
         let document = source.json(&format!("boot/{name}.json"))?;

@@ -15,7 +15,7 @@ const ENUM_VALUES: &str = "\n\nPossible enum values:";
 
 /// Generates the table: a header line per resource, then one line `type[/format] priority field name` per column.
 /// `field` is an API field with the same description as the column, or `-`.
-pub fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
     let fields = fields(source)?;
     let mut out = String::new();
     for file in source.names("tables", "api")? {

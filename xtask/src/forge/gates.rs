@@ -62,7 +62,7 @@ struct FeatureList {
 }
 
 /// Writes or checks the table.
-pub fn run(files: &[PathBuf], check: bool) -> anyhow::Result<()> {
+pub(crate) fn run(files: &[PathBuf], check: bool) -> anyhow::Result<()> {
     let mut lists = Vec::new();
     for file in files {
         let yaml = fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;

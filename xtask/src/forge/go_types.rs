@@ -62,7 +62,7 @@ enum ZeroEncoding {
 }
 
 /// Generates the table from a directory of Go module checkouts (`api`, `apimachinery`, ...).
-pub fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
     let schemas = super::read_table(source.kubernetes, "schemas.txt")?;
     let mut types = Types {
         source,

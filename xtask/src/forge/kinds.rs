@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::source::{Source, list, text, texts};
 
 /// Generates the table.
-pub fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut versions = vec![(String::new(), "v1".to_owned())];
     for group in list(&source.json("discovery/apis.json")?, "groups")? {
         let name = text(group, "name")?;

@@ -16,7 +16,7 @@ const JSON: &str = "application/json";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
 /// Starts the server and fills `root` with `discovery/`, `openapi/`, `tables/` and `boot/`. Returns its version.
-pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow::Result<KubernetesVersion> {
+pub(crate) async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow::Result<KubernetesVersion> {
     let upstream = Upstream::start(kube_apiserver, etcd).await?;
     let folder = ResponseSaver {
         client: &upstream.client,

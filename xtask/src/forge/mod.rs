@@ -22,7 +22,7 @@ use source::Source;
 
 /// Arguments of `forge`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory with the reference data (openapi/, discovery/, tables/, boot/)
     #[arg(long)]
     from: Option<PathBuf>,
@@ -59,7 +59,7 @@ const SERVED: [(&str, TableGenerator); 4] = [
 ];
 
 /// Writes or checks the tables that the selected source provides.
-pub fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     if !args.feature_list.is_empty() {
         return gates::run(&args.feature_list, args.check);
     }
@@ -95,7 +95,7 @@ fn data_folder(kubernetes: KubernetesVersion) -> PathBuf {
 }
 
 /// Reads a table of the catalog from disk, so that xtask need not be rebuilt between two generators.
-pub fn read_table(kubernetes: KubernetesVersion, file: &str) -> anyhow::Result<String> {
+pub(crate) fn read_table(kubernetes: KubernetesVersion, file: &str) -> anyhow::Result<String> {
     let path = data_folder(kubernetes).join(file);
     let table = fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     ensure!(

@@ -13,7 +13,7 @@ const KINDS: &str = "x-kubernetes-group-version-kind";
 
 /// Generates the table. Fails if a definition differs between documents, or uses a keyword that `Node` cannot
 /// represent.
-pub fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut definitions: BTreeMap<String, Value> = BTreeMap::new();
     let swagger = source.json("openapi/v2.json")?;
     for name in source.names("openapi/v3", "")? {
@@ -50,7 +50,7 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
 }
 
 /// Drops the `description` of a schema and of all schemas in it, but not properties of that name.
-pub fn without_descriptions(schema: &Value) -> Value {
+pub(crate) fn without_descriptions(schema: &Value) -> Value {
     let Value::Object(schema) = schema else {
         return schema.clone();
     };

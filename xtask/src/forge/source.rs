@@ -9,7 +9,7 @@ use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
 /// Reads documents under one directory.
-pub struct Source {
+pub(crate) struct Source {
     /// The version that the documents describe.
     pub kubernetes: KubernetesVersion,
     root: PathBuf,
@@ -18,7 +18,7 @@ pub struct Source {
 
 impl Source {
     /// Creates a reader for `root`.
-    pub fn new(root: &Path, kubernetes: KubernetesVersion) -> Source {
+    pub(crate) fn new(root: &Path, kubernetes: KubernetesVersion) -> Source {
         Source {
             kubernetes,
             root: root.to_owned(),
@@ -27,14 +27,14 @@ impl Source {
     }
 
     /// Reads a JSON document by its relative path.
-    pub fn json(&mut self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) fn json(&mut self, path: &str) -> anyhow::Result<Value> {
         let bytes = fs::read(self.root.join(path)).with_context(|| format!("failed to read {path}"))?;
         self.read.insert(path.to_owned(), blake3::hash(&bytes));
         serde_json::from_slice(&bytes).with_context(|| format!("failed to parse {path}"))
     }
 
     /// Returns the sorted names, without `.json`, of the JSON files in `folder` that start with `prefix`.
-    pub fn names(&self, folder: &str, prefix: &str) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn names(&self, folder: &str, prefix: &str) -> anyhow::Result<Vec<String>> {
         let path = self.root.join(folder);
         let mut names = Vec::new();
         for entry in fs::read_dir(&path).with_context(|| format!("failed to list {}", path.display()))? {
@@ -52,14 +52,14 @@ impl Source {
     }
 
     /// Reads a text file by its relative path.
-    pub fn text(&mut self, path: &str) -> anyhow::Result<String> {
+    pub(crate) fn text(&mut self, path: &str) -> anyhow::Result<String> {
         let text = fs::read_to_string(self.root.join(path)).with_context(|| format!("failed to read {path}"))?;
         self.read.insert(path.to_owned(), blake3::hash(text.as_bytes()));
         Ok(text)
     }
 
     /// Returns the sorted names of the files in `folder` that end in `suffix`.
-    pub fn files(&self, folder: &str, suffix: &str) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn files(&self, folder: &str, suffix: &str) -> anyhow::Result<Vec<String>> {
         let path = self.root.join(folder);
         let entries = fs::read_dir(&path).with_context(|| format!("failed to list {}", path.display()))?;
         let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
@@ -70,12 +70,12 @@ impl Source {
     }
 
     /// Returns the number of files read.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.read.len()
     }
 
     /// Returns a hash of the names and contents of the files read.
-    pub fn hash(&self) -> blake3::Hash {
+    pub(crate) fn hash(&self) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new();
         for (path, hash) in &self.read {
             hasher.update(path.as_bytes()).update(&[0]).update(hash.as_bytes());
@@ -85,7 +85,7 @@ impl Source {
 }
 
 /// Returns a string member of a JSON object.
-pub fn text<'v>(value: &'v Value, member: &str) -> anyhow::Result<&'v str> {
+pub(crate) fn text<'v>(value: &'v Value, member: &str) -> anyhow::Result<&'v str> {
     value
         .get(member)
         .and_then(Value::as_str)
@@ -93,13 +93,13 @@ pub fn text<'v>(value: &'v Value, member: &str) -> anyhow::Result<&'v str> {
 }
 
 /// Returns an array member of a JSON object.
-pub fn list<'v>(value: &'v Value, member: &str) -> anyhow::Result<&'v [Value]> {
+pub(crate) fn list<'v>(value: &'v Value, member: &str) -> anyhow::Result<&'v [Value]> {
     let found = value.get(member).and_then(Value::as_array).map(Vec::as_slice);
     found.with_context(|| format!("`{member}` isn't a list in {}", short(value)))
 }
 
 /// Returns the strings in an array member, or nothing if the member is absent.
-pub fn texts<'v>(value: &'v Value, member: &str) -> Vec<&'v str> {
+pub(crate) fn texts<'v>(value: &'v Value, member: &str) -> Vec<&'v str> {
     let items = value.get(member).and_then(Value::as_array);
     items.into_iter().flatten().filter_map(Value::as_str).collect()
 }

@@ -9,7 +9,7 @@ use anyhow::Context;
 
 /// A struct field that has a protobuf field number.
 #[derive(Debug, Clone)]
-pub struct GoField {
+pub(crate) struct GoField {
     /// Name in JSON, empty for an inlined struct.
     pub json: String,
     /// `omitempty`
@@ -22,7 +22,7 @@ pub struct GoField {
 
 /// One Go package.
 #[derive(Debug, Default)]
-pub struct Package {
+pub(crate) struct Package {
     /// API group, if the package declares one.
     pub group: Option<String>,
     /// Struct -> field number -> field.
@@ -39,7 +39,7 @@ pub struct Package {
 
 impl Package {
     /// Reads the `.proto` file and the hand-written Go files of one folder.
-    pub fn read(root: &Path, folder: &Path) -> anyhow::Result<Package> {
+    pub(crate) fn read(root: &Path, folder: &Path) -> anyhow::Result<Package> {
         let mut package = Package::default();
         let mut names: Vec<String> = fs::read_dir(root.join(folder))?
             .filter_map(|entry| Some(entry.ok()?.file_name().to_string_lossy().into_owned()))

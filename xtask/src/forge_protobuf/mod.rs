@@ -18,7 +18,7 @@ use golang::Package;
 
 /// Arguments of `forge-protobuf`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory with `k8s.io/api`, `k8s.io/apimachinery`, `k8s.io/apiextensions-apiserver` and
     /// `k8s.io/kube-aggregator`
     #[arg(long)]
@@ -32,7 +32,7 @@ pub struct Args {
 }
 
 /// Writes or checks the table.
-pub fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let kubernetes = args.kubernetes_version;
     let kinds = crate::forge::read_table(kubernetes, "kinds.txt")?;
     let api_versions: Vec<&str> = kinds.lines().filter_map(|line| line.strip_prefix("version ")).collect();

@@ -31,7 +31,7 @@ struct Message<'a> {
 }
 
 /// Returns the body of the table for the kinds of `api_versions`, such as `apps/v1`.
-pub fn render(
+pub(crate) fn render(
     set: &FileDescriptorSet,
     packages: &[(PathBuf, Package)],
     api_versions: &[&str],

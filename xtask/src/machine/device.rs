@@ -38,7 +38,7 @@ const VALID_S: u64 = 1 << 30;
 
 /// A fault of a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeviceFault {
+pub(crate) enum DeviceFault {
     /// No request finishes.
     Hang,
     /// Requests finish until the next cache flush, which does not.
@@ -51,12 +51,12 @@ pub enum DeviceFault {
 
 /// Arguments of the hidden command `device`, whose standard input is the FUSE connection.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     image: PathBuf,
 }
 
 /// Sets or ends the fault of an image's device.
-pub fn set_fault(image: &Path, fault: Option<DeviceFault>) -> anyhow::Result<()> {
+pub(crate) fn set_fault(image: &Path, fault: Option<DeviceFault>) -> anyhow::Result<()> {
     let staged = image.with_extension("staged");
     fs::write(&staged, serde_json::to_vec(&fault)?)?;
     Ok(fs::rename(staged, image.with_extension("fault"))?)
@@ -67,7 +67,7 @@ fn fault(image: &Path) -> Option<DeviceFault> {
 }
 
 /// Serves an image at the file `path`, until that is unmounted and closed.
-pub fn mount(image: &Path, path: &Path) -> anyhow::Result<()> {
+pub(crate) fn mount(image: &Path, path: &Path) -> anyhow::Result<()> {
     let fuse = File::options().read(true).write(true).open("/dev/fuse");
     let fuse = fuse.context("failed to open /dev/fuse")?;
     File::create(path)?;
@@ -88,7 +88,7 @@ pub fn mount(image: &Path, path: &Path) -> anyhow::Result<()> {
 }
 
 /// Answers requests, one at a time.
-pub fn serve(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn serve(args: &Args) -> anyhow::Result<()> {
     let mut fuse = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let image = File::options().read(true).write(true).open(&args.image)?;
     let mut request = vec![0; 2 * WRITE_BYTES_MAX as usize];

@@ -16,7 +16,7 @@ const FILLER: &str = "filler";
 
 /// A mounted disk. Its image is in `/run`, which is in memory, so that syncs do not wait for the host's disk.
 #[derive(Clone)]
-pub struct Disk {
+pub(crate) struct Disk {
     /// The mount point.
     pub root: PathBuf,
     image: PathBuf,
@@ -24,7 +24,7 @@ pub struct Disk {
 
 impl Disk {
     /// Creates an empty disk and mounts it at `root`.
-    pub fn create(name: &str, root: PathBuf) -> anyhow::Result<Self> {
+    pub(crate) fn create(name: &str, root: PathBuf) -> anyhow::Result<Self> {
         let image = Path::new("/run").join(name).with_extension("ext4");
         File::create(&image)?.set_len(SIZE_BYTES)?;
         let format = ["-q", "-m0", "-Jsize=16", "-Elazy_itable_init=1,lazy_journal_init=1"];
@@ -45,12 +45,12 @@ impl Disk {
     }
 
     /// Sets or ends a fault of the device.
-    pub fn set_fault(&self, fault: Option<DeviceFault>) -> anyhow::Result<()> {
+    pub(crate) fn set_fault(&self, fault: Option<DeviceFault>) -> anyhow::Result<()> {
         device::set_fault(&self.image, fault)
     }
 
     /// Freezes or thaws the file system.
-    pub fn freeze(&self, is_frozen: bool) -> anyhow::Result<()> {
+    pub(crate) fn freeze(&self, is_frozen: bool) -> anyhow::Result<()> {
         run(Command::new("fsfreeze")
             .arg(if is_frozen { "-f" } else { "-u" })
             .arg(&self.root))
@@ -58,7 +58,7 @@ impl Disk {
     }
 
     /// Makes ext4 find an error, after which it is read-only.
-    pub fn report_error(&self) -> anyhow::Result<()> {
+    pub(crate) fn report_error(&self) -> anyhow::Result<()> {
         let number = fs::metadata(&self.root)?.dev();
         let device = fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number)))?;
         let name = device.file_name().unwrap_or_default().to_string_lossy();
@@ -67,12 +67,12 @@ impl Disk {
     }
 
     /// Discards all writes that were not synced. The disk then fails every call until [`Self::remount`].
-    pub fn lose_power(&self) -> anyhow::Result<()> {
+    pub(crate) fn lose_power(&self) -> anyhow::Result<()> {
         super::os::shut_down(&File::open(&self.root)?).context("failed to shut down the file system")
     }
 
     /// Mounts the disk again, which replays its journal.
-    pub fn remount(&self) -> anyhow::Result<()> {
+    pub(crate) fn remount(&self) -> anyhow::Result<()> {
         run(Command::new("umount").arg("--lazy").arg(&self.root))?;
         // The kernel may still hold the old file system, whose device must not reach the new image.
         let copy = self.image.with_extension("copy");
@@ -82,7 +82,7 @@ impl Disk {
     }
 
     /// Allocates all free space.
-    pub fn fill(&self) -> anyhow::Result<()> {
+    pub(crate) fn fill(&self) -> anyhow::Result<()> {
         let file = File::create(self.root.join(FILLER))?;
         let (mut length, mut chunk) = (0, SIZE_BYTES);
         while chunk >= 4096 {
@@ -96,12 +96,12 @@ impl Disk {
     }
 
     /// Undoes [`Self::fill`].
-    pub fn free(&self) -> anyhow::Result<()> {
+    pub(crate) fn free(&self) -> anyhow::Result<()> {
         Ok(fs::remove_file(self.root.join(FILLER))?)
     }
 
     /// Returns all regular files. Pods' mounts are in the machine's mount namespace, and are not included.
-    pub fn files(&self) -> Vec<PathBuf> {
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
         let (mut files, mut directories) = (Vec::new(), vec![self.root.clone()]);
         while let Some(directory) = directories.pop() {
             for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -117,7 +117,7 @@ impl Disk {
 }
 
 /// Runs a short command, and returns its output. Fails with its error output.
-pub fn run(command: &mut Command) -> anyhow::Result<String> {
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("failed to run {command:?}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?}: {}", stderr.trim());

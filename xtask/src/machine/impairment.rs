@@ -23,7 +23,7 @@ const HUNG: Duration = Duration::from_secs(3);
 
 /// A fault of one machine's disk or network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Impairment {
+pub(crate) enum Impairment {
     /// The file system is frozen
     FrozenDisk,
     /// The device finishes no request
@@ -60,13 +60,13 @@ pub enum Impairment {
 
 impl Impairment {
     /// Returns true for a fault of the disk.
-    pub fn is_disk(self) -> bool {
+    pub(crate) fn is_disk(self) -> bool {
         use Impairment::*;
         self.needs_reboot() || matches!(self, FrozenDisk | HungDisk | HungFsync | FullDisk | SlowDisk)
     }
 
     /// Returns true if the file system stays broken until it is mounted again.
-    pub fn needs_reboot(self) -> bool {
+    pub(crate) fn needs_reboot(self) -> bool {
         matches!(self, Self::IoErrors | Self::ReadOnlyDisk | Self::ShutDownDisk)
     }
 
@@ -93,7 +93,7 @@ impl Impairment {
     }
 
     /// Starts the fault on a machine that is on the bridge. `peer` is the other end of a partial partition.
-    pub fn inject(self, testbed: &NetnsTestbed, machine: &Machine, peer: &str) -> anyhow::Result<Impaired> {
+    pub(crate) fn inject(self, testbed: &NetnsTestbed, machine: &Machine, peer: &str) -> anyhow::Result<Impaired> {
         let (disk, port, switch) = (&machine.disk, machine.name(), testbed.outside());
         let rules = self.rules(port, peer, machine.member.addresses.mesh.port());
         let mut impaired = Impaired {
@@ -158,7 +158,7 @@ fn set_link(netns: &NetNamespace, device: &str, setting: &str) -> anyhow::Result
 }
 
 /// An ongoing fault. Dropping it ends the fault.
-pub struct Impaired {
+pub(crate) struct Impaired {
     impairment: Impairment,
     disk: Disk,
     switch: NetNamespace,
@@ -170,7 +170,7 @@ pub struct Impaired {
 
 impl Impaired {
     /// Fails unless the fault is in effect. It writes to a faulty disk, which may reveal the fault to the member.
-    pub async fn verify(&self) -> anyhow::Result<()> {
+    pub(crate) async fn verify(&self) -> anyhow::Result<()> {
         use Impairment::*;
         let json = |command: &mut Command| anyhow::Ok(serde_json::from_str::<Value>(&run(command)?)?);
         let (is_in_effect, seen) = if self.impairment.is_disk() {
@@ -209,7 +209,7 @@ impl Impaired {
     }
 
     /// Ends the fault. The machine may still [need a reboot](Impairment::needs_reboot).
-    pub fn end(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn end(&mut self) -> anyhow::Result<()> {
         if std::mem::replace(&mut self.is_over, true) {
             return Ok(());
         }

@@ -2,11 +2,11 @@
 //!
 //! `chaos` and `bench faults` run machines in a [`sandbox`], and give them faults.
 
-pub mod device;
+pub(crate) mod device;
 mod disk;
 mod impairment;
 mod os;
-pub mod sandbox;
+pub(crate) mod sandbox;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -20,8 +20,8 @@ use engenho_harness::{CliOutput, Host, MemberProcess, NetnsTestbed};
 use serde_json::Value;
 
 use self::disk::Disk;
-pub use self::disk::run;
-pub use self::impairment::{Impaired, Impairment};
+pub(crate) use self::disk::run;
+pub(crate) use self::impairment::{Impaired, Impairment};
 
 /// Keeps a mount namespace alive. The disk is `/var/lib`, where `engenho` is a link to the data directory. Volumes are
 /// therefore inside the data directory, as in a default installation, while each member has a cgroup of its own.
@@ -31,7 +31,7 @@ const READY: Duration = Duration::from_secs(180);
 const COMMAND: Duration = Duration::from_secs(900);
 
 /// A machine.
-pub struct Machine {
+pub(crate) struct Machine {
     pub host: Host,
     pub member: MemberProcess,
     pub disk: Disk,
@@ -43,7 +43,7 @@ pub struct Machine {
 
 impl Machine {
     /// Creates and boots a machine. Its member is not started.
-    pub fn new(host: &Host, root: &Path, binary: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn new(host: &Host, root: &Path, binary: &Path) -> anyhow::Result<Self> {
         let name = &host.name;
         let disk = Disk::create(name, root.join(format!("{name}.disk")))?;
         let installed = root.join(format!("{name}.engenho"));
@@ -70,12 +70,12 @@ impl Machine {
     }
 
     /// Returns the name of the machine, its member and its Node.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.host.name
     }
 
     /// Replaces the member's binary. An upgrade renames over it, so a link is safe.
-    pub fn install(&self, binary: &Path) -> anyhow::Result<()> {
+    pub(crate) fn install(&self, binary: &Path) -> anyhow::Result<()> {
         let _ = fs::remove_file(&self.installed);
         Ok(fs::hard_link(binary, &self.installed).or_else(|_| fs::copy(binary, &self.installed).map(drop))?)
     }
@@ -97,14 +97,14 @@ impl Machine {
     }
 
     /// Cuts the power.
-    pub async fn power_off(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
+    pub(crate) async fn power_off(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
         self.stop_member(testbed).await?;
         self.disk.lose_power()?;
         self.remove(testbed)
     }
 
     /// Reboots a machine whose file system has already failed. The member is not started.
-    pub async fn reboot(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
+    pub(crate) async fn reboot(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
         self.stop_member(testbed).await?;
         // A file system that is shut down may refuse this.
         let _ = self.disk.lose_power();
@@ -122,7 +122,7 @@ impl Machine {
     }
 
     /// Removes the processes, cgroups and namespaces of a machine that is on.
-    pub fn remove(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
+    pub(crate) fn remove(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
         let Some(mut init) = self.init.take() else {
             return Ok(());
         };
@@ -133,27 +133,27 @@ impl Machine {
     }
 
     /// Boots after a power cut. The member is not started.
-    pub fn power_on(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
+    pub(crate) fn power_on(&mut self, testbed: &NetnsTestbed) -> anyhow::Result<()> {
         self.disk.remount()?;
         testbed.power_on(&self.host)?;
         self.boot()
     }
 
     /// Starts the member, and waits for its `ready:` line.
-    pub async fn start(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn start(&mut self) -> anyhow::Result<()> {
         self.member.up()?;
         self.member.ready(READY).await.map(drop)
     }
 
     /// Builds a command that runs on this machine.
-    pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    pub(crate) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = self.host.netns.command("nsenter");
         command.args(self.member.wrapper.iter().skip(1)).arg(program);
         command
     }
 
     /// Runs an engenho command on this machine.
-    pub async fn try_engenho(&self, args: &[&str]) -> anyhow::Result<CliOutput> {
+    pub(crate) async fn try_engenho(&self, args: &[&str]) -> anyhow::Result<CliOutput> {
         let mut command = self.command(&self.installed);
         command.args(args).arg("--data-dir").arg(self.member.data_dir());
         command
@@ -163,25 +163,25 @@ impl Machine {
     }
 
     /// Runs an engenho command that must succeed, and returns its output.
-    pub async fn engenho(&self, args: &[&str]) -> anyhow::Result<String> {
+    pub(crate) async fn engenho(&self, args: &[&str]) -> anyhow::Result<String> {
         let output = self.try_engenho(args).await?.ok();
         output.with_context(|| format!("`engenho {}` failed on {}", args.join(" "), self.name()))
     }
 
     /// Like [`Self::engenho`], with `-o json`.
-    pub async fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
+    pub(crate) async fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
         Ok(serde_json::from_str(
             &self.engenho(&[args, &["-o", "json"]].concat()).await?,
         )?)
     }
 
     /// Returns the member's log, from all of its starts.
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.member.log()).unwrap_or_default()).into_owned()
     }
 
     /// Returns the mount points below the data directory and the member's directory in `/run`.
-    pub fn mounts(&self) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn mounts(&self) -> anyhow::Result<Vec<String>> {
         let pid = self.init.as_ref().context("the machine is off")?.id();
         let table = fs::read_to_string(format!("/proc/{pid}/mountinfo"))?;
         let points = table.lines().filter_map(|line| line.split(' ').nth(4));

@@ -11,7 +11,7 @@ const EXT4_IOC_SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
 const EXT4_GOING_FLAGS_NOLOGFLUSH: u32 = 2;
 
 /// Stops the file system of `directory` without flushing its journal or its dirty pages, as a power cut does.
-pub fn shut_down(directory: &File) -> io::Result<()> {
+pub(crate) fn shut_down(directory: &File) -> io::Result<()> {
     // SAFETY: the ioctl reads one u32 from its argument, and writes nothing.
     Ok(unsafe {
         ioctl(

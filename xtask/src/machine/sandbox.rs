@@ -16,7 +16,7 @@ for disk in "$0"/*.disk; do mountpoint -q "$disk" && fsfreeze -u "$disk"; done 2
 exit $code"#;
 
 /// Fails if this host cannot run machines.
-pub fn require() -> anyhow::Result<()> {
+pub(crate) fn require() -> anyhow::Result<()> {
     let lacks_fuse = || (!Path::new("/dev/fuse").exists()).then(|| "/dev/fuse not found".to_owned());
     match NetnsTestbed::missing().or_else(images::missing).or_else(lacks_fuse) {
         Some(reason) => bail!("cannot create machines here: {reason}"),
@@ -25,7 +25,7 @@ pub fn require() -> anyhow::Result<()> {
 }
 
 /// Runs xtask with these arguments and `--inside --out ROOT`, and returns its output. `server` is the test server.
-pub fn run(arguments: &[String], root: &Path, server: &Path) -> anyhow::Result<String> {
+pub(crate) fn run(arguments: &[String], root: &Path, server: &Path) -> anyhow::Result<String> {
     let server_name = server.file_name().context("the test server has no name")?;
     fs::hard_link(server, root.join(server_name))?;
     let path = root.join("steps.log");
@@ -51,7 +51,7 @@ pub fn run(arguments: &[String], root: &Path, server: &Path) -> anyhow::Result<S
 }
 
 /// In the child, runs `work` until it ends or the parent has gone.
-pub async fn until_orphaned<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub(crate) async fn until_orphaned<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let (ended, orphaned) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || ended.send(std::io::stdin().read_line(&mut String::new())));
     tokio::select! {

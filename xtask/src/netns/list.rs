@@ -7,7 +7,7 @@ use engenho_harness::Host;
 use rustix::process::Pid;
 
 /// Returns the PID of a host's member.
-pub fn member(host: &Host) -> Option<Pid> {
+pub(crate) fn member(host: &Host) -> Option<Pid> {
     let is_member = |pid: &u32| {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         runs(&command, &host.data_dir)
@@ -28,7 +28,7 @@ fn runs(command: &[u8], data_dir: &Path) -> bool {
 }
 
 /// Formats a table with one line per host.
-pub fn table(hosts: &[Host]) -> String {
+pub(crate) fn table(hosts: &[Host]) -> String {
     let mut text = format!("{:<6} {:<16} {:<9} {}\n", "host", "address", "member", "kubeconfig");
     for host in hosts {
         let pid = member(host).map_or_else(|| "down".to_owned(), |pid| pid.as_raw_nonzero().to_string());

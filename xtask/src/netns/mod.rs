@@ -22,7 +22,7 @@ const OUTSIDE: &str = "outside";
 
 /// Arguments of `netns`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
 }
@@ -111,7 +111,7 @@ enum LinkState {
 }
 
 /// Runs the selected subcommand.
-pub fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot create hosts on this machine: {reason}");
     }

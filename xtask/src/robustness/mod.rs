@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(15 * 60);
 
 /// Arguments of `robustness`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The checker's program
     #[arg(long, value_name = "FILE")]
     checker: PathBuf,
@@ -50,7 +50,7 @@ pub struct Args {
 }
 
 /// Runs the checker once for each kind of traffic. Stops at the first failure, and keeps that run's files.
-pub fn run(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot create hosts on this machine: {reason}");
     }

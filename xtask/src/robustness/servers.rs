@@ -19,7 +19,7 @@ const HOLD: Duration = Duration::from_secs(1);
 
 /// A fault. Each one ends with all servers serving again.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Kill the leader, and start it again once another server leads
     Kill,
     /// Cut the leader off from its peers, but not from its clients, until another server leads
@@ -29,7 +29,7 @@ pub enum Fault {
 }
 
 /// One server on each host of a testbed.
-pub struct Servers<'a> {
+pub(crate) struct Servers<'a> {
     testbed: &'a NetnsTestbed,
     cluster: &'a mut Cluster,
     /// The etcd processes, each with the command that starts it. Empty if the servers are the cluster's members.
@@ -39,7 +39,7 @@ pub struct Servers<'a> {
 
 impl<'a> Servers<'a> {
     /// Starts members, or else the program `etcd`, and waits until all of them serve.
-    pub async fn start(
+    pub(crate) async fn start(
         testbed: &'a NetnsTestbed,
         cluster: &'a mut Cluster,
         etcd: Option<&Path>,
@@ -71,7 +71,7 @@ impl<'a> Servers<'a> {
     }
 
     /// Returns the flags that describe these servers to the checker.
-    pub fn checker_flags(&self) -> [String; 4] {
+    pub(crate) fn checker_flags(&self) -> [String; 4] {
         let dirs = self.testbed.hosts().iter().map(|host| host.data_dir.to_string_lossy());
         [
             format!("--server={}", if self.etcd.is_empty() { "engenho" } else { "etcd" }),
@@ -82,7 +82,7 @@ impl<'a> Servers<'a> {
     }
 
     /// Injects a fault, and waits for the recovery.
-    pub async fn inject(&mut self, fault: Fault) -> anyhow::Result<()> {
+    pub(crate) async fn inject(&mut self, fault: Fault) -> anyhow::Result<()> {
         let (testbed, leader) = (self.testbed, self.leader(None).await?);
         let name = &testbed.hosts()[leader].name;
         let peers = || testbed.hosts().iter().filter(|host| host.name != *name);
@@ -108,7 +108,7 @@ impl<'a> Servers<'a> {
     }
 
     /// Kills all servers. Fails if one has exited by itself.
-    pub async fn kill_all(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn kill_all(&mut self) -> anyhow::Result<()> {
         for index in 0..self.urls.len() {
             self.kill(index).await?;
         }

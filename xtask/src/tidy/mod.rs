@@ -22,7 +22,7 @@ use anyhow::{Context, bail};
 
 /// Arguments of `tidy`.
 #[derive(clap::Args)]
-pub struct Args {}
+pub(crate) struct Args {}
 
 /// A rule violation.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +47,7 @@ struct File {
 }
 
 /// Prints each violation with file and line; fails if there is any.
-pub fn run(_args: Args) -> anyhow::Result<()> {
+pub(crate) fn run(_args: Args) -> anyhow::Result<()> {
     let root = crate::workspace();
     let mut files = Vec::new();
     for folder in ["crates", "examples", "sim", "xtask"] {

@@ -89,7 +89,7 @@ pub(crate) enum Consistency {
 }
 
 impl Collection {
-    pub fn path_of(api_version: &str, resource: &str, namespace: &str) -> String {
+    pub(crate) fn path_of(api_version: &str, resource: &str, namespace: &str) -> String {
         let root = if api_version.contains('/') { "apis" } else { "api" };
         if namespace.is_empty() {
             return format!("/{root}/{api_version}/{resource}");
@@ -99,7 +99,7 @@ impl Collection {
     }
 
     /// Returns the path of an object. Refuses a name that would address the whole collection or its parent.
-    pub fn object(&self, name: &str) -> Result<String> {
+    pub(crate) fn object(&self, name: &str) -> Result<String> {
         if matches!(name, "" | "." | "..") {
             return Err(Error::Request(format!("{name:?} is not the name of an object")));
         }
@@ -107,7 +107,7 @@ impl Collection {
     }
 
     /// Returns the path of the collection, with a query of the selector and `parameters`.
-    pub fn query(&self, selector: &Selector, parameters: &[(&str, &str)]) -> String {
+    pub(crate) fn query(&self, selector: &Selector, parameters: &[(&str, &str)]) -> String {
         let selectors = [("fieldSelector", &selector.fields), ("labelSelector", &selector.labels)];
         let selectors = selectors
             .into_iter()
@@ -118,7 +118,7 @@ impl Collection {
         )
     }
 
-    pub fn get(&self, name: &str) -> BoxFuture<'_, Result<Bytes>> {
+    pub(crate) fn get(&self, name: &str) -> BoxFuture<'_, Result<Bytes>> {
         let path = self.object(name);
         Box::pin(async move { Ok(self.read(path?, None).await?.0) })
     }
@@ -153,7 +153,7 @@ impl Collection {
         Ok((response.into_body(), is_stale))
     }
 
-    pub fn delete(&self, name: &str, options: &DeleteOptions) -> BoxFuture<'_, Result<Bytes>> {
+    pub(crate) fn delete(&self, name: &str, options: &DeleteOptions) -> BoxFuture<'_, Result<Bytes>> {
         match serde_json::to_string(options) {
             Ok(options) => self.request(Method::DELETE, self.object(name), Some(Payload::Json(options))),
             Err(error) => Box::pin(std::future::ready(Err(Error::Encode(error)))),
@@ -161,7 +161,7 @@ impl Collection {
     }
 
     /// Writes to the collection, or to an object or its subresource. Server-side apply is forced.
-    pub fn write(
+    pub(crate) fn write(
         &self,
         method: Method,
         name: Option<&str>,
@@ -183,7 +183,7 @@ impl Collection {
     }
 
     /// Returns one page of PartialObjectMetadata, and the continue token of the next.
-    pub async fn metadata_page(&self, limit: u32, token: &str) -> Result<(Vec<Bytes>, Option<String>)> {
+    pub(crate) async fn metadata_page(&self, limit: u32, token: &str) -> Result<(Vec<Bytes>, Option<String>)> {
         let limit = limit.to_string();
         let parameters = [("limit", limit.as_str()), ("continue", token)];
         let path = self.query(&Selector::all(), &parameters);
@@ -191,7 +191,7 @@ impl Collection {
         Ok((page.items, page.metadata.continue_.filter(|next| !next.is_empty())))
     }
 
-    pub fn list(&self, selector: &Selector, parameters: &[(&str, &str)]) -> BoxFuture<'_, Result<Page>> {
+    pub(crate) fn list(&self, selector: &Selector, parameters: &[(&str, &str)]) -> BoxFuture<'_, Result<Page>> {
         self.read_page(self.query(selector, parameters), None)
     }
 

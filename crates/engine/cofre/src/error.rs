@@ -4,7 +4,7 @@ use engenho_apiserver::Status;
 
 /// A malformed reference or path.
 #[derive(Debug, thiserror::Error)]
-pub enum ReferenceError {
+pub(crate) enum ReferenceError {
     #[error("a reference must have the form cofre://SOURCE/PATH")]
     NoPath,
     #[error("a path must be one line of at most 1024 bytes")]
@@ -15,7 +15,7 @@ pub enum ReferenceError {
 
 /// An invalid spec of a SecretSource.
 #[derive(Debug, thiserror::Error)]
-pub enum SpecError {
+pub(crate) enum SpecError {
     #[error("must have exactly one of sops, vault and generate")]
     NotOneType,
     #[error(transparent)]
@@ -46,7 +46,7 @@ pub enum SpecError {
 
 impl SpecError {
     /// Names the field that has this error.
-    pub fn within(self, field: &'static str) -> Self {
+    pub(crate) fn within(self, field: &'static str) -> Self {
         let source = Box::new(self);
         Self::Field { field, source }
     }
@@ -54,7 +54,7 @@ impl SpecError {
 
 /// A failure to decrypt a sops file.
 #[derive(Debug, thiserror::Error)]
-pub enum SopsError {
+pub(crate) enum SopsError {
     #[error("the file has too many or too large values; split it")]
     TooLarge,
     /// `place` is empty, or names the line.
@@ -80,7 +80,7 @@ pub enum SopsError {
 
 /// A failure to log in to Vault, or to read from it.
 #[derive(Debug, thiserror::Error)]
-pub enum VaultError {
+pub(crate) enum VaultError {
     #[error(transparent)]
     Api(#[from] Status),
     /// The API server's reason for not issuing a ServiceAccount token.
@@ -103,7 +103,7 @@ pub enum VaultError {
 
 /// A failure to resolve the references of a Secret.
 #[derive(Debug, thiserror::Error)]
-pub enum ResolveError {
+pub(crate) enum ResolveError {
     #[error("key {key:?}: {source}")]
     Malformed { key: String, source: ReferenceError },
     #[error("failed to resolve {reference} for key {key:?}: {source}")]

@@ -12,18 +12,18 @@ const DEFAULT_SIZE: usize = 32;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The key of the seed in its Secret.
-pub const SEED_KEY: &str = "seed";
+pub(crate) const SEED_KEY: &str = "seed";
 
 /// A new value of this annotation of the source asks for a rotation. The seed has the last value that was handled.
-pub const ROTATE: &str = "cofre.engenho.io/rotate";
+pub(crate) const ROTATE: &str = "cofre.engenho.io/rotate";
 
 /// Returns the name of the Secret with a source's seed.
-pub fn seed_name(source: &str) -> String {
+pub(crate) fn seed_name(source: &str) -> String {
     format!("cofre-seed-{source}")
 }
 
 #[derive(Deserialize)]
-pub struct Generator {
+pub(crate) struct Generator {
     #[serde(flatten)]
     shape: Shape,
     rotation: String,
@@ -46,7 +46,7 @@ enum Shape {
 }
 
 impl Generator {
-    pub fn validate(&self) -> Result<(), SpecError> {
+    pub(crate) fn validate(&self) -> Result<(), SpecError> {
         if let Shape::PasswordRandom {
             charset: Some(charset), ..
         } = &self.shape
@@ -63,7 +63,7 @@ impl Generator {
     }
 
     /// Returns the time between scheduled rotations, if there are any.
-    pub fn period(&self) -> Result<Option<Duration>, SpecError> {
+    pub(crate) fn period(&self) -> Result<Option<Duration>, SpecError> {
         Ok(match self.rotation.as_str() {
             "never" | "manual" => None,
             "quarterly" => Some(90 * DAY),
@@ -72,12 +72,12 @@ impl Generator {
         })
     }
 
-    pub fn may_rotate(&self) -> bool {
+    pub(crate) fn may_rotate(&self) -> bool {
         self.rotation != "never"
     }
 
     /// Derives a value. This is a stored format: a different result would change users' passwords.
-    pub fn value(&self, seed: &[u8; 32], path: &str) -> String {
+    pub(crate) fn value(&self, seed: &[u8; 32], path: &str) -> String {
         let mut stream = blake3::Hasher::new_keyed(seed).update(path.as_bytes()).finalize_xof();
         let blocks = std::iter::repeat_with(|| {
             let mut block = [0; blake3::BLOCK_LEN];

@@ -11,18 +11,18 @@ use crate::error::ReferenceError;
 
 const SCHEME: &str = "cofre://";
 /// Maximum number of references in a new or changed Secret.
-pub const REFERENCES_MAX: usize = 1024;
+pub(crate) const REFERENCES_MAX: usize = 1024;
 
 /// `cofre://SOURCE/PATH`. It has no way to name a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reference {
+pub(crate) struct Reference {
     pub source: String,
     pub path: String,
 }
 
 impl Reference {
     /// Returns `None` for a plain value. A byte order mark and surrounding white space, as files have, are ignored.
-    pub fn parse(value: &[u8]) -> Option<Result<Self, ReferenceError>> {
+    pub(crate) fn parse(value: &[u8]) -> Option<Result<Self, ReferenceError>> {
         let rest = std::str::from_utf8(value)
             .ok()?
             .trim_start_matches('\u{feff}')
@@ -47,7 +47,7 @@ impl fmt::Display for Reference {
 }
 
 /// Checks that a path stays below the place to which it is appended.
-pub fn check_path(path: &str) -> Result<(), ReferenceError> {
+pub(crate) fn check_path(path: &str) -> Result<(), ReferenceError> {
     if path.len() > 1024 || path.contains(char::is_control) {
         return Err(ReferenceError::NotOneLine);
     }
@@ -58,7 +58,7 @@ pub fn check_path(path: &str) -> Result<(), ReferenceError> {
 }
 
 /// Returns an annotation, or an empty string.
-pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> &'a str {
+pub(crate) fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> &'a str {
     metadata
         .annotations
         .as_ref()
@@ -66,12 +66,12 @@ pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> &'a str {
         .map_or("", String::as_str)
 }
 
-pub fn is_enabled(secret: &Secret) -> bool {
+pub(crate) fn is_enabled(secret: &Secret) -> bool {
     annotation(&secret.metadata, ANNOTATION) == "true"
 }
 
 /// Returns the values that look like references, by key.
-pub fn all(secret: &Secret) -> BTreeMap<&str, Result<Reference, ReferenceError>> {
+pub(crate) fn all(secret: &Secret) -> BTreeMap<&str, Result<Reference, ReferenceError>> {
     let values = secret.data.iter().flatten();
     values
         .filter_map(|(key, value)| Some((key.as_str(), Reference::parse(&value.0)?)))
@@ -79,7 +79,7 @@ pub fn all(secret: &Secret) -> BTreeMap<&str, Result<Reference, ReferenceError>>
 }
 
 /// Returns the names of the sources that a Secret refers to.
-pub fn sources(secret: &Secret) -> BTreeSet<String> {
+pub(crate) fn sources(secret: &Secret) -> BTreeSet<String> {
     let references = all(secret).into_values().flatten();
     references.map(|reference| reference.source).collect()
 }

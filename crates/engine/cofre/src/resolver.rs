@@ -24,10 +24,10 @@ const TOTAL_BYTES_MAX: usize = 128 << 20;
 /// The amount that unwrapping the key of a sops file counts for.
 const DECRYPTION_BYTES: usize = 64 << 10;
 /// Memory of a map entry, without its key and value.
-pub const ENTRY_BYTES: usize = 64;
+pub(crate) const ENTRY_BYTES: usize = 64;
 
 /// The values of a sops file or of a secret in Vault.
-pub type Values = BTreeMap<String, Vec<u8>>;
+pub(crate) type Values = BTreeMap<String, Vec<u8>>;
 
 fn size(values: &Values) -> usize {
     values
@@ -37,7 +37,7 @@ fn size(values: &Values) -> usize {
 }
 
 /// A short-lived resolver. It opens each source once, and remembers a failure to do so.
-pub struct Resolver {
+pub(crate) struct Resolver {
     server: Loopback,
     namespace: String,
     sources: BTreeMap<String, Result<OpenSource, String>>,
@@ -56,7 +56,7 @@ enum OpenSource {
 }
 
 impl Resolver {
-    pub fn new(server: Loopback, namespace: &str) -> Self {
+    pub(crate) fn new(server: Loopback, namespace: &str) -> Self {
         Self {
             server,
             namespace: namespace.to_owned(),
@@ -69,7 +69,7 @@ impl Resolver {
     }
 
     /// Returns the data of a Secret, with its references replaced by their values.
-    pub async fn data(&mut self, secret: &Secret) -> Result<BTreeMap<String, ByteString>, ResolveError> {
+    pub(crate) async fn data(&mut self, secret: &Secret) -> Result<BTreeMap<String, ByteString>, ResolveError> {
         let mut data = secret.data.clone().unwrap_or_default();
         if reference::is_enabled(secret) {
             self.begin();
@@ -101,13 +101,13 @@ impl Resolver {
     }
 
     /// Checks that a source can be used.
-    pub async fn check(&mut self, name: &str) -> Result<(), ResolveError> {
+    pub(crate) async fn check(&mut self, name: &str) -> Result<(), ResolveError> {
         self.begin();
         self.source(name).await
     }
 
     /// Returns the generating sources that a Secret refers to. It must be the Secret that was resolved last.
-    pub fn generators(&self, secret: &Secret) -> BTreeSet<String> {
+    pub(crate) fn generators(&self, secret: &Secret) -> BTreeSet<String> {
         let mut names = reference::sources(secret);
         names.retain(|name| matches!(self.sources.get(name), Some(Ok(OpenSource::Generate(..)))));
         names

@@ -12,11 +12,11 @@ use crate::generate::Generator;
 use crate::vault::Vault;
 
 /// The prefix of SecretSources in the store.
-pub const PREFIX: &str = storage_key::SECRET_SOURCES;
+pub(crate) const PREFIX: &str = storage_key::SECRET_SOURCES;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub enum Source {
+pub(crate) enum Source {
     Sops { file: ConfigMapKey, age_key: SecretKey },
     Vault(Vault),
     Generate(Generator),
@@ -24,20 +24,20 @@ pub enum Source {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ConfigMapKey {
+pub(crate) struct ConfigMapKey {
     pub config_map: String,
     pub key: String,
 }
 
 #[derive(Deserialize)]
-pub struct SecretKey {
+pub(crate) struct SecretKey {
     pub secret: String,
     pub key: String,
 }
 
 impl Source {
     /// Reads and validates the spec of an object.
-    pub fn of(object: &Value) -> Result<Self, SpecError> {
+    pub(crate) fn of(object: &Value) -> Result<Self, SpecError> {
         if object["spec"].as_object().is_none_or(|spec| spec.len() != 1) {
             return Err(SpecError::NotOneType);
         }
@@ -52,7 +52,7 @@ impl Source {
 }
 
 /// Parses a Go duration of at least five seconds.
-pub fn interval(text: &str) -> Result<Duration, SpecError> {
+pub(crate) fn interval(text: &str) -> Result<Duration, SpecError> {
     let parsed = duration::parse(text).and_then(|nanos| Some(Duration::from_nanos(nanos.try_into().ok()?)));
     parsed
         .filter(|interval| interval.as_secs() >= 5)

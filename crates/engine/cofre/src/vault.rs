@@ -27,7 +27,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Vault {
+pub(crate) struct Vault {
     address: String,
     #[serde(default)]
     ca_bundle: String,
@@ -42,13 +42,13 @@ pub struct Vault {
 }
 
 /// A Vault token.
-pub struct Session {
+pub(crate) struct Session {
     vault: Vault,
     token: String,
 }
 
 impl Vault {
-    pub fn validate(&self) -> Result<(), SpecError> {
+    pub(crate) fn validate(&self) -> Result<(), SpecError> {
         url::check_base(&self.address).map_err(|rule| SpecError::Address { rule: rule.to_string() })?;
         if !self.ca_bundle.is_empty() && !self.ca_bundle.contains("BEGIN CERTIFICATE") {
             return Err(SpecError::CaBundle);
@@ -64,11 +64,11 @@ impl Vault {
         self.refresh_interval().map(drop)
     }
 
-    pub fn refresh_interval(&self) -> Result<Duration, SpecError> {
+    pub(crate) fn refresh_interval(&self) -> Result<Duration, SpecError> {
         crate::source::interval(&self.refresh_interval).map_err(|error| error.within("refreshInterval"))
     }
 
-    pub async fn log_in(self, server: &Loopback, namespace: &str) -> Result<Session, VaultError> {
+    pub(crate) async fn log_in(self, server: &Loopback, namespace: &str) -> Result<Session, VaultError> {
         let path = format!(
             "/api/v1/namespaces/{namespace}/serviceaccounts/{}/token",
             segment(&self.service_account_name)
@@ -187,7 +187,7 @@ fn cause(status: StatusCode, answer: &Value) -> &str {
 }
 
 /// Decodes a response. An error quotes Vault's own message, without the `credentials` of the request.
-pub fn answer(status: StatusCode, body: &[u8], credentials: [&str; 2]) -> Result<Value, VaultError> {
+pub(crate) fn answer(status: StatusCode, body: &[u8], credentials: [&str; 2]) -> Result<Value, VaultError> {
     // The first decoder limits memory.
     let is_bounded = engenho_patch::decode::json_untyped(body).is_ok();
     let answer: Option<Value> = is_bounded.then(|| serde_json::from_slice(body).ok()).flatten();
@@ -207,7 +207,7 @@ pub fn answer(status: StatusCode, body: &[u8], credentials: [&str; 2]) -> Result
 }
 
 /// Returns the fields of a secret, from a body that [`answer`] has accepted. One that is not a string is returned as JSON.
-pub fn values(body: &[u8]) -> Values {
+pub(crate) fn values(body: &[u8]) -> Values {
     #[derive(Deserialize)]
     struct Data<T> {
         data: T,
@@ -237,14 +237,14 @@ fn compact(mut json: &str) -> String {
 
 impl Session {
     /// Reads the fields of the secret at `path`.
-    pub async fn read(&self, server: &Loopback, path: &str) -> Result<Values, VaultError> {
+    pub(crate) async fn read(&self, server: &Loopback, path: &str) -> Result<Values, VaultError> {
         let path = format!("{}/data/{path}", self.vault.mount);
         let (_, body) = self.vault.call(server, &self.token, &path, None).await?;
         Ok(values(&body))
     }
 
     /// Returns the size of the fields that have no small limit.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let Vault {
             address,
             ca_bundle,
@@ -260,7 +260,7 @@ impl Session {
     }
 
     /// Revokes the token, which Vault would otherwise store until it expires.
-    pub async fn log_out(self, server: Loopback) {
+    pub(crate) async fn log_out(self, server: Loopback) {
         if let Err(error) = self
             .vault
             .call(&server, &self.token, "auth/token/revoke-self", Some(json!({})))

@@ -7,10 +7,10 @@ use crate::facts::{ApiFacts, AuditFacts, Facts, FileFacts, FileRole, KubeletFact
 use crate::objects::{SYSTEM, Topic};
 
 /// Whether something is as it should be, and what was seen.
-pub type Observation = (bool, String);
+pub(crate) type Observation = (bool, String);
 
 #[derive(Debug, Clone, Deserialize)]
-pub enum Check {
+pub(crate) enum Check {
     /// Only the owner has access.
     Private(FileRole),
     /// Only the owner can write.
@@ -38,7 +38,7 @@ pub enum Check {
 
 impl Check {
     /// Returns the observations. If there are none, the error says why the check does not apply.
-    pub fn run(&self, facts: &Facts) -> Result<Vec<Observation>, &'static str> {
+    pub(crate) fn run(&self, facts: &Facts) -> Result<Vec<Observation>, &'static str> {
         let mode = |file: &FileFacts, forbidden: u32| {
             (
                 file.mode & forbidden == 0,

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 /// The namespace of system add-ons, which need privileges. Checks of pods leave it out.
-pub const SYSTEM: &str = "kube-system";
+pub(crate) const SYSTEM: &str = "kube-system";
 
 /// The store prefixes of the objects that [`Findings::observe`] takes, in the order in which it needs them.
 pub const PREFIXES: [&str; 9] = [
@@ -28,7 +28,7 @@ pub const PREFIXES: [&str; 9] = [
 
 /// A list of objects that a control is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub enum Topic {
+pub(crate) enum Topic {
     BelowBaseline,
     BelowRestricted,
     MountedTokens,
@@ -43,7 +43,7 @@ pub enum Topic {
 
 /// A right, as lists of which any combination counts.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Right {
+pub(crate) struct Right {
     verbs: Vec<String>,
     groups: Vec<String>,
     resources: Vec<String>,

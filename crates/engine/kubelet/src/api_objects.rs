@@ -65,7 +65,7 @@ pub(crate) struct ApiObjects {
 
 impl ApiObjects {
     /// Returns the reader, and the future that runs the Service and Node informers until `stop` is cancelled.
-    pub fn new(
+    pub(crate) fn new(
         client: Client,
         reader: Client,
         node_name: String,
@@ -96,7 +96,7 @@ impl ApiObjects {
 
     /// Returns the Services of all namespaces, stripped of fields that environment variables do not need. Waits briefly
     /// for the informer to sync; without the API server, a container starts without Service environment variables.
-    pub async fn services(&self) -> Vec<Arc<Service>> {
+    pub(crate) async fn services(&self) -> Vec<Arc<Service>> {
         let mut services = self.services.clone();
         let Ok(Ok(all)) = tokio::time::timeout(READ_TIMEOUT, services.wait_for(Option::is_some)).await else {
             tracing::warn!("Service informer has not synced; starting container without Service environment variables");
@@ -106,12 +106,12 @@ impl ApiObjects {
     }
 
     /// Watches this node's Node object; `None` until it is first observed.
-    pub fn node(&self) -> watch::Receiver<Option<Arc<Node>>> {
+    pub(crate) fn node(&self) -> watch::Receiver<Option<Arc<Node>>> {
         self.node.clone()
     }
 
     /// Reads a Node from the API server, bypassing the watch. Returns `None` if that fails.
-    pub async fn live_node(&self, name: &str) -> Option<Node> {
+    pub(crate) async fn live_node(&self, name: &str) -> Option<Node> {
         let nodes = self.client.all::<Node>().or_stale();
         tokio::time::timeout(LIVE_NODE_TIMEOUT, nodes.get(name))
             .await
@@ -121,7 +121,7 @@ impl ApiObjects {
 
     /// Fetches the ConfigMaps and Secrets that a container's environment references, concurrently. Missing ones are
     /// omitted.
-    pub async fn env_sources(
+    pub(crate) async fn env_sources(
         &self,
         namespace: &str,
         pod_uid: &str,
@@ -166,24 +166,24 @@ impl ApiObjects {
     }
 
     /// Reads a Secret.
-    pub async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Arc<Secret>>, ReadError> {
+    pub(crate) async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Arc<Secret>>, ReadError> {
         self.secrets.read(&self.client, namespace, name).await
     }
 
     /// Reads a RuntimeClass.
-    pub async fn runtime_class(&self, name: &str) -> Result<Option<Arc<RuntimeClass>>, ReadError> {
+    pub(crate) async fn runtime_class(&self, name: &str) -> Result<Option<Arc<RuntimeClass>>, ReadError> {
         self.classes.read(&self.client, "", name).await
     }
 
     /// Returns an annotation of a Namespace, or an empty string.
-    pub async fn annotation(&self, namespace: &str, key: &str) -> Result<String, ReadError> {
+    pub(crate) async fn annotation(&self, namespace: &str, key: &str) -> Result<String, ReadError> {
         let namespace = self.namespaces.read(&self.reader, "", namespace).await?;
         let value = namespace.and_then(|namespace| namespace.metadata.annotations.as_ref()?.get(key).cloned());
         Ok(value.unwrap_or_default())
     }
 
     /// Returns whether a namespace has one of the [`pod_grants`], or the leader has yet to write them.
-    pub async fn is_granted(&self, namespace: &str, grant: &str) -> Result<bool, ReadError> {
+    pub(crate) async fn is_granted(&self, namespace: &str, grant: &str) -> Result<bool, ReadError> {
         let (key, recorded) = pod_grants::RECORDED;
         // The order matters: the leader writes this after the grants.
         let is_pending = self.annotation("kube-system", key).await? != recorded;

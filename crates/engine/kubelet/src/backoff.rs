@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::clock;
 
 /// Initial delay between restarts of a container, and between pulls of an image.
-pub const INITIAL_MS: u64 = 10_000;
+pub(crate) const INITIAL_MS: u64 = 10_000;
 /// Maximum delay.
-pub const LONGEST_MS: u64 = 300_000;
+pub(crate) const LONGEST_MS: u64 = 300_000;
 const DELAYS: foundation::Backoff =
     foundation::Backoff::new(Duration::from_millis(INITIAL_MS), Duration::from_millis(LONGEST_MS));
 /// Number of entries at which expired ones are dropped.
@@ -24,14 +24,14 @@ struct Entry {
 
 /// Back-off state by key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Backoff {
+pub(crate) struct Backoff {
     entries: BTreeMap<String, Entry>,
     delay_max: Option<Duration>,
 }
 
 impl Backoff {
     /// Creates a back-off whose delays, the first one too, are at most `delay_max`.
-    pub fn with_max(delay_max: Option<Duration>) -> Self {
+    pub(crate) fn with_max(delay_max: Option<Duration>) -> Self {
         Self {
             entries: BTreeMap::new(),
             delay_max,
@@ -39,7 +39,7 @@ impl Backoff {
     }
 
     /// Returns the current delay of a key, or 0 if it never failed.
-    pub fn delay_ms(&self, name: &str) -> u64 {
+    pub(crate) fn delay_ms(&self, name: &str) -> u64 {
         let delay_max = self.delay_max.unwrap_or(Duration::MAX);
         self.entries
             .get(name)
@@ -47,7 +47,7 @@ impl Backoff {
     }
 
     /// Returns the time at which the back-off ends, for a failure at `event_ms`.
-    pub fn until_ms(&self, name: &str, event_ms: u64) -> u64 {
+    pub(crate) fn until_ms(&self, name: &str, event_ms: u64) -> u64 {
         let forgotten = self
             .entries
             .get(name)
@@ -59,7 +59,7 @@ impl Backoff {
     }
 
     /// Advances the back-off: the failure at `event_ms` is being retried at `now_ms`.
-    pub fn next(&mut self, name: &str, event_ms: u64, now_ms: u64) {
+    pub(crate) fn next(&mut self, name: &str, event_ms: u64, now_ms: u64) {
         if self.entries.len() >= ENTRIES_MAX {
             self.entries.retain(|_, entry| !Self::is_expired(*entry, now_ms));
         }
@@ -75,7 +75,7 @@ impl Backoff {
     }
 
     /// Resets the back-off of a key.
-    pub fn forget(&mut self, name: &str) {
+    pub(crate) fn forget(&mut self, name: &str) {
         self.entries.remove(name);
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct Cgroups {
 
 impl Cgroups {
     /// Returns the hierarchy under `/sys/fs/cgroup`.
-    pub fn new(version: CgroupVersion, driver: CgroupDriver) -> Self {
+    pub(crate) fn new(version: CgroupVersion, driver: CgroupDriver) -> Self {
         Self {
             root: PathBuf::from(ROOT),
             version,
@@ -42,7 +42,7 @@ impl Cgroups {
     ///
     /// # Errors
     /// A cgroup file could not be written, or systemd rejected the slice.
-    pub fn make(&self, name: &str, values: &CgroupValues) -> io::Result<()> {
+    pub(crate) fn make(&self, name: &str, values: &CgroupValues) -> io::Result<()> {
         if self.driver == CgroupDriver::Systemd {
             start_slice(name, values)?;
         }
@@ -65,7 +65,7 @@ impl Cgroups {
     ///
     /// # Errors
     /// A controller is missing. The message has the remedy.
-    pub fn require(&self, name: &str, controllers: &[&str]) -> io::Result<()> {
+    pub(crate) fn require(&self, name: &str, controllers: &[&str]) -> io::Result<()> {
         let Some(controller) = controllers.iter().find(|controller| !self.enforces(name, controller)) else {
             return Ok(());
         };
@@ -99,7 +99,7 @@ impl Cgroups {
     ///
     /// # Errors
     /// A file is unreadable or holds no number.
-    pub fn limits(&self, name: &str) -> io::Result<CgroupValues> {
+    pub(crate) fn limits(&self, name: &str) -> io::Result<CgroupValues> {
         let (cpu, memory) = match self.version {
             CgroupVersion::V1 => ("cpu.cfs_quota_us", "memory.limit_in_bytes"),
             CgroupVersion::V2 => ("cpu.max", "memory.max"),
@@ -115,7 +115,7 @@ impl Cgroups {
     ///
     /// # Errors
     /// As [`Cgroups::limits`].
-    pub fn memory_usage(&self, name: &str) -> io::Result<Option<u64>> {
+    pub(crate) fn memory_usage(&self, name: &str) -> io::Result<Option<u64>> {
         let file = match self.version {
             CgroupVersion::V1 => "memory.usage_in_bytes",
             CgroupVersion::V2 => "memory.current",
@@ -166,7 +166,7 @@ impl Cgroups {
     }
 
     /// Returns the directory of a cgroup in the hierarchy of a controller.
-    pub fn folder(&self, controller: &str, name: &str) -> PathBuf {
+    pub(crate) fn folder(&self, controller: &str, name: &str) -> PathBuf {
         let name = name.trim_start_matches('/');
         match self.version {
             CgroupVersion::V1 => self.root.join(controller).join(name),
@@ -175,7 +175,7 @@ impl Cgroups {
     }
 
     /// Returns the process IDs of each container in a pod's cgroup, without those of the sandbox with this ID.
-    pub fn container_processes(&self, name: &str, sandbox: Option<&str>) -> Vec<Vec<i32>> {
+    pub(crate) fn container_processes(&self, name: &str, sandbox: Option<&str>) -> Vec<Vec<i32>> {
         let folders = ["pids", "memory", "cpu"].map(|controller| self.folder(controller, name));
         let pod = folders.iter().find(|folder| folder.is_dir());
         let mut containers = pod.map(|pod| children(pod)).unwrap_or_default();
@@ -204,7 +204,7 @@ impl Cgroups {
     ///
     /// # Errors
     /// The cgroup is not empty yet. The caller retries.
-    pub fn remove(&self, name: &str) -> io::Result<()> {
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         let name = name.trim_start_matches('/');
         if name.is_empty() {
             return Err(io::Error::other("refusing to remove the root cgroup"));

@@ -39,7 +39,7 @@ pub(crate) struct PodCheckpoint {
 
 impl PodCheckpoint {
     /// Returns the ID range of the pod's user namespace.
-    pub fn ids(&self) -> Option<IdRange> {
+    pub(crate) fn ids(&self) -> Option<IdRange> {
         self.ids.map(|(first, length)| IdRange { first, length })
     }
 }
@@ -53,7 +53,7 @@ pub(crate) struct CheckpointStore {
 impl CheckpointStore {
     /// Creates the directory if needed, and removes the files of interrupted writes. Only root can read it, because pod
     /// specs may hold secrets in environment variables.
-    pub fn open(dir: PathBuf) -> io::Result<Self> {
+    pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
         use std::os::unix::fs::DirBuilderExt;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         file::remove_leftovers(&dir)?;
@@ -73,7 +73,7 @@ impl CheckpointStore {
     }
 
     /// Replaces a pod's checkpoint atomically.
-    pub fn save(&self, uid: &str, checkpoint: &PodCheckpoint) -> io::Result<()> {
+    pub(crate) fn save(&self, uid: &str, checkpoint: &PodCheckpoint) -> io::Result<()> {
         let Some(path) = self.path(uid) else {
             return Err(io::Error::other(format!("invalid pod UID {uid:?}")));
         };
@@ -81,7 +81,7 @@ impl CheckpointStore {
     }
 
     /// Deletes a pod's checkpoint.
-    pub fn remove(&self, uid: &str) -> io::Result<()> {
+    pub(crate) fn remove(&self, uid: &str) -> io::Result<()> {
         match self.path(uid).map(std::fs::remove_file) {
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -89,7 +89,7 @@ impl CheckpointStore {
     }
 
     /// Returns all readable checkpoints. Unreadable ones are logged and left in place.
-    pub fn load(&self) -> io::Result<Vec<PodCheckpoint>> {
+    pub(crate) fn load(&self) -> io::Result<Vec<PodCheckpoint>> {
         let mut checkpoints = Vec::new();
         for entry in std::fs::read_dir(&self.dir)?.flatten() {
             let path = entry.path();

@@ -22,7 +22,7 @@ pub(crate) struct FsSpace {
 
 impl FsSpace {
     /// Returns the bytes in use.
-    pub fn used(&self) -> u64 {
+    pub(crate) fn used(&self) -> u64 {
         self.capacity.saturating_sub(self.available)
     }
 }

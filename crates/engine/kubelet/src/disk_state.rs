@@ -60,14 +60,14 @@ fn controller_of(pod: &Pod) -> Option<&str> {
 
 impl DiskState {
     /// Makes the guard look for new pods and claims.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         *self.wakeups.lock() += 1;
         self.woken.notify_all();
         self.news.notify_one();
     }
 
     /// Blocks for at most `limit`. Returns true after a [`Self::wake`] that the caller has not `seen`.
-    pub fn wait(&self, seen: &mut u64, limit: Duration) -> bool {
+    pub(crate) fn wait(&self, seen: &mut u64, limit: Duration) -> bool {
         let mut wakeups = self.wakeups.lock();
         if *wakeups == *seen {
             self.woken.wait_for(&mut wakeups, limit);
@@ -76,50 +76,50 @@ impl DiskState {
     }
 
     /// Waits for the next [`Self::wake`]. Only one task may do so.
-    pub async fn news(&self) {
+    pub(crate) async fn news(&self) {
         self.news.notified().await;
     }
 
     /// Returns true once the guard has measured all disks, or has given up waiting for one. Until then, nobody knows
     /// who has filled a disk.
-    pub fn has_measured(&self) -> bool {
+    pub(crate) fn has_measured(&self) -> bool {
         self.has_measured.load(Ordering::Acquire)
     }
 
-    pub fn mark_measured(&self) {
+    pub(crate) fn mark_measured(&self) {
         self.has_measured.store(true, Ordering::Release);
     }
 
-    pub fn set_charges(&self, directory: &Path, charges: DiskCharges) {
+    pub(crate) fn set_charges(&self, directory: &Path, charges: DiskCharges) {
         self.charges.lock().insert(directory.to_owned(), charges);
     }
 
-    pub fn set_reservation(&self, directory: &Path, bytes: u64) {
+    pub(crate) fn set_reservation(&self, directory: &Path, bytes: u64) {
         if let Some(charges) = self.charges.lock().get_mut(directory) {
             charges.reservation_bytes = bytes;
         }
     }
 
-    pub fn forget_disk(&self, directory: &Path) {
+    pub(crate) fn forget_disk(&self, directory: &Path) {
         self.charges.lock().remove(directory);
     }
 
     /// Returns the charges of the disk that holds `path`, if it is guarded. Blocks.
-    pub fn charges(&self, path: &Path) -> Option<DiskCharges> {
+    pub(crate) fn charges(&self, path: &Path) -> Option<DiskCharges> {
         let all = self.charges.lock().clone();
         let mut all = all.into_iter();
         Some(all.find(|(directory, _)| disk::is_shared(directory, path))?.1)
     }
 
     /// Keeps the containers of the pod's controller from starting for a while.
-    pub fn delay_successors(&self, pod: &Pod) {
+    pub(crate) fn delay_successors(&self, pod: &Pod) {
         let mut delays = self.delays.lock();
         delays.retain(|_, since| since.elapsed() < DELAY);
         delays.extend(controller_of(pod).map(|uid| (uid.to_owned(), Instant::now())));
     }
 
     /// Returns the reason that the pod's containers must wait.
-    pub fn delay_of(&self, pod: &Pod) -> Option<String> {
+    pub(crate) fn delay_of(&self, pod: &Pod) -> Option<String> {
         let since = *self.delays.lock().get(controller_of(pod)?)?;
         (since.elapsed() < DELAY).then(|| {
             format!(

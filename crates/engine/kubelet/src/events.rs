@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub use engenho_apimachinery::events::EventKind as Kind;
+pub(crate) use engenho_apimachinery::events::EventKind as Kind;
 use engenho_apimachinery::events::{Action, Correlator, Occurrence};
 use engenho_client::{Client, Error, Patch};
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
@@ -61,14 +61,14 @@ impl QueuedEvent {
 
 /// Records Events. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     sender: mpsc::Sender<QueuedEvent>,
     dropped: Arc<AtomicU64>,
 }
 
 impl Recorder {
     /// Returns a recorder, and the future that writes its Events until `stop` is cancelled.
-    pub fn new(
+    pub(crate) fn new(
         client: Client,
         node: String,
         stop: CancellationToken,
@@ -89,17 +89,17 @@ impl Recorder {
     }
 
     /// Records a Normal Event for a pod. Reasons are CamelCase.
-    pub fn normal(&self, pod: &Pod, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
+    pub(crate) fn normal(&self, pod: &Pod, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
         self.record(reference(pod, None), Kind::Normal, reason, message);
     }
 
     /// Records a Warning Event for a pod.
-    pub fn warning(&self, pod: &Pod, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
+    pub(crate) fn warning(&self, pod: &Pod, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
         self.record(reference(pod, None), Kind::Warning, reason, message);
     }
 
     /// Records an Event for a container. `path` is the field path, such as `spec.containers{web}`.
-    pub fn container(
+    pub(crate) fn container(
         &self,
         pod: &Pod,
         path: &str,
@@ -111,7 +111,13 @@ impl Recorder {
     }
 
     /// Records an Event for the Node.
-    pub fn node(&self, node: &str, kind: Kind, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
+    pub(crate) fn node(
+        &self,
+        node: &str,
+        kind: Kind,
+        reason: impl Into<Cow<'static, str>>,
+        message: impl Into<String>,
+    ) {
         let object = ObjectReference {
             kind: Some("Node".to_owned()),
             name: Some(node.to_owned()),

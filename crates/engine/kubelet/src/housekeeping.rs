@@ -36,7 +36,7 @@ pub(crate) struct Housekeeping {
 
 impl Housekeeping {
     /// Runs until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let ticks = |period| {
             let mut ticks = interval(period);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

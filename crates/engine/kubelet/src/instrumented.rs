@@ -14,7 +14,7 @@ pub(crate) struct Instrumented {
 }
 
 impl Instrumented {
-    pub fn new(inner: Arc<dyn Runtime>, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(inner: Arc<dyn Runtime>, metrics: Arc<Metrics>) -> Self {
         Self { inner, metrics }
     }
 }

@@ -44,7 +44,7 @@ impl Metrics {
     ///
     /// # Errors
     /// A name is registered twice.
-    pub fn new() -> Result<Self, prometheus::Error> {
+    pub(crate) fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         let registrar = Registrar(&registry);
         let seconds = |name: &str, help: &str, buckets: &[f64]| {
@@ -150,7 +150,7 @@ impl Metrics {
     }
 
     /// Counts the containers that are terminated in a pod's `new` status, unless `old` already reports that exit.
-    pub fn count_terminations(&self, old: &PodStatus, new: &PodStatus) {
+    pub(crate) fn count_terminations(&self, old: &PodStatus, new: &PodStatus) {
         for (kind, old, new) in [
             (
                 "init_container",
@@ -184,7 +184,7 @@ impl Metrics {
     }
 
     /// Counts one probe result.
-    pub fn probed(&self, kind: &str, is_success: Option<bool>) {
+    pub(crate) fn probed(&self, kind: &str, is_success: Option<bool>) {
         let result = match is_success {
             Some(true) => "successful",
             Some(false) => "failed",
@@ -194,7 +194,7 @@ impl Metrics {
     }
 
     /// Records a call to the container runtime.
-    pub fn runtime_called(&self, operation: &str, began: Instant, is_ok: bool) {
+    pub(crate) fn runtime_called(&self, operation: &str, began: Instant, is_ok: bool) {
         self.runtime_operations.with_label_values(&[operation]).inc();
         self.runtime_errors
             .with_label_values(&[operation])
@@ -204,7 +204,7 @@ impl Metrics {
     }
 
     /// Records an attempt to mount or unmount the volumes of a pod.
-    pub fn storage_called(&self, operation: &str, began: Instant, is_ok: bool) {
+    pub(crate) fn storage_called(&self, operation: &str, began: Instant, is_ok: bool) {
         self.storage_errors
             .with_label_values(&[operation])
             .inc_by(u64::from(!is_ok));
@@ -214,7 +214,7 @@ impl Metrics {
     }
 
     /// Records a pod's start latency.
-    pub fn started_in(&self, time: Duration) {
+    pub(crate) fn started_in(&self, time: Duration) {
         self.start_seconds.observe(time.as_secs_f64());
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct MirrorClient {
 
 impl MirrorClient {
     /// Records an observed mirror pod, and rewrites its status if that differs from the static pod's.
-    pub fn observed(&self, mirror: &Pod) {
+    pub(crate) fn observed(&self, mirror: &Pod) {
         self.mirror_pods.seen(mirror);
         let view = mirrored(mirror).and_then(|uid| self.pod_cache.get(uid));
         if let Some((view, status)) = view.as_ref().and_then(|view| Some((view, view.pod.status.as_ref()?))) {
@@ -35,7 +35,7 @@ impl MirrorClient {
     }
 
     /// Reconciles the mirror pods until the future is dropped.
-    pub async fn run(self: Arc<Self>, progress: Arc<Progress>) {
+    pub(crate) async fn run(self: Arc<Self>, progress: Arc<Progress>) {
         let mut synced = progress.subscribe();
         // The existing mirror pods come from the pod informer, and the wanted ones from the manifests.
         if synced.wait_for(|synced| synced.is_complete()).await.is_err() {

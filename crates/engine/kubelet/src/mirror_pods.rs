@@ -56,7 +56,7 @@ pub(crate) enum Step {
 
 impl MirrorPods {
     /// Returns the pod's UID in the API server; `None` for a static pod that has no mirror pod.
-    pub fn uid_in_api(&self, pod: &Pod, uid: &str) -> Option<String> {
+    pub(crate) fn uid_in_api(&self, pod: &Pod, uid: &str) -> Option<String> {
         if !is_static(pod) {
             return Some(uid.to_owned());
         }
@@ -68,7 +68,7 @@ impl MirrorPods {
     }
 
     /// Replaces the set of static pods.
-    pub fn set_static_pods(&self, pods: BTreeMap<String, Arc<Pod>>) {
+    pub(crate) fn set_static_pods(&self, pods: BTreeMap<String, Arc<Pod>>) {
         let mut wanted = self.wanted.lock();
         if wanted.keys().ne(pods.keys()) {
             *wanted = pods;
@@ -77,7 +77,7 @@ impl MirrorPods {
     }
 
     /// Records an observed mirror pod.
-    pub fn seen(&self, pod: &Pod) {
+    pub(crate) fn seen(&self, pod: &Pod) {
         let metadata = &pod.metadata;
         let (Some(hash), Some(uid)) = (mirrored(pod).map(str::to_owned), metadata.uid.clone()) else {
             return;
@@ -94,29 +94,29 @@ impl MirrorPods {
     }
 
     /// Records the deletion of a mirror pod.
-    pub fn removed(&self, pod: &Pod) {
+    pub(crate) fn removed(&self, pod: &Pod) {
         self.seen.lock().remove(pod.metadata.uid.as_deref().unwrap_or_default());
         self.wake.notify_one();
     }
 
     /// Forgets a mirror pod that the kubelet has deleted.
-    pub fn forget(&self, uid: &str) {
+    pub(crate) fn forget(&self, uid: &str) {
         self.seen.lock().remove(uid);
     }
 
     /// Waits until the plan may have changed.
-    pub async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.wake.notified().await;
     }
 
     /// Forgets the mirror pods that are missing from a full list of the node's pods.
-    pub fn retain(&self, uids: &BTreeSet<String>) {
+    pub(crate) fn retain(&self, uids: &BTreeSet<String>) {
         self.seen.lock().retain(|uid, _| uids.contains(uid));
         self.wake.notify_one();
     }
 
     /// Returns the pending API calls. Deletions come first, because a stale mirror pod may hold the name of a new one.
-    pub fn plan(&self) -> Vec<Step> {
+    pub(crate) fn plan(&self) -> Vec<Step> {
         let (wanted, seen) = (self.wanted.lock(), self.seen.lock());
         let is_wanted = |mirror: &Mirror| wanted.contains_key(&mirror.hash) && !mirror.is_deleted;
         let old = seen.iter().filter(|(_, mirror)| !is_wanted(mirror));

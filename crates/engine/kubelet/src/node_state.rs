@@ -22,7 +22,7 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
-    pub fn new(settings: NodeSettings) -> Self {
+    pub(crate) fn new(settings: NodeSettings) -> Self {
         Self {
             settings: RwLock::new(Arc::new(settings)),
             runtime_name: OnceLock::new(),
@@ -32,37 +32,37 @@ impl NodeState {
     }
 
     /// Returns the current node settings.
-    pub fn settings(&self) -> Arc<NodeSettings> {
+    pub(crate) fn settings(&self) -> Arc<NodeSettings> {
         Arc::clone(&self.settings.read())
     }
 
     /// Returns the cluster's Kubernetes version and feature gates.
-    pub fn features(&self) -> Features {
+    pub(crate) fn features(&self) -> Features {
         self.settings.read().features
     }
 
     /// Returns the name of the Node.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.settings().name.clone()
     }
 
     /// Replaces the host's resolvers and search domains.
-    pub fn set_host_dns(&self, dns: DnsConfig) {
+    pub(crate) fn set_host_dns(&self, dns: DnsConfig) {
         Arc::make_mut(&mut self.settings.write()).host_dns = Some(dns);
     }
 
     /// Returns the name that the container runtime reports, such as `containerd`.
-    pub fn runtime_name(&self) -> &str {
+    pub(crate) fn runtime_name(&self) -> &str {
         self.runtime_name.get().map_or("", String::as_str)
     }
 
-    pub fn is_embedded_runtime(&self) -> bool {
+    pub(crate) fn is_embedded_runtime(&self) -> bool {
         self.runtime_name() == "engenho"
     }
 
     /// Returns the scheme of new `containerID`s. Log collectors choose their parser by it, and know only Docker,
     /// containerd and CRI-O. The embedded runtime has containerd's IDs, log format and cgroup names.
-    pub fn container_id_scheme(&self) -> &str {
+    pub(crate) fn container_id_scheme(&self) -> &str {
         match self.is_embedded_runtime() {
             true => "containerd",
             false => self.runtime_name(),
@@ -70,23 +70,23 @@ impl NodeState {
     }
 
     /// Records the name and version of the container runtime.
-    pub fn set_runtime(&self, name: String, version: &str) {
+    pub(crate) fn set_runtime(&self, name: String, version: &str) {
         self.update_status(|status| &mut status.runtime_version, format!("{name}://{version}"));
         let _ = self.runtime_name.set(name);
     }
 
     /// Returns the current Node status report.
-    pub fn status(&self) -> Arc<NodeStatusReport> {
+    pub(crate) fn status(&self) -> Arc<NodeStatusReport> {
         Arc::clone(&self.status.borrow())
     }
 
     /// Watches the Node status report.
-    pub fn watch_status(&self) -> watch::Receiver<Arc<NodeStatusReport>> {
+    pub(crate) fn watch_status(&self) -> watch::Receiver<Arc<NodeStatusReport>> {
         self.status.subscribe()
     }
 
     /// Sets one field of the Node status report, and notifies watchers if its value changed.
-    pub fn update_status<T: PartialEq>(&self, field: fn(&mut NodeStatusReport) -> &mut T, value: T) {
+    pub(crate) fn update_status<T: PartialEq>(&self, field: fn(&mut NodeStatusReport) -> &mut T, value: T) {
         self.status.send_if_modified(|status| {
             let current = field(Arc::make_mut(status));
             let is_changed = *current != value;
@@ -96,17 +96,17 @@ impl NodeState {
     }
 
     /// Marks the node as shutting down. New pods are rejected from now on.
-    pub fn begin_shutdown(&self) {
+    pub(crate) fn begin_shutdown(&self) {
         self.shutdown.cancel();
     }
 
     /// Returns true once a graceful node shutdown has begun.
-    pub fn is_shutting_down(&self) -> bool {
+    pub(crate) fn is_shutting_down(&self) -> bool {
         self.shutdown.is_cancelled()
     }
 
     /// Waits until a graceful node shutdown begins.
-    pub async fn shutdown_begun(&self) {
+    pub(crate) async fn shutdown_begun(&self) {
         self.shutdown.cancelled().await;
     }
 }

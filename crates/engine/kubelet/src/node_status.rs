@@ -41,7 +41,7 @@ pub(crate) struct NodeStatusUpdater {
 
 impl NodeStatusUpdater {
     /// Runs until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let (mut in_use, mut devices) = (self.volumes.in_use(), self.devices.counts());
         let node = &self.node;
         let mut images_due = Instant::now();

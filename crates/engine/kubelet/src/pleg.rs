@@ -32,12 +32,12 @@ pub(crate) struct LastRelist(watch::Sender<u64>);
 
 impl LastRelist {
     /// Returns the time, or 0 before the first relist.
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         *self.0.borrow()
     }
 
     /// Waits for the first successful relist.
-    pub async fn once(&self) {
+    pub(crate) async fn once(&self) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|seen| *seen > 0).await;
     }
@@ -58,7 +58,7 @@ pub(crate) struct Pleg {
 
 impl Pleg {
     /// Wakes the workers of changed pods until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut before = BTreeMap::new();
         loop {
             let events = match self.runtime.events().await {

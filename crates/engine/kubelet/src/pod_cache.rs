@@ -18,19 +18,19 @@ pub(crate) struct PodCache {
 
 impl PodCache {
     /// Replaces the view of a pod.
-    pub fn set(&self, uid: &str, view: PodView) {
+    pub(crate) fn set(&self, uid: &str, view: PodView) {
         self.pods.write().insert(uid.to_owned(), Arc::new(view));
     }
 
     /// Removes a pod.
-    pub fn remove(&self, uid: &str) {
+    pub(crate) fn remove(&self, uid: &str) {
         let mut pods = self.pods.write();
         pods.remove(uid);
         self.removed.write().remove(uid);
     }
 
     /// Records that a cached pod is gone from its source.
-    pub fn mark_removed(&self, uid: &str) {
+    pub(crate) fn mark_removed(&self, uid: &str) {
         let pods = self.pods.read();
         if pods.contains_key(uid) {
             self.removed.write().insert(uid.to_owned());
@@ -38,23 +38,23 @@ impl PodCache {
     }
 
     /// Returns the UIDs of the pods that are gone from their source and not cleaned up yet.
-    pub fn removed(&self) -> BTreeSet<String> {
+    pub(crate) fn removed(&self) -> BTreeSet<String> {
         self.removed.read().clone()
     }
 
     /// Returns the pod with this UID.
-    pub fn get(&self, uid: &str) -> Option<Arc<PodView>> {
+    pub(crate) fn get(&self, uid: &str) -> Option<Arc<PodView>> {
         self.pods.read().get(uid).cloned()
     }
 
     /// Returns the pods that are not in a terminal phase.
-    pub fn active(&self) -> Vec<Arc<PodView>> {
+    pub(crate) fn active(&self) -> Vec<Arc<PodView>> {
         let pods = self.pods.read();
         pods.values().filter(|view| !is_terminal(&view.pod)).cloned().collect()
     }
 
     /// Returns all pods.
-    pub fn all(&self) -> Vec<Arc<PodView>> {
+    pub(crate) fn all(&self) -> Vec<Arc<PodView>> {
         self.pods.read().values().cloned().collect()
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct Lister {
 
 impl Lister {
     /// Serves the API on `kubelet.sock` in `dir` until `stop` is cancelled.
-    pub async fn run(self, dir: PathBuf, stop: CancellationToken) {
+    pub(crate) async fn run(self, dir: PathBuf, stop: CancellationToken) {
         while let Err(error) = self.serve(&dir, &stop).await {
             tracing::warn!(%error, "failed to serve the pod resources API");
             tokio::time::sleep(RETRY).await;

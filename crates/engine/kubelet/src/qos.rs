@@ -39,7 +39,7 @@ struct Update {
 }
 
 impl QosCgroups {
-    pub fn new(cgroups: Cgroups, node: Arc<NodeState>, pod_cache: Arc<PodCache>, volumes: Volumes) -> Self {
+    pub(crate) fn new(cgroups: Cgroups, node: Arc<NodeState>, pod_cache: Arc<PodCache>, volumes: Volumes) -> Self {
         Self {
             cgroups,
             node,
@@ -51,12 +51,12 @@ impl QosCgroups {
     }
 
     /// Schedules an update, after a pod was added, resized or released.
-    pub fn request_update(&self) {
+    pub(crate) fn request_update(&self) {
         self.is_stale.notify_one();
     }
 
     /// Schedules an update for a pod whose volumes are set up. If it needs the reserve, that is made before it can write.
-    pub async fn prepare_for_pod(&self, uid: &str) {
+    pub(crate) async fn prepare_for_pod(&self, uid: &str) {
         if self.volumes.pod_uses_driver(uid, DRIVER) {
             self.update_reserve().await;
         }
@@ -74,7 +74,7 @@ impl QosCgroups {
     }
 
     /// Runs the requested updates until the future is dropped.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let has_reserve = self.last.lock().await.limit_for_reserve.is_some();
             tokio::select! {
@@ -86,7 +86,7 @@ impl QosCgroups {
     }
 
     /// Creates or updates the cgroups now.
-    pub async fn update(&self) {
+    pub(crate) async fn update(&self) {
         let mut last = self.last.lock().await;
         let limit = self.limit_for_reserve().await;
         let settings = self.node.settings();

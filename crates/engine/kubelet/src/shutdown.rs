@@ -101,7 +101,7 @@ impl ShutdownManager {
     /// Terminates the pods group by group. Returns when all have terminated or the time is up.
     ///
     /// `limit` replaces the default time, and shortens configured periods in proportion.
-    pub async fn run(&self, limit: Option<Duration>) {
+    pub(crate) async fn run(&self, limit: Option<Duration>) {
         let configured = self.grace.total_with(&self.by_priority);
         if configured.is_zero() {
             return;

@@ -11,7 +11,7 @@ pub(crate) struct Synced {
 
 impl Synced {
     /// Returns true if all sources have synced.
-    pub fn is_complete(self) -> bool {
+    pub(crate) fn is_complete(self) -> bool {
         self.api && self.files
     }
 }

@@ -12,7 +12,7 @@ pub(crate) struct UserNamespaces(Mutex<BTreeMap<String, IdRange>>);
 
 impl UserNamespaces {
     /// Returns the pod's range, allocating it on first use. Returns `None` if the pod needs none or no range is free.
-    pub fn allocate(&self, pod: &Pod) -> Option<IdRange> {
+    pub(crate) fn allocate(&self, pod: &Pod) -> Option<IdRange> {
         let is_wanted = pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false));
         if !is_wanted {
             return None;
@@ -29,17 +29,17 @@ impl UserNamespaces {
     }
 
     /// Returns the range that is allocated to a pod, if any.
-    pub fn get(&self, uid: &str) -> Option<IdRange> {
+    pub(crate) fn get(&self, uid: &str) -> Option<IdRange> {
         self.0.lock().get(uid).copied()
     }
 
     /// Restores a pod's range from its checkpoint.
-    pub fn restore(&self, uid: &str, range: IdRange) {
+    pub(crate) fn restore(&self, uid: &str, range: IdRange) {
         self.0.lock().insert(uid.to_owned(), range);
     }
 
     /// Frees the range of a removed pod.
-    pub fn release(&self, uid: &str) {
+    pub(crate) fn release(&self, uid: &str) {
         self.0.lock().remove(uid);
     }
 }

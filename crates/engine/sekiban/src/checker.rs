@@ -27,7 +27,7 @@ pub trait ImageAccess: Send + Sync {
 
 /// The reason why an image has not passed a policy.
 #[derive(Debug, thiserror::Error)]
-pub enum CheckError {
+pub(crate) enum CheckError {
     #[error("{0}")]
     Store(String),
     #[error(transparent)]
@@ -43,7 +43,7 @@ pub enum CheckError {
     Interrupted(tokio::task::JoinError),
 }
 
-pub struct Checker {
+pub(crate) struct Checker {
     access: Arc<dyn ImageAccess>,
     /// Signers by policy and digest. Failures are not cached, so that an image passes as soon as it is signed.
     verified: Cache<(Hash, Digest), String>,
@@ -53,7 +53,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    pub fn new(access: Arc<dyn ImageAccess>) -> Self {
+    pub(crate) fn new(access: Arc<dyn ImageAccess>) -> Self {
         Self {
             access,
             verified: Cache::new(VERDICTS_MAX),
@@ -62,12 +62,16 @@ impl Checker {
     }
 
     /// Returns the signer, if the digest has passed the policy recently.
-    pub fn known(&self, policy: &Policy, digest: &Digest) -> Option<String> {
+    pub(crate) fn known(&self, policy: &Policy, digest: &Digest) -> Option<String> {
         self.verified.get(&(policy.hash, digest.clone()))
     }
 
     /// Returns the digest of an image, and the reason why it may be outdated.
-    pub async fn resolve(&self, image: &Reference, secrets: &[Value]) -> Result<(Digest, Option<String>), CheckError> {
+    pub(crate) async fn resolve(
+        &self,
+        image: &Reference,
+        secrets: &[Value],
+    ) -> Result<(Digest, Option<String>), CheckError> {
         let store = self.access.store().await.map_err(CheckError::Store)?;
         self.with_credentials(image, secrets, |credentials| {
             store.resolve_with_warning(image, credentials)
@@ -77,7 +81,7 @@ impl Checker {
     }
 
     /// Returns the signer that satisfies the policy.
-    pub async fn check(
+    pub(crate) async fn check(
         &self,
         namespace: &str,
         policy: &Arc<Policy>,

@@ -7,7 +7,7 @@ use sigstore_verify::crypto::{CryptoProvider, Error, HashContext, Result, Signin
 use sigstore_verify::types::HashAlgorithm;
 
 /// Must be called before anything is verified. Later calls have no effect.
-pub fn install() {
+pub(crate) fn install() {
     let _ = install_default_provider(&Ring);
 }
 
@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// Runs the verification of a signature over `message`. The verifier passes on only its digest, which ring does not take.
-pub fn with_message<T>(message: &[u8], verify: impl FnOnce() -> T) -> T {
+pub(crate) fn with_message<T>(message: &[u8], verify: impl FnOnce() -> T) -> T {
     MESSAGE.set(message.to_vec());
     let result = verify();
     MESSAGE.take();
@@ -39,7 +39,7 @@ impl HashContext for Hasher {
 }
 
 /// Returns ring's implementation of a scheme.
-pub fn algorithm(scheme: SigningScheme) -> Result<&'static dyn algorithms::VerificationAlgorithm> {
+pub(crate) fn algorithm(scheme: SigningScheme) -> Result<&'static dyn algorithms::VerificationAlgorithm> {
     Ok(match scheme {
         SigningScheme::EcdsaP256Sha256 => &algorithms::ECDSA_P256_SHA256_ASN1,
         SigningScheme::EcdsaP256Sha384 => &algorithms::ECDSA_P256_SHA384_ASN1,

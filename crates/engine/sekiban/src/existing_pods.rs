@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 3;
 const NAME_CHARS_MAX: usize = 200;
 
 /// Warns about the images of existing pods that the policy covers.
-pub fn warn(write: &Write<'_>, policy: &Policy) -> Result<(), Status> {
+pub(crate) fn warn(write: &Write<'_>, policy: &Policy) -> Result<(), Status> {
     let server = write.server();
     let mut pods = server.list(storage_key::PODS)?;
     let mut images = BTreeSet::new();

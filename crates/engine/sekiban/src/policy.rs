@@ -16,7 +16,7 @@ const REASONS_MAX: usize = 3;
 /// A field of a policy that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{field}: {detail}")]
-pub struct InvalidField {
+pub(crate) struct InvalidField {
     pub field: String,
     pub detail: String,
 }
@@ -28,7 +28,7 @@ fn invalid(field: impl Into<String>, detail: impl std::fmt::Display) -> InvalidF
     }
 }
 
-pub struct Policy {
+pub(crate) struct Policy {
     pub name: String,
     /// Hash of the spec.
     pub hash: Hash,
@@ -48,13 +48,13 @@ struct Authority {
 }
 
 /// The signatures that satisfy a policy.
-pub struct Satisfied {
+pub(crate) struct Satisfied {
     pub signer: String,
     pub signatures: Vec<Signature>,
 }
 
 impl Policy {
-    pub fn compile(object: &Value) -> Result<Self, InvalidField> {
+    pub(crate) fn compile(object: &Value) -> Result<Self, InvalidField> {
         let spec = &object["spec"];
         let mut images = Vec::new();
         for (at, image) in items(&spec["images"]).iter().enumerate() {
@@ -78,17 +78,17 @@ impl Policy {
         })
     }
 
-    pub fn covers_namespace(&self, namespace: &str) -> bool {
+    pub(crate) fn covers_namespace(&self, namespace: &str) -> bool {
         (self.namespaces.is_empty() || self.namespaces.is_match(namespace))
             && !self.excluded_namespaces.is_match(namespace)
     }
 
-    pub fn covers_image(&self, image: &Reference) -> bool {
+    pub(crate) fn covers_image(&self, image: &Reference) -> bool {
         self.images.is_match(&canonical(image.registry(), image.repository()))
     }
 
     /// Returns the first authority's signatures that satisfy the policy, or the reason why there are none.
-    pub fn check(&self, subject: &Digest, signatures: &[Signature]) -> Result<Satisfied, String> {
+    pub(crate) fn check(&self, subject: &Digest, signatures: &[Signature]) -> Result<Satisfied, String> {
         if signatures.is_empty() {
             return Err(format!("no signature of {subject} was found"));
         }

@@ -15,7 +15,12 @@ use crate::admission::IMAGES_MAX;
 use crate::workload::{controller, images};
 
 /// Returns the write of a receipt. The pods of one controller share the receipt of the first with the same verdicts.
-pub fn write(write: &Write<'_>, object: &Value, spec: &Value, verdicts: Vec<Verdict>) -> Result<TxnExtras, Status> {
+pub(crate) fn write(
+    write: &Write<'_>,
+    object: &Value,
+    spec: &Value,
+    verdicts: Vec<Verdict>,
+) -> Result<TxnExtras, Status> {
     let server = write.server();
     let receipt = Receipt {
         workload: Workload {
@@ -51,7 +56,7 @@ pub fn write(write: &Write<'_>, object: &Value, spec: &Value, verdicts: Vec<Verd
 }
 
 /// Returns the reason for refusing a workload whose receipt would be too large.
-pub fn too_large() -> String {
+pub(crate) fn too_large() -> String {
     format!(
         "under an ImagePolicy, a workload can have {IMAGES_MAX} images and a receipt of {} KiB; use fewer containers or \
          shorter image names",

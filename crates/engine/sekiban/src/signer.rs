@@ -14,12 +14,12 @@ use sigstore_verify::trust_root::TrustedRoot;
 use sigstore_verify::types::{Artifact, Bundle, DerCertificate, DerPublicKey, Sha256Hash, SignatureBytes};
 use sigstore_verify::{VerificationPolicy, Verifier};
 
-pub use self::error::SignerError;
+pub(crate) use self::error::SignerError;
 
 type Result<T, E = SignerError> = std::result::Result<T, E>;
 
 /// The predicate type of a plain signature.
-pub const SIGNATURE: &str = "https://sigstore.dev/cosign/sign/v1";
+pub(crate) const SIGNATURE: &str = "https://sigstore.dev/cosign/sign/v1";
 const IN_TOTO: &str = "application/vnd.in-toto+json";
 
 /// Maximum memory of a decoded signature without its statement, and of the statement of a keyless attestation.
@@ -27,7 +27,7 @@ const MEMORY_BYTES_MAX: usize = 1 << 20;
 const STATEMENT_MEMORY_BYTES_MAX: usize = 128 << 20;
 
 /// A party whose signatures a policy accepts.
-pub enum Signer {
+pub(crate) enum Signer {
     Key {
         /// The key, once for each hash that cosign may use with it.
         keys: Vec<VerificationKey>,
@@ -42,7 +42,7 @@ pub enum Signer {
 }
 
 /// A verified statement about an image.
-pub struct Claim {
+pub(crate) struct Claim {
     pub predicate_type: String,
     pub signer: String,
 }
@@ -141,7 +141,7 @@ impl Signed {
 
 impl Signer {
     /// Reads a public key in PEM.
-    pub fn key(pem: &str) -> Result<Self> {
+    pub(crate) fn key(pem: &str) -> Result<Self> {
         crate::crypto::install();
         if pem.contains("PRIVATE KEY") {
             return Err(SignerError::PrivateKey);
@@ -162,7 +162,7 @@ impl Signer {
     }
 
     /// Reads a `trusted_root.json`.
-    pub fn keyless(trusted_root: &str, identities: Vec<(String, Regex)>) -> Result<Self> {
+    pub(crate) fn keyless(trusted_root: &str, identities: Vec<(String, Regex)>) -> Result<Self> {
         crate::crypto::install();
         let root =
             TrustedRoot::from_json(trusted_root.trim_start_matches('\u{feff}')).map_err(SignerError::TrustedRoot)?;
@@ -174,14 +174,14 @@ impl Signer {
     }
 
     /// Accepts keyless signatures that are in no transparency log. A trusted timestamp must still prove their time.
-    pub fn waive_log(&mut self) {
+    pub(crate) fn waive_log(&mut self) {
         if let Self::Keyless { requires_log, .. } = self {
             *requires_log = false;
         }
     }
 
     /// Verifies that this signer made the signature, and that it is about `subject`.
-    pub fn verify(&self, signature: &Signature, subject: &Digest) -> Result<Claim> {
+    pub(crate) fn verify(&self, signature: &Signature, subject: &Digest) -> Result<Claim> {
         let content = parse_json(signature.content.as_bytes())?;
         let signed = Signed::parse(signature, &content, subject)?;
         let signer = match (self, signature.format) {

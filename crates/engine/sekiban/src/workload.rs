@@ -12,7 +12,7 @@ use serde_json::Value;
 const PULL_SECRET_BYTES_MAX: usize = 2 << 20;
 
 /// Returns the JSON pointer of a resource's pod spec, if it has one.
-pub fn pod_spec_pointer(group: &str, plural: &str) -> Option<&'static str> {
+pub(crate) fn pod_spec_pointer(group: &str, plural: &str) -> Option<&'static str> {
     match (group, plural) {
         ("", "pods") => Some("/spec"),
         ("", "replicationcontrollers")
@@ -24,7 +24,7 @@ pub fn pod_spec_pointer(group: &str, plural: &str) -> Option<&'static str> {
 }
 
 /// Returns the images of a pod spec, each with its JSON pointer.
-pub fn images(spec: &Value) -> Vec<(String, String)> {
+pub(crate) fn images(spec: &Value) -> Vec<(String, String)> {
     let mut images = Vec::new();
     for (list, field) in [
         ("initContainers", "/image"),
@@ -44,19 +44,19 @@ pub fn images(spec: &Value) -> Vec<(String, String)> {
 }
 
 /// Returns whether a pod is the mirror of a static pod.
-pub fn is_mirror(pod: &Value) -> bool {
+pub(crate) fn is_mirror(pod: &Value) -> bool {
     pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_string()
 }
 
 /// Returns the owner reference of an object's controller.
-pub fn controller(object: &Value) -> Option<&Value> {
+pub(crate) fn controller(object: &Value) -> Option<&Value> {
     items(&object["metadata"]["ownerReferences"])
         .iter()
         .find(|owner| owner["controller"] == true)
 }
 
 /// Returns the pull Secrets of a pod spec, or else those of its ServiceAccount.
-pub fn pull_secrets(server: &Loopback, namespace: &str, spec: &Value) -> Result<Vec<Value>, Status> {
+pub(crate) fn pull_secrets(server: &Loopback, namespace: &str, spec: &Value) -> Result<Vec<Value>, Status> {
     let account = optional_text(&spec["serviceAccountName"]).unwrap_or("default");
     let account = server
         .get(&storage_key::namespaced(

@@ -35,7 +35,7 @@ impl Deref for BackBuffer<'_> {
 }
 
 impl BackBuffer<'_> {
-    pub fn change(&mut self, change: Change) {
+    pub(crate) fn change(&mut self, change: Change) {
         self.state.change(change.clone());
         self.changes.push(change);
     }
@@ -43,7 +43,7 @@ impl BackBuffer<'_> {
 
 impl LeftRight {
     /// Returns the state after the last published write. Holding the guard blocks the writer, but no other reader.
-    pub fn read(&self) -> RwLockReadGuard<'_, State> {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
         // Retries only if the buffers were swapped concurrently.
         loop {
             let front = self.front.load(Ordering::SeqCst);
@@ -57,7 +57,7 @@ impl LeftRight {
     }
 
     /// Runs `work` and publishes all its changes atomically before returning.
-    pub fn write<T>(&self, work: impl FnOnce(&mut BackBuffer<'_>) -> T) -> T {
+    pub(crate) fn write<T>(&self, work: impl FnOnce(&mut BackBuffer<'_>) -> T) -> T {
         let _writer = self.writer.lock();
         let front = self.front.load(Ordering::SeqCst);
         let (done, changes) = {
@@ -76,7 +76,7 @@ impl LeftRight {
     }
 
     /// Replaces the state. Returns the old buffers, which are slow to drop.
-    pub fn replace(&self, state: State) -> [State; 2] {
+    pub(crate) fn replace(&self, state: State) -> [State; 2] {
         let _writer = self.writer.lock();
         let (front, copy) = (self.front.load(Ordering::SeqCst), state.clone());
         let one = std::mem::replace(&mut *self.buffers[1 - front].write(), state);

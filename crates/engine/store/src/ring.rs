@@ -19,7 +19,7 @@ const RECENT_EVENTS: usize = 8;
 
 /// Returns the length of the key prefix that selects a ring, or `None` for the general ring. Every key that starts with
 /// that prefix must yield the same prefix.
-pub type PrefixOf = fn(&[u8]) -> Option<usize>;
+pub(crate) type PrefixOf = fn(&[u8]) -> Option<usize>;
 
 /// Returns the length of a key's `/registry/<group-or-core>/<resource>/` prefix.
 pub fn registry_prefix(key: &[u8]) -> Option<usize> {
@@ -66,17 +66,17 @@ impl Ring {
         })
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.wake.subscribe()
     }
 
-    pub fn floor(&self) -> u64 {
+    pub(crate) fn floor(&self) -> u64 {
         self.inner.lock().floor
     }
 
     /// Returns the events of `range` in `(after, upto]`, and the revision up to which they are complete. Returns about
     /// `events_max` at most, but never splits a revision. Returns `None` if some of the events were evicted.
-    pub fn collect(
+    pub(crate) fn collect(
         &self,
         range: &KeyRange,
         after: u64,
@@ -146,7 +146,7 @@ pub(crate) struct Rings {
 }
 
 impl Rings {
-    pub fn new(prefix_of: PrefixOf, limits: RingLimits) -> Self {
+    pub(crate) fn new(prefix_of: PrefixOf, limits: RingLimits) -> Self {
         Self {
             prefix_of,
             limits,
@@ -179,7 +179,7 @@ impl Rings {
     }
 
     /// Returns the rings that a watcher of `range` reads.
-    pub fn select(&self, range: &KeyRange) -> Selection {
+    pub(crate) fn select(&self, range: &KeyRange) -> Selection {
         let prefix = self.prefix(&range.start);
         match prefix {
             Some(prefix) if range.within(&KeyRange::prefix(Bytes::copy_from_slice(prefix))) => {
@@ -191,7 +191,7 @@ impl Rings {
     }
 
     /// Adds the events of one revision. Watchers see them after [`Rings::wake`].
-    pub fn push(&self, events: &[Arc<Event>]) {
+    pub(crate) fn push(&self, events: &[Arc<Event>]) {
         for event in events {
             #[cfg(feature = "mutations")]
             if sim_mutation::is("drop-watch-event") && event.mod_revision % 23 == 0 {
@@ -229,7 +229,7 @@ impl Rings {
     }
 
     /// Wakes the watchers of the rings that changed.
-    pub fn wake(&self, revision: u64) {
+    pub(crate) fn wake(&self, revision: u64) {
         for ring in std::mem::take(&mut *self.dirty.lock()) {
             ring.inner.lock().dirty = false;
             ring.wake.send_replace(revision);
@@ -237,7 +237,7 @@ impl Rings {
     }
 
     /// Empties all rings and restarts them after `revision`. The next [`Rings::wake`] wakes all watchers.
-    pub fn reset(&self, revision: u64) {
+    pub(crate) fn reset(&self, revision: u64) {
         let rings = self.by_prefix.write();
         self.started.store(revision, Ordering::Release);
         *self.dirty.lock() = rings.values().chain([&self.general]).cloned().collect();
@@ -261,7 +261,7 @@ impl Rings {
     }
 
     /// Like [`Ring::collect`], across all rings.
-    pub fn collect_all(
+    pub(crate) fn collect_all(
         &self,
         range: &KeyRange,
         after: u64,
@@ -281,7 +281,7 @@ impl Rings {
     }
 
     /// Returns true if the selected rings have all events after `revision`.
-    pub fn cover(&self, selection: &Selection, revision: u64) -> bool {
+    pub(crate) fn cover(&self, selection: &Selection, revision: u64) -> bool {
         match selection {
             Selection::One(ring) => ring.floor() <= revision,
             Selection::All => {
@@ -295,7 +295,7 @@ impl Rings {
     }
 
     /// Returns the number of rings, and the number of events and bytes in them.
-    pub fn stats(&self) -> (usize, usize, usize) {
+    pub(crate) fn stats(&self) -> (usize, usize, usize) {
         let rings = self.by_prefix.read();
         let events = rings
             .values()

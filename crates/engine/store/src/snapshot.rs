@@ -33,7 +33,7 @@ pub(crate) struct StoreSnapshot {
 }
 
 impl StoreSnapshot {
-    pub fn of(state: &State, marker: SnapshotMarker) -> Self {
+    pub(crate) fn of(state: &State, marker: SnapshotMarker) -> Self {
         Self {
             revision: state.revision,
             compacted: state.compacted,
@@ -52,7 +52,7 @@ impl StoreSnapshot {
     }
 
     /// Returns the hash of the encoded snapshot without writing it.
-    pub fn hash(&self) -> SnapshotHash {
+    pub(crate) fn hash(&self) -> SnapshotHash {
         // Writing to a sink cannot fail.
         self.write_frames(&mut std::io::sink()).unwrap_or_default()
     }

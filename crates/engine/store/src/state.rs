@@ -20,7 +20,7 @@ pub(crate) struct StoredValue {
 }
 
 impl StoredValue {
-    pub fn key_value(&self, key: &Bytes, keys_only: bool) -> KeyValue {
+    pub(crate) fn key_value(&self, key: &Bytes, keys_only: bool) -> KeyValue {
         KeyValue {
             key: key.clone(),
             value: if keys_only { Bytes::new() } else { self.value.clone() },
@@ -31,7 +31,7 @@ impl StoredValue {
         }
     }
 
-    pub fn previous(&self) -> PreviousVersion {
+    pub(crate) fn previous(&self) -> PreviousVersion {
         PreviousVersion {
             value: self.value.clone(),
             create_revision: self.create,
@@ -80,7 +80,7 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    pub fn of(event: &Event) -> Self {
+    pub(crate) fn of(event: &Event) -> Self {
         let key = event.key.clone();
         match event.kind {
             EventKind::Put => {
@@ -125,11 +125,14 @@ impl Default for State {
 
 impl State {
     /// Returns the keys of `range`, in order.
-    pub fn range<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = (&'a Bytes, &'a StoredValue)> + use<'a> {
+    pub(crate) fn range<'a>(
+        &'a self,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = (&'a Bytes, &'a StoredValue)> + use<'a> {
         range_of(&self.kv, range).map(|(key, stored)| (key, &**stored))
     }
 
-    pub fn change(&mut self, change: Change) {
+    pub(crate) fn change(&mut self, change: Change) {
         match change {
             Change::Put(key, stored) => {
                 self.revision = stored.modified;

@@ -54,11 +54,11 @@ pub(crate) struct Document {
 
 impl Document {
     /// Returns the root node, or `None` for empty input.
-    pub fn root(&self) -> Option<NodeId> {
+    pub(crate) fn root(&self) -> Option<NodeId> {
         self.root
     }
 
-    pub fn node(&self, id: NodeId) -> &Node {
+    pub(crate) fn node(&self, id: NodeId) -> &Node {
         &self.nodes[id as usize]
     }
 }

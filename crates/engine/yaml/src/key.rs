@@ -21,7 +21,7 @@ pub(crate) enum Key {
 
 impl Key {
     /// Converts a value to a key. Lists and maps cannot be keys and are returned as the error.
-    pub fn from_yaml(value: YamlValue) -> Result<Self, YamlValue> {
+    pub(crate) fn from_yaml(value: YamlValue) -> Result<Self, YamlValue> {
         Ok(match value {
             YamlValue::Null => Self::Null,
             YamlValue::Bool(value) => Self::Bool(value),
@@ -34,7 +34,7 @@ impl Key {
     }
 
     /// Formats the key for an error message.
-    pub fn show(&self) -> String {
+    pub(crate) fn show(&self) -> String {
         let mut out = String::new();
         self.write(&mut out, false);
         out

@@ -16,7 +16,7 @@ use crate::secret::{self, Addon, Stored};
 
 /// Reconciles all add-ons, and returns the time after which pruning needs another reconcile. The error of an individual
 /// add-on is recorded in its Secret.
-pub async fn reconcile(
+pub(crate) async fn reconcile(
     client: &Client,
     secrets: &Api<Secret>,
     pruner: &mut Pruner,

@@ -15,10 +15,10 @@ use crate::secret;
 use crate::skip::SKIP;
 
 /// Subdirectory for the last version of each removed file.
-pub const REMOVED: &str = ".removed";
+pub(crate) const REMOVED: &str = ".removed";
 /// Subdirectory for earlier versions of files, as `NAME.UNIX_MS`.
 const REPLACED: &str = ".replaced";
-pub const CONFLICT: &str = ".conflict";
+pub(crate) const CONFLICT: &str = ".conflict";
 /// A file is written under this name first. It is hidden, so that it cannot be a temporary file of the user.
 const STAGED: &str = ".staged";
 
@@ -36,19 +36,19 @@ const REPLACED_BYTES_MAX: u64 = 256 << 20;
 const DESCRIPTORS_MAX: usize = 200_000;
 
 /// The inode, size and ctime of a file, after following symlinks.
-pub type Stamp = (u64, u64, i64, i64);
+pub(crate) type Stamp = (u64, u64, i64, i64);
 /// Paths with their stamps. A dangling symlink has none. `PATH/` stands for a subfolder whose files are unknown.
-pub type Listing = BTreeMap<String, Option<Stamp>>;
+pub(crate) type Listing = BTreeMap<String, Option<Stamp>>;
 
 fn stamp(found: &fs::Metadata) -> Stamp {
     (found.ino(), found.size(), found.ctime(), found.ctime_nsec())
 }
 
-pub struct Folder(pub PathBuf);
+pub(crate) struct Folder(pub PathBuf);
 
 impl Folder {
     /// Lists the manifests, conflict files and `.skip` files. A missing directory has none.
-    pub fn list(&self, with_subfolders: bool) -> std::io::Result<Listing> {
+    pub(crate) fn list(&self, with_subfolders: bool) -> std::io::Result<Listing> {
         let (mut listing, mut count) = (Listing::new(), 0);
         // Each folder's prefix, and whether a symlink leads to it. As on k3s, further ones are not followed from there.
         let mut folders = vec![(String::new(), false)];
@@ -97,7 +97,7 @@ impl Folder {
     }
 
     /// Fails if a symlink leads to the folder of a file. Its target, such as a Git checkout, is not ours to change.
-    pub fn require_unlinked(&self, name: &str) -> Result<()> {
+    pub(crate) fn require_unlinked(&self, name: &str) -> Result<()> {
         let mut folders = name.match_indices('/').map(|(at, _)| &name[..at]);
         match folders.find(|folder| self.0.join(folder).is_symlink()) {
             Some(link) => bail!("it changed on another member, and {link} is a symlink: make the same change there"),
@@ -105,14 +105,14 @@ impl Folder {
         }
     }
 
-    pub fn stamp(&self, name: &str) -> Option<Stamp> {
+    pub(crate) fn stamp(&self, name: &str) -> Option<Stamp> {
         fs::metadata(self.0.join(name)).ok().as_ref().map(stamp)
     }
 
     /// Opens the directory and returns a path that follows it across renames, or `None` if it no longer matches
     /// `listing`. Otherwise, moving the directory during a sync would write the state into a new directory, whose files
     /// would count as removed.
-    pub fn pin(&self, listing: &Listing, with_subfolders: bool) -> Result<Option<(fs::File, Self)>> {
+    pub(crate) fn pin(&self, listing: &Listing, with_subfolders: bool) -> Result<Option<(fs::File, Self)>> {
         let open = fs::create_dir_all(&self.0).and_then(|()| fs::File::open(&self.0));
         let open = open.with_context(|| format!("failed to open {}", self.0.display()))?;
         let folder = Self(format!("/proc/self/fd/{}", open.as_raw_fd()).into());
@@ -120,7 +120,7 @@ impl Folder {
     }
 
     /// Reads a regular file. It never opens a device, or waits for the writer of a FIFO.
-    pub fn read(&self, name: &str) -> Result<Vec<u8>> {
+    pub(crate) fn read(&self, name: &str) -> Result<Vec<u8>> {
         let path = self.0.join(name);
         let found = fs::metadata(&path)?;
         ensure!(found.is_file(), "not a regular file");
@@ -143,7 +143,7 @@ impl Folder {
     }
 
     /// Returns the names of the files that a process of this host has open for writing, as a shell does for `>`.
-    pub fn open_for_writing(&self, listing: &Listing) -> BTreeSet<String> {
+    pub(crate) fn open_for_writing(&self, listing: &Listing) -> BTreeSet<String> {
         let resolve = |name: &'_ String| Some((fs::canonicalize(self.0.join(name)).ok()?, name.clone()));
         let names: BTreeMap<PathBuf, String> = listing.keys().filter_map(resolve).collect();
         let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
@@ -160,7 +160,7 @@ impl Folder {
     }
 
     /// Writes one of the manager's own files.
-    pub fn write_state(&self, name: &str, content: &[u8]) -> Result<()> {
+    pub(crate) fn write_state(&self, name: &str, content: &[u8]) -> Result<()> {
         let path = self.0.join(name);
         // The temporary file of earlier releases.
         let _ = fs::remove_file(path.with_extension("tmp"));
@@ -170,7 +170,7 @@ impl Folder {
     }
 
     /// Writes a manifest. Its present version is moved to `keep_as`, or else among the earlier versions.
-    pub fn write(&self, name: &str, content: &[u8], keep_as: Option<&str>, now_ms: u64) -> Result<()> {
+    pub(crate) fn write(&self, name: &str, content: &[u8], keep_as: Option<&str>, now_ms: u64) -> Result<()> {
         self.write_state(STAGED, content)?;
         match keep_as {
             Some(other) => self.rename(name, other, now_ms),
@@ -180,13 +180,13 @@ impl Folder {
     }
 
     /// Adds a version that only the cluster still has to the earlier versions of a file.
-    pub fn keep(&self, name: &str, content: &[u8], now_ms: u64) -> Result<()> {
+    pub(crate) fn keep(&self, name: &str, content: &[u8], now_ms: u64) -> Result<()> {
         self.write_state(STAGED, content)?;
         self.archive(STAGED, name, now_ms)
     }
 
     /// Renames a file. A file that is in the way is moved among the earlier versions.
-    pub fn rename(&self, from: &str, to: &str, now_ms: u64) -> Result<()> {
+    pub(crate) fn rename(&self, from: &str, to: &str, now_ms: u64) -> Result<()> {
         let name = to.strip_prefix(REMOVED).map_or(to, |rest| rest.trim_start_matches('/'));
         let parent = match to.rsplit_once('/') {
             Some((subdirectory, _)) => self.create(subdirectory)?,

@@ -15,11 +15,11 @@ use crate::manifest::Object;
 use crate::plan::Entry;
 use crate::refusal;
 
-pub const FIELD_MANAGER: &str = "engenho-addons";
+pub(crate) const FIELD_MANAGER: &str = "engenho-addons";
 const PAGE_OBJECTS: u32 = 100;
 
 /// The resource of each kind that was looked up, and whether it is namespaced.
-pub type Discovered = HashMap<GroupVersionKind, Option<(ApiResource, bool)>>;
+pub(crate) type Discovered = HashMap<GroupVersionKind, Option<(ApiResource, bool)>>;
 
 fn collection(client: &Client, entry: &Entry) -> Api<Value> {
     client.dynamic(&DynamicObject::url_path(&entry.resource, entry.namespace.as_deref()))
@@ -46,7 +46,7 @@ async fn discover(client: &Client, kind: &GroupVersionKind) -> Option<(ApiResour
     Some((ApiResource::from_gvk_with_plural(kind, &found.name), found.namespaced))
 }
 
-pub async fn apply(client: &Client, discovered: &mut Discovered, object: &Object) -> Result<Entry> {
+pub(crate) async fn apply(client: &Client, discovered: &mut Discovered, object: &Object) -> Result<Entry> {
     if !discovered.contains_key(&object.kind) {
         discovered.insert(object.kind.clone(), discover(client, &object.kind).await);
     }
@@ -69,14 +69,14 @@ pub async fn apply(client: &Client, discovered: &mut Discovered, object: &Object
 }
 
 /// Returns the live object, unless it is gone or was replaced by another of the same name.
-pub async fn get(client: &Client, entry: &Entry) -> Result<Option<Value>> {
+pub(crate) async fn get(client: &Client, entry: &Entry) -> Result<Option<Value>> {
     let live = collection(client, entry).get_opt(&entry.name).await;
     let live = live.map_err(without_values)?;
     Ok(live.filter(|live| engenho_apiserver::object::uid(live) == entry.uid))
 }
 
 /// Returns whether a custom resource of this CRD has finalizers. More resources than one page holds count as having some.
-pub async fn has_finalized_resources(client: &Client, definition: &Value) -> Result<bool> {
+pub(crate) async fn has_finalized_resources(client: &Client, definition: &Value) -> Result<bool> {
     let spec = &definition["spec"];
     let Some(version) = items(&spec["versions"])
         .iter()
@@ -100,12 +100,12 @@ pub async fn has_finalized_resources(client: &Client, definition: &Value) -> Res
     }
 }
 
-pub fn has_finalizers(object: &Value) -> bool {
+pub(crate) fn has_finalizers(object: &Value) -> bool {
     !items(&object["metadata"]["finalizers"]).is_empty()
 }
 
 /// Deletes an object. Returns false if it is protected (like kube-system), already deleted, or was replaced.
-pub async fn delete(client: &Client, entry: &Entry) -> Result<bool> {
+pub(crate) async fn delete(client: &Client, entry: &Entry) -> Result<bool> {
     let options = DeleteOptions {
         propagation_policy: Some("Background".to_owned()),
         preconditions: Some(Preconditions {
@@ -122,7 +122,7 @@ pub async fn delete(client: &Client, entry: &Entry) -> Result<bool> {
 }
 
 /// Returns the UIDs of the owners of all PersistentVolumeClaims.
-pub async fn claim_owners(client: &Client) -> Result<BTreeSet<String>> {
+pub(crate) async fn claim_owners(client: &Client) -> Result<BTreeSet<String>> {
     let claims: Api<PersistentVolumeClaim> = client.all();
     let mut owners = BTreeSet::new();
     let mut next = Some(String::new());

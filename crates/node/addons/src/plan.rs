@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// An object with this annotation set to `false` is never pruned.
-pub const PRUNE: &str = "engenho.io/prune";
+pub(crate) const PRUNE: &str = "engenho.io/prune";
 
 /// Wait of an object that its manifest can create again. It covers an edit that takes several writes.
-pub const SHORT_WAIT_S: u64 = 15;
+pub(crate) const SHORT_WAIT_S: u64 = 15;
 /// The deadline of an object that is never pruned: the end of the year 9999.
 const NEVER_S: u64 = 253_402_300_799;
 
@@ -37,7 +37,7 @@ const STATELESS_GROUPS: [&str; 15] = [
 
 /// An applied object in the inventory of an add-on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub resource: ApiResource,
     pub namespace: Option<String>,
     pub name: String,
@@ -67,7 +67,7 @@ impl std::fmt::Display for Entry {
 
 /// The objects that the files have.
 #[derive(Default)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     uids: BTreeSet<String>,
     /// An object that was deleted and applied again has another UID in the inventories of other files.
     ids: BTreeSet<[String; 4]>,
@@ -80,7 +80,7 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    pub fn add(&mut self, file: &str, entry: &Entry) {
+    pub(crate) fn add(&mut self, file: &str, entry: &Entry) {
         self.uids.insert(entry.uid.clone());
         self.ids.insert(entry.id());
         let definition = (
@@ -98,12 +98,12 @@ impl Wanted {
         }
     }
 
-    pub fn has(&self, entry: &Entry) -> bool {
+    pub(crate) fn has(&self, entry: &Entry) -> bool {
         self.uids.contains(&entry.uid) || self.ids.contains(&entry.id())
     }
 
     /// Returns the reason that an object must stay although no file is known to have it.
-    pub fn obstacle(&self, entry: &Entry) -> Option<String> {
+    pub(crate) fn obstacle(&self, entry: &Entry) -> Option<String> {
         let (kind, name) = (&entry.resource.kind, &entry.name);
         let container = ["Namespace", "CustomResourceDefinition"]
             .into_iter()
@@ -121,7 +121,7 @@ impl Wanted {
 
 /// Returns whether the deletion of a live object can destroy something that its manifest does not bring back.
 /// `claim_owners` has the UIDs of the owners of all PersistentVolumeClaims.
-pub fn holds_data(resource: &ApiResource, live: &Value, claim_owners: &BTreeSet<String>, manager: &str) -> bool {
+pub(crate) fn holds_data(resource: &ApiResource, live: &Value, claim_owners: &BTreeSet<String>, manager: &str) -> bool {
     let is_filled_by_others = || {
         items(&live["metadata"]["managedFields"]).iter().any(|fields| {
             fields["manager"] != manager
@@ -142,7 +142,7 @@ pub fn holds_data(resource: &ApiResource, live: &Value, claim_owners: &BTreeSet<
 
 /// An object that is no longer in any file, and waits to be pruned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pending {
+pub(crate) struct Pending {
     pub entry: Entry,
     /// The file that had it.
     pub file: String,
@@ -154,7 +154,7 @@ pub struct Pending {
 }
 
 impl Pending {
-    pub fn new(file: &str, entry: Entry) -> Self {
+    pub(crate) fn new(file: &str, entry: Entry) -> Self {
         Self {
             entry,
             file: file.to_owned(),
@@ -166,7 +166,7 @@ impl Pending {
 
     /// Updates the deadline, and returns whether the object is to be deleted now. `watched_s` is the time for which this
     /// leader has seen it wait without an obstacle, on a monotonic clock.
-    pub fn advance(&mut self, holds_data: bool, now_s: u64, watched_s: u64) -> bool {
+    pub(crate) fn advance(&mut self, holds_data: bool, now_s: u64, watched_s: u64) -> bool {
         self.holds_data |= holds_data;
         // The removed file is kept, and is a copy of any object without data.
         let copies = if self.holds_data {
@@ -191,7 +191,7 @@ impl Pending {
     }
 
     /// Returns the text for `engenho status` and the Event, unless the object holds no data and is about to go.
-    pub fn announcement(&self) -> Option<String> {
+    pub(crate) fn announcement(&self) -> Option<String> {
         let Self { entry, file, .. } = self;
         if let Some(obstacle) = &self.obstacle {
             return Some(format!(

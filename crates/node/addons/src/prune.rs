@@ -24,21 +24,21 @@ const EVENTS_MAX: usize = 50;
 
 /// The time on the wall clock, and on a monotonic clock.
 #[derive(Clone, Copy)]
-pub struct Now {
+pub(crate) struct Now {
     pub unix_s: u64,
     pub uptime_s: u64,
 }
 
 /// The state of one leader term.
 #[derive(Default)]
-pub struct Pruner {
+pub(crate) struct Pruner {
     /// The uptime since which each object has waited without an obstacle, by UID.
     watched_since_s: BTreeMap<String, u64>,
 }
 
 impl Pruner {
     /// Cancels, announces and carries out deletions. Returns the time until the next sweep, if an object still waits.
-    pub async fn sweep(
+    pub(crate) async fn sweep(
         &mut self,
         client: &Client,
         secrets: &Api<Secret>,

@@ -16,7 +16,7 @@ use crate::manifest::FILE_BYTES_MAX;
 use crate::plan::{Entry, Pending};
 
 /// Label and finalizer of add-on Secrets.
-pub const LABEL: &str = "engenho.io/addon";
+pub(crate) const LABEL: &str = "engenho.io/addon";
 /// Maximum compressed size of a manifest. It leaves room for the inventory within a Secret's 1 MiB.
 const COMPRESSED_BYTES_MAX: usize = 800 << 10;
 /// Maximum stored size of all add-ons. Every replica lists them at each change.
@@ -30,14 +30,14 @@ const HASH: &str = "engenho.io/hash";
 const APPLIED: &str = "engenho.io/applied-hash";
 const ERROR: &str = "engenho.io/error";
 
-pub struct Addon(Secret);
+pub(crate) struct Addon(Secret);
 
-pub fn hash(content: &[u8]) -> String {
+pub(crate) fn hash(content: &[u8]) -> String {
     blake3::hash(content).to_hex().to_string()
 }
 
 /// Returns whether a file with this path in the folder is an add-on.
-pub fn is_manifest(name: &str) -> bool {
+pub(crate) fn is_manifest(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let has_extension = [".yaml", ".yml", ".json"]
         .iter()
@@ -47,13 +47,13 @@ pub fn is_manifest(name: &str) -> bool {
 }
 
 /// Everything that the cluster stores about add-ons.
-pub struct Stored {
+pub(crate) struct Stored {
     /// By file name.
     pub addons: BTreeMap<String, Addon>,
     pub queue: PruneQueue,
 }
 
-pub async fn list(secrets: &Api<Secret>) -> Result<Stored> {
+pub(crate) async fn list(secrets: &Api<Secret>) -> Result<Stored> {
     let (mut addons, mut queue) = (BTreeMap::new(), PruneQueue::default());
     for addon in secrets.list(&Selector::labels(LABEL)).await?.into_iter().map(Addon) {
         if addon.0.name_any() == PRUNE_QUEUE {
@@ -75,7 +75,7 @@ pub async fn list(secrets: &Api<Secret>) -> Result<Stored> {
 
 /// The objects that wait to be pruned, as they are stored.
 #[derive(Default)]
-pub struct PruneQueue {
+pub(crate) struct PruneQueue {
     pub pending: Vec<Pending>,
     /// The stored Secret's metadata, which an update must keep.
     metadata: ObjectMeta,
@@ -83,7 +83,7 @@ pub struct PruneQueue {
 
 impl PruneQueue {
     /// Replaces the list, unless someone else has changed it since it was read.
-    pub async fn save(&mut self, secrets: &Api<Secret>, pending: Vec<Pending>) -> Result<()> {
+    pub(crate) async fn save(&mut self, secrets: &Api<Secret>, pending: Vec<Pending>) -> Result<()> {
         if pending == self.pending {
             return Ok(());
         }
@@ -115,13 +115,13 @@ impl PruneQueue {
 }
 
 /// A file that is ready to be stored.
-pub struct Upload {
+pub(crate) struct Upload {
     pub hash: String,
     compressed: ByteString,
 }
 
 impl Upload {
-    pub fn new(content: &[u8]) -> Result<Self> {
+    pub(crate) fn new(content: &[u8]) -> Result<Self> {
         let compressed = compress(content)?;
         ensure!(
             compressed.0.len() <= COMPRESSED_BYTES_MAX,
@@ -134,7 +134,7 @@ impl Upload {
     }
 
     /// Adds the file to the stored size of all add-ons, unless that would exceed the limit.
-    pub fn reserve(&self, stored_bytes: &mut usize, current: Option<&Addon>) -> Result<()> {
+    pub(crate) fn reserve(&self, stored_bytes: &mut usize, current: Option<&Addon>) -> Result<()> {
         let growth = self
             .compressed
             .0
@@ -149,7 +149,7 @@ impl Upload {
     }
 
     /// Stores the file, unless its add-on has changed since `current` was read.
-    pub async fn store(&self, secrets: &Api<Secret>, name: &str, current: Option<&Addon>) -> Result<()> {
+    pub(crate) async fn store(&self, secrets: &Api<Secret>, name: &str, current: Option<&Addon>) -> Result<()> {
         let mut change =
             json!({"metadata": {"annotations": {FILE: name, HASH: self.hash}}, "data": {"content": self.compressed}});
         if let Some(current) = current {
@@ -190,30 +190,30 @@ impl Addon {
         Ok(content)
     }
 
-    pub fn stored_bytes(&self) -> usize {
+    pub(crate) fn stored_bytes(&self) -> usize {
         self.0.data.iter().flatten().map(|(_, value)| value.0.len()).sum()
     }
 
-    pub fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.0.metadata.deletion_timestamp.is_some()
     }
 
     /// Returns the hash of the file, unless it was removed.
-    pub fn hash(&self) -> Option<&str> {
+    pub(crate) fn hash(&self) -> Option<&str> {
         self.annotation(HASH).filter(|_| !self.is_removed())
     }
 
-    pub fn is_applied(&self) -> bool {
+    pub(crate) fn is_applied(&self) -> bool {
         !self.is_removed() && self.annotation(APPLIED) == self.hash()
     }
 
     /// Returns the error of the leader's last apply or prune.
-    pub fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         self.annotation(ERROR)
     }
 
     /// Returns the manifest, after verifying its hash.
-    pub fn content(&self) -> Result<Vec<u8>> {
+    pub(crate) fn content(&self) -> Result<Vec<u8>> {
         let content = self.data("content")?;
         ensure!(
             self.annotation(HASH) == Some(&hash(&content)),
@@ -223,7 +223,7 @@ impl Addon {
         Ok(content)
     }
 
-    pub fn inventory(&self) -> Result<Vec<Entry>> {
+    pub(crate) fn inventory(&self) -> Result<Vec<Entry>> {
         let raw = self.data("inventory")?;
         Ok(if raw.is_empty() {
             Vec::new()
@@ -234,7 +234,7 @@ impl Addon {
 
     /// Records the outcome of applying the version that was read. The inventory remains valid even if the file has
     /// changed since.
-    pub async fn record(&self, secrets: &Api<Secret>, inventory: &[Entry], error: Option<String>) -> Result<()> {
+    pub(crate) async fn record(&self, secrets: &Api<Secret>, inventory: &[Entry], error: Option<String>) -> Result<()> {
         if error.is_some() && error.as_deref() == self.error() && self.inventory().is_ok_and(|old| old == inventory) {
             return Ok(());
         }
@@ -249,7 +249,7 @@ impl Addon {
     }
 
     /// Marks the add-on as removed. The leader then queues its objects for pruning.
-    pub async fn remove(&self, secrets: &Api<Secret>) -> Result<()> {
+    pub(crate) async fn remove(&self, secrets: &Api<Secret>) -> Result<()> {
         secrets.delete(&self.0.name_any(), &DeleteOptions::default()).await?;
         Ok(())
     }

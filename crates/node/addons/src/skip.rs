@@ -2,10 +2,10 @@
 
 use crate::folder::Listing;
 
-pub const SKIP: &str = ".skip";
+pub(crate) const SKIP: &str = ".skip";
 
 /// The content of the `.skip` file that a subfolder gets below format level 6.
-pub const SUBFOLDER_NOTE: &str = "# engenho wrote this file, because it used to ignore subfolders.\n\
+pub(crate) const SUBFOLDER_NOTE: &str = "# engenho wrote this file, because it used to ignore subfolders.\n\
     # To apply the subfolder, raise the cluster's format level to 6 or higher, and remove this file.\n";
 
 const CHART_URL: &str = "%{KUBERNETES_API}%/static/charts/";
@@ -46,20 +46,20 @@ fn file_name(path: &str) -> &str {
 
 /// Returns whether a file is left alone, whether or not it exists. As on k3s, `NAME.skip` applies to that name in
 /// every folder. Beside a subfolder, it applies to all files in it.
-pub fn is_skipped(listing: &Listing, path: &str) -> bool {
+pub(crate) fn is_skipped(listing: &Listing, path: &str) -> bool {
     let mut markers = listing.keys().filter_map(|marker| marker.strip_suffix(SKIP));
     let is_below = |folder: &str| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
     markers.any(|marker| file_name(marker) == file_name(path) || is_below(marker))
 }
 
 /// Returns the subfolder of a file, if its files could not be listed.
-pub fn unlisted_folder<'a>(listing: &Listing, path: &'a str) -> Option<&'a str> {
+pub(crate) fn unlisted_folder<'a>(listing: &Listing, path: &'a str) -> Option<&'a str> {
     let mut folders = path.match_indices('/').map(|(at, _)| &path[..=at]);
     folders.find(|folder| listing.contains_key(*folder))
 }
 
 /// Returns whether a file is one of k3s's own components. `content` is called only if its name fits.
-pub fn is_packaged(path: &str, content: impl FnOnce() -> Option<Vec<u8>>) -> bool {
+pub(crate) fn is_packaged(path: &str, content: impl FnOnce() -> Option<Vec<u8>>) -> bool {
     let fits = |end: &str| {
         let start = path.strip_suffix(end);
         start.is_some_and(|start| start.is_empty() || start.ends_with('/'))

@@ -20,7 +20,7 @@ const MISSING_S: u64 = 3;
 /// Maximum number of warnings of each type.
 const WARNINGS_MAX: usize = 20;
 
-pub const EMPTY: &str =
+pub(crate) const EMPTY: &str =
     "the file is empty or has no objects, so its last version stays in force; to prune its objects, remove the file";
 
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
@@ -50,7 +50,7 @@ fn step(local: Option<&str>, remote: Option<&str>, base: Option<&str>) -> Step {
 }
 
 /// The inputs of one synchronisation.
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub secrets: &'a Api<Secret>,
     pub listing: &'a Listing,
     /// Only a replica downloads files that it never had.
@@ -64,7 +64,7 @@ pub struct Context<'a> {
 
 /// The result of one synchronisation.
 #[derive(Default)]
-pub struct Report {
+pub(crate) struct Report {
     pub warnings: Vec<String>,
     /// True if another synchronisation is needed even if nothing changes.
     pub needs_retry: bool,
@@ -72,7 +72,7 @@ pub struct Report {
 
 /// The memory between synchronisations.
 #[derive(Default)]
-pub struct Syncer {
+pub(crate) struct Syncer {
     /// The hash of each local file, and the reason that it is invalid. A file is read again only when it changes.
     known: BTreeMap<String, (Stamp, String, Option<String>)>,
     /// The uptime at which each file was first missed.
@@ -100,7 +100,7 @@ struct Pass<'a> {
 
 impl Syncer {
     /// Synchronises both sides. Returns `None` if the directory has changed since it was listed, or the epoch changes.
-    pub async fn sync(&mut self, folder: &Folder, cx: &Context<'_>) -> Result<Option<Report>> {
+    pub(crate) async fn sync(&mut self, folder: &Folder, cx: &Context<'_>) -> Result<Option<Report>> {
         let Some((_open, folder)) = folder.pin(cx.listing, cx.with_subfolders)? else {
             return Ok(None);
         };
@@ -328,7 +328,7 @@ async fn prepare(content: Vec<u8>) -> Result<(Upload, BTreeSet<(String, String)>
 }
 
 /// Returns the warnings about objects that wait to be pruned.
-pub fn announcements(mut pending: Vec<Pending>) -> Vec<String> {
+pub(crate) fn announcements(mut pending: Vec<Pending>) -> Vec<String> {
     // A Namespace or CRD takes other objects with it, so it must not be among those that are only counted.
     pending.sort_by_key(|pending| {
         (

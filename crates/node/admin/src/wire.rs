@@ -8,77 +8,77 @@ use super::api::RoleRequest;
 /// Maximum size of a request body.
 pub const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a response that the client reads: the size of a whole chain.
-pub const RESPONSE_BYTES_MAX: usize = BUNDLE_BYTES_MAX;
+pub(crate) const RESPONSE_BYTES_MAX: usize = BUNDLE_BYTES_MAX;
 
 /// `GET`: [`super::api::StatusReply`].
-pub const STATUS: &str = "/v1/status";
+pub(crate) const STATUS: &str = "/v1/status";
 /// `POST` [`ExplainBody`]: a list of nodes with verdicts.
-pub const EXPLAIN: &str = "/v1/explain";
+pub(crate) const EXPLAIN: &str = "/v1/explain";
 /// `POST` [`super::api::TicketRequest`]: [`super::api::TicketReply`].
-pub const TICKETS: &str = "/v1/tickets";
+pub(crate) const TICKETS: &str = "/v1/tickets";
 /// `POST` [`InvitationBody`]: [`super::api::TicketReply`].
-pub const INVITATIONS: &str = "/v1/invitations";
+pub(crate) const INVITATIONS: &str = "/v1/invitations";
 /// `POST` [`revoada_core::join_secret::Registration`].
-pub const JOIN_SECRETS: &str = "/v1/join-secrets";
+pub(crate) const JOIN_SECRETS: &str = "/v1/join-secrets";
 /// `GET`: [`super::access::AccessLists`]. `POST` [`super::access::AccessRequest`]: [`super::access::AccessReply`].
-pub const ACCESS: &str = "/v1/access";
+pub(crate) const ACCESS: &str = "/v1/access";
 /// `GET`: [`super::keys::KeysStatus`]. `POST` [`super::keys::KeysRequest`]: [`super::access::AccessReply`].
-pub const KEYS: &str = "/v1/keys";
+pub(crate) const KEYS: &str = "/v1/keys";
 /// `GET`: the derived passphrase of automatic snapshots.
-pub const PASSPHRASE: &str = "/v1/keys/passphrase";
+pub(crate) const PASSPHRASE: &str = "/v1/keys/passphrase";
 /// `GET`: that passphrase, followed by the earlier ones.
-pub const PASSPHRASES: &str = "/v1/keys/passphrases";
+pub(crate) const PASSPHRASES: &str = "/v1/keys/passphrases";
 /// `GET` and `PUT`: a formation.
-pub const FORMATION: &str = "/v1/formation";
+pub(crate) const FORMATION: &str = "/v1/formation";
 /// `POST` [`RoleBody`].
-pub const ROLE: &str = "/v1/role";
+pub(crate) const ROLE: &str = "/v1/role";
 /// `GET`: a list of [`super::api::ImageRow`]. `POST` [`super::api::ImageRequest`]: one [`super::api::ImageUpdate`] per
 /// line.
-pub const IMAGES: &str = "/v1/images";
+pub(crate) const IMAGES: &str = "/v1/images";
 /// `POST` the name of an image: [`super::api::ImagePeers`].
-pub const IMAGE_PEERS: &str = "/v1/images/peers";
+pub(crate) const IMAGE_PEERS: &str = "/v1/images/peers";
 /// `POST` the name of an image that is about to be removed. Releases up to 0.3.0 lack this route.
-pub const IMAGE_REMOVAL: &str = "/v1/images/removal";
+pub(crate) const IMAGE_REMOVAL: &str = "/v1/images/removal";
 /// `GET`: [`super::api::Diagnostics`].
-pub const DIAGNOSTICS: &str = "/v1/diagnostics";
+pub(crate) const DIAGNOSTICS: &str = "/v1/diagnostics";
 /// `GET`: a list of [`super::api::BinaryRow`].
-pub const BINARIES: &str = "/v1/binaries";
+pub(crate) const BINARIES: &str = "/v1/binaries";
 /// `GET`: a list of [`super::replicas::VolumeRow`]. `POST` [`super::replicas::VolumeRequest`]: the changed ones.
-pub const VOLUMES: &str = "/v1/volumes";
+pub(crate) const VOLUMES: &str = "/v1/volumes";
 /// `POST`, optionally with a [`LeaveBody`].
-pub const LEAVE: &str = "/v1/leave";
+pub(crate) const LEAVE: &str = "/v1/leave";
 /// `POST` [`crate::access::ExpelRequest`].
-pub const EXPEL: &str = "/v1/expel";
+pub(crate) const EXPEL: &str = "/v1/expel";
 /// `GET`: the chain bundle as it is exported.
-pub const CHAIN: &str = "/v1/chain";
+pub(crate) const CHAIN: &str = "/v1/chain";
 /// `GET`: the attachments of an exported chain, without receipts.
-pub const ATTACHMENTS: &str = "/v1/chain/attachments";
+pub(crate) const ATTACHMENTS: &str = "/v1/chain/attachments";
 /// `POST` a selector of receipts: the attachments with those receipts. It may append a block.
-pub const RECEIPTS: &str = "/v1/receipts";
+pub(crate) const RECEIPTS: &str = "/v1/receipts";
 /// `GET`: the report of a compliance scan.
-pub const COMPLIANCE: &str = "/v1/compliance";
+pub(crate) const COMPLIANCE: &str = "/v1/compliance";
 /// `POST` [`super::api::KubeconfigRequest`]: [`KubeconfigBody`].
-pub const KUBECONFIG: &str = "/v1/kubeconfig";
+pub(crate) const KUBECONFIG: &str = "/v1/kubeconfig";
 /// `POST` [`RecoverBody`]: [`super::api::RecoverReply`]. A dry run.
-pub const RECOVERY_PLAN: &str = "/v1/recovery/plan";
+pub(crate) const RECOVERY_PLAN: &str = "/v1/recovery/plan";
 /// `POST` [`RecoverBody`]: [`super::api::RecoverReply`].
-pub const RECOVERY: &str = "/v1/recovery";
+pub(crate) const RECOVERY: &str = "/v1/recovery";
 /// `POST` [`super::api::SnapshotRequest`]: the snapshot's manifest.
-pub const SNAPSHOTS: &str = "/v1/snapshots";
+pub(crate) const SNAPSHOTS: &str = "/v1/snapshots";
 /// `POST` [`super::api::UpgradeRequest`].
-pub const UPGRADE: &str = "/v1/upgrade";
+pub(crate) const UPGRADE: &str = "/v1/upgrade";
 /// `POST` [`super::kubernetes::KubernetesRequest`]: [`super::kubernetes::KubernetesUpgrade`].
-pub const UPGRADE_KUBERNETES: &str = "/v1/upgrade/kubernetes";
+pub(crate) const UPGRADE_KUBERNETES: &str = "/v1/upgrade/kubernetes";
 /// `POST` [`super::release::ReleaseRequest`].
-pub const RELEASE: &str = "/v1/upgrade/release";
+pub(crate) const RELEASE: &str = "/v1/upgrade/release";
 
 /// Timeout of a request that writes a large file.
-pub const FILE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(3600);
+pub(crate) const FILE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(3600);
 
 /// Request to explain the scheduling of a Pod.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ExplainBody {
+pub(crate) struct ExplainBody {
     /// `namespace/name`
     pub pod: String,
 }
@@ -86,7 +86,7 @@ pub struct ExplainBody {
 /// Request for a ticket whose issuer dials the new machine.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct InvitationBody {
+pub(crate) struct InvitationBody {
     /// The ticket to issue.
     pub ticket: super::api::TicketRequest,
     /// `HOST` or `HOST:PORT` of the new machine.
@@ -96,7 +96,7 @@ pub struct InvitationBody {
 /// Request to change a member's role.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RoleBody {
+pub(crate) struct RoleBody {
     /// The member's name, ID or ID prefix.
     pub member: String,
     /// The requested change.
@@ -108,7 +108,7 @@ pub struct RoleBody {
 
 /// Request to leave the cluster.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct LeaveBody {
+pub(crate) struct LeaveBody {
     /// Skips the check for last copies of volumes.
     pub force: bool,
 }
@@ -116,14 +116,14 @@ pub struct LeaveBody {
 /// Request to plan or run a recovery.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RecoverBody {
+pub(crate) struct RecoverBody {
     /// Recover even if this loses writes that only other members have.
     pub force: bool,
 }
 
 /// Response with a kubeconfig.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct KubeconfigBody {
+pub(crate) struct KubeconfigBody {
     /// The kubeconfig as YAML.
     pub kubeconfig: String,
 }

@@ -20,7 +20,7 @@ const PLUGIN_VERSIONS: [&str; 3] = [
 
 /// The parsed admission configuration.
 #[derive(Debug, Default)]
-pub struct Admission {
+pub(crate) struct Admission {
     /// Settings of the PodSecurity plugin.
     pub pod_security: Config,
     /// The file that the plugin's `path` refers to, if its settings are not inline.
@@ -70,7 +70,7 @@ struct Exempt {
 
 /// Reads an AdmissionConfiguration or a bare PodSecurityConfiguration. Without a file, or with an empty one, nothing is
 /// restricted.
-pub fn read(path: Option<&Path>) -> Result<Admission> {
+pub(crate) fn read(path: Option<&Path>) -> Result<Admission> {
     let Some(path) = path else {
         return Ok(Admission::default());
     };
@@ -78,7 +78,7 @@ pub fn read(path: Option<&Path>) -> Result<Admission> {
 }
 
 /// Like [`read`], but without a file, the profile decides.
-pub fn read_for_profile(path: Option<&Path>, is_hardened: bool) -> Result<Admission> {
+pub(crate) fn read_for_profile(path: Option<&Path>, is_hardened: bool) -> Result<Admission> {
     match path {
         None if is_hardened => Ok(Admission {
             pod_security: super::hardened::pod_security(),

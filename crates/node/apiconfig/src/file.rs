@@ -8,18 +8,18 @@ use anyhow::{Context, Result, anyhow};
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Reads a file of at most 1 MiB.
-pub fn read_file(path: &Path) -> Result<Vec<u8>> {
+pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>> {
     foundation::input::read(path, FILE_BYTES_MAX).with_context(|| format!("failed to read {}", path.display()))
 }
 
 /// Reads a UTF-8 file of at most 1 MiB, and strips its byte order mark.
-pub fn read_text(path: &Path) -> Result<String> {
+pub(crate) fn read_text(path: &Path) -> Result<String> {
     let text = String::from_utf8(read_file(path)?).map_err(|_| anyhow!("{} is not UTF-8 text", path.display()))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Returns true if a YAML text has only comments, blank lines and document separators.
-pub fn is_blank(text: &str) -> bool {
+pub(crate) fn is_blank(text: &str) -> bool {
     let mut lines = text.lines().map(str::trim);
     lines.all(|line| line.is_empty() || line == "---" || line.starts_with('#'))
 }

@@ -82,7 +82,7 @@ pub(super) struct EpochId {
 }
 
 impl EpochId {
-    pub fn of(view: &MembershipView) -> Self {
+    pub(crate) fn of(view: &MembershipView) -> Self {
         Self {
             cluster: view.chain().cluster(),
             number: view.version().epoch,
@@ -99,7 +99,7 @@ pub(super) struct Series {
 }
 
 impl Series {
-    pub fn prefix(&self) -> String {
+    pub(crate) fn prefix(&self) -> String {
         format!("{AUTOMATIC}{}.", self.member)
     }
 
@@ -113,16 +113,16 @@ impl Series {
         format!(".{}-{number}{block}.{EXTENSION}", cluster.short())
     }
 
-    pub fn name(&self, unix_ms: u64) -> String {
+    pub(crate) fn name(&self, unix_ms: u64) -> String {
         self.prefix() + &file_time(unix_ms) + &self.suffix()
     }
 
-    pub fn contains(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.matches(name, &self.suffix())
     }
 
     /// Returns whether the epoch began with a restore or a recovery.
-    pub fn is_restored(&self) -> bool {
+    pub(crate) fn is_restored(&self) -> bool {
         self.epoch.recovery.is_some()
     }
 
@@ -137,7 +137,7 @@ impl Series {
 
     /// Returns a name outside every series, so that no release's retention deletes the file. [`expired`] spares only
     /// what this member can still decrypt, and in S3 only what it still has locally.
-    pub fn name_before_upgrade(&self, unix_ms: u64) -> String {
+    pub(crate) fn name_before_upgrade(&self, unix_ms: u64) -> String {
         format!(
             "{BEFORE_UPGRADE}{}.{}{}",
             self.member,
@@ -146,13 +146,13 @@ impl Series {
         )
     }
 
-    pub fn is_before_upgrade(&self, name: &str) -> bool {
+    pub(crate) fn is_before_upgrade(&self, name: &str) -> bool {
         name.strip_prefix(BEFORE_UPGRADE)
             .is_some_and(|rest| self.contains(&format!("auto.{rest}")))
     }
 
     /// Returns true for `auto.MEMBER.TIME.snapshot`. Only its content tells whose snapshot it is.
-    pub fn is_unlabelled(&self, name: &str) -> bool {
+    pub(crate) fn is_unlabelled(&self, name: &str) -> bool {
         self.matches(name, &format!(".{EXTENSION}"))
     }
 

@@ -21,7 +21,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The members are listed at every fifth check.
 const CHECKS_PER_LISTING: u64 = 5;
 
-pub struct Upstream {
+pub(crate) struct Upstream {
     context: KubeContext,
     current: watch::Sender<Client>,
 }
@@ -57,7 +57,7 @@ async fn members(client: &Client) -> Result<Vec<Uri>> {
 }
 
 impl Upstream {
-    pub async fn connect(context: KubeContext) -> Result<Self> {
+    pub(crate) async fn connect(context: KubeContext) -> Result<Self> {
         let config = context.load().await?;
         let (server, client) = (config.cluster_url.clone(), Client::try_from(config)?);
         let status = readiness(&client)
@@ -75,7 +75,7 @@ impl Upstream {
     }
 
     /// Checks the current member, and replaces it when it fails. Never returns.
-    pub async fn follow(&self) {
+    pub(crate) async fn follow(&self) {
         let mut known = Vec::new();
         for check in 0_u64.. {
             let client = self.current.borrow().clone();
@@ -113,7 +113,7 @@ impl Upstream {
     }
 
     /// Forwards a request. The response ends when the member is replaced, so that the page asks again.
-    pub async fn forward(&self, request: Request<Incoming>) -> Result<Response<Body>> {
+    pub(crate) async fn forward(&self, request: Request<Incoming>) -> Result<Response<Body>> {
         let mut current = self.current.subscribe();
         let (client, (head, body)) = (current.borrow().clone(), request.into_parts());
         let body = Limited::new(body, REQUEST_BYTES_MAX)

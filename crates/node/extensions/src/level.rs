@@ -11,7 +11,7 @@ use revoada::Member;
 use revoada_core::format;
 use serde_json::Value;
 
-pub struct RequiredLevel(pub Member);
+pub(crate) struct RequiredLevel(pub Member);
 
 #[async_trait]
 impl Admitter for RequiredLevel {

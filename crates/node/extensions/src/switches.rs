@@ -12,7 +12,7 @@ use revoada_core::Class;
 use revoada_core::format::CUSTODY;
 use serde_json::Value;
 
-pub struct CurrentLeaders(pub Member);
+pub(crate) struct CurrentLeaders(pub Member);
 
 impl CurrentLeaders {
     /// Returns the name and the release of a control member that is alive, and does not know VolumeSwitches.

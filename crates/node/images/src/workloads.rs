@@ -41,7 +41,7 @@ pub(crate) struct ClusterWorkloads {
 }
 
 impl ClusterWorkloads {
-    pub fn new(member: Member) -> Self {
+    pub(crate) fn new(member: Member) -> Self {
         Self {
             member,
             router: OnceLock::new(),
@@ -49,7 +49,7 @@ impl ClusterWorkloads {
     }
 
     /// Returns those of the fully qualified `candidates` that a workload names now, or all if the list fails.
-    pub async fn needed_among(&self, candidates: BTreeSet<String>) -> BTreeSet<String> {
+    pub(crate) async fn needed_among(&self, candidates: BTreeSet<String>) -> BTreeSet<String> {
         let qualify = |text: &str| text.parse::<Reference>().ok().map(|reference| reference.to_string());
         let is_candidate = |text: &str| qualify(text).is_some_and(|reference| candidates.contains(&reference));
         let listed = self.list_in_time(&is_candidate).await;

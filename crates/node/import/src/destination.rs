@@ -147,7 +147,7 @@ async fn has_finished(client: Client) -> anyhow::Result<bool> {
 }
 
 /// Gives an error of the target its exit code.
-pub fn failure(error: Error) -> anyhow::Error {
+pub(crate) fn failure(error: Error) -> anyhow::Error {
     let (kind, message) = match error {
         Error::Refused(message) => (FailureKind::Refused, message),
         Error::NoQuorum(message) => (FailureKind::NoQuorum, message),

@@ -323,7 +323,7 @@ impl fmt::Display for Copied {
 }
 
 /// Fails with the first blocker.
-pub fn refuse_blockers<'a>(mut findings: impl Iterator<Item = &'a Finding>) -> anyhow::Result<()> {
+pub(crate) fn refuse_blockers<'a>(mut findings: impl Iterator<Item = &'a Finding>) -> anyhow::Result<()> {
     match findings.find(|finding| finding.severity == Severity::Blocker) {
         Some(finding) => Err(refused(format!("{}: {}", finding.problem, finding.remedy))),
         None => Ok(()),

@@ -6,13 +6,13 @@ use engenho_import_volumes::Progress;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
-pub struct Meter<'a> {
+pub(crate) struct Meter<'a> {
     progress: Progress<'a>,
     last: Instant,
 }
 
 impl<'a> Meter<'a> {
-    pub fn new(progress: Progress<'a>) -> Self {
+    pub(crate) fn new(progress: Progress<'a>) -> Self {
         Self {
             progress,
             last: Instant::now(),
@@ -20,7 +20,7 @@ impl<'a> Meter<'a> {
     }
 
     /// Reports a message, unless the previous one is recent.
-    pub fn tick(&mut self, message: std::fmt::Arguments<'_>) {
+    pub(crate) fn tick(&mut self, message: std::fmt::Arguments<'_>) {
         if self.last.elapsed() >= INTERVAL {
             (self.progress)(&message.to_string());
             self.last = Instant::now();

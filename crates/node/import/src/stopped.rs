@@ -14,7 +14,7 @@ const KEPT_RUNNING: Reason = Reason {
 
 /// The imported workloads that will run, by uid.
 #[derive(Default)]
-pub struct Running(HashMap<String, Earlier>);
+pub(crate) struct Running(HashMap<String, Earlier>);
 
 struct Earlier {
     /// The value of the [`switch`].
@@ -35,7 +35,7 @@ fn switch(resource: &Resource) -> Option<(&'static str, Value)> {
 }
 
 impl Running {
-    pub async fn read(target: &Reader, resources: &[Resource]) -> anyhow::Result<Self> {
+    pub(crate) async fn read(target: &Reader, resources: &[Resource]) -> anyhow::Result<Self> {
         let mut running = Self::default();
         for resource in resources.iter().filter(|resource| switch(resource).is_some()) {
             let mut list = target.list(resource, None);
@@ -64,7 +64,7 @@ impl Running {
     }
 
     /// Undoes the stop of a workload. Returns the reason if it has changed the object.
-    pub fn restore(&self, resource: &Resource, object: &mut Value, report: &mut Report) -> Option<Reason> {
+    pub(crate) fn restore(&self, resource: &Resource, object: &mut Value, report: &mut Report) -> Option<Reason> {
         let (field, _) = switch(resource).filter(|(field, stopped)| object["spec"][field] == *stopped)?;
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
         let shown = format!("{} {}/{}", resource.kind, text("namespace"), text("name"));

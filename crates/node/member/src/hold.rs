@@ -10,12 +10,12 @@ use engenho_store::KeyRange;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns whether the local replica has the hold.
-pub fn is_held(api: &ApiServer) -> bool {
+pub(crate) fn is_held(api: &ApiServer) -> bool {
     api.storage().revision_of(HOLD_KEY).is_some()
 }
 
 /// Completes once [`is_held`] differs from `was_held`.
-pub async fn changed_from(api: &ApiServer, was_held: bool) {
+pub(crate) async fn changed_from(api: &ApiServer, was_held: bool) {
     let store = &api.storage().client().store;
     loop {
         let watch = store.watch(KeyRange::key(HOLD_KEY), store.revision());

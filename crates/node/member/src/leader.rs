@@ -44,7 +44,7 @@ const STOP_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Starts the controllers when this member becomes the leader, and stops them when it loses leadership. `held` has the
 /// further controllers that run during an import.
-pub async fn run(
+pub(crate) async fn run(
     member: Member,
     local: Arc<LocalApi>,
     stores: Arc<Stores>,

@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 use super::keys::KeyStore;
 
 /// The API server's client certificates for aggregated API servers and kubelets.
-pub struct ProxyCertificates {
+pub(crate) struct ProxyCertificates {
     key_store: Arc<KeyStore>,
     front_proxy: CachedClientCertificate,
     kubelets: CachedClientCertificate,
@@ -22,7 +22,7 @@ pub struct ProxyCertificates {
 
 impl ProxyCertificates {
     /// Creates the certificate source. Certificates are issued on demand by the key store's current CAs.
-    pub fn new(key_store: Arc<KeyStore>, clock: &Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(key_store: Arc<KeyStore>, clock: &Arc<dyn Clock>) -> Self {
         Self {
             key_store,
             front_proxy: CachedClientCertificate::new(ClientSubject::front_proxy(), Arc::clone(clock)),

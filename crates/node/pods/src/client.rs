@@ -17,7 +17,7 @@ use super::metrics::ClientMetrics;
 const KUBELET_USER_AGENT: HeaderValue = HeaderValue::from_static("kubelet");
 
 /// Returns a client with the identity `who`, whose watches belong to the member's group.
-pub fn client(deps: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> Client {
+pub(crate) fn client(deps: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> Client {
     let metrics = metrics.clone();
     let (router, content) = (Arc::clone(&deps.router), Arc::clone(&deps.content));
     let client = Client::new(move |mut request: Request<Bytes>| {
@@ -55,7 +55,7 @@ pub fn clients(deps: &KubeletDeps) -> anyhow::Result<(Client, Client)> {
 }
 
 /// Returns the identity of a node's kubelet.
-pub fn node(name: &str) -> Identity {
+pub(crate) fn node(name: &str) -> Identity {
     Identity {
         user: format!("system:node:{name}"),
         groups: vec!["system:nodes".into()],
@@ -65,7 +65,7 @@ pub fn node(name: &str) -> Identity {
 
 /// Returns the identity with which the network components watch Services, NetworkPolicies and Nodes. It is in
 /// `system:masters` until the format level guarantees that the leader has created its read-only role.
-pub fn network(member: &revoada::Member) -> Identity {
+pub(crate) fn network(member: &revoada::Member) -> Identity {
     Identity {
         user: engenho_apiserver::roles::NETWORK.into(),
         groups: Vec::from_iter((!member.records_access()).then(|| "system:masters".into())),

@@ -13,7 +13,7 @@ use super::{KubeletDeps, RunningKubelet, ranges};
 const TYPE: &str = "HostProblem";
 
 /// Returns the problems that are checked only once, because only a reboot fixes them.
-pub fn lasting_problems(runtime: &Runtime) -> Vec<String> {
+pub(crate) fn lasting_problems(runtime: &Runtime) -> Vec<String> {
     match runtime {
         Runtime::Embedded => engenho_runtime::missing_controllers(),
         Runtime::Cri(_) => engenho_runtime::missing_controllers_for_cri(),
@@ -51,7 +51,7 @@ pub(super) fn problems(deps: &KubeletDeps, running: &RunningKubelet) -> Vec<Stri
 
 /// Returns the strategic merge patch that updates the condition, or `None` if it is current. A Node without problems
 /// has no such condition.
-pub fn patch(node: &Node, problems: &[String]) -> Option<Value> {
+pub(crate) fn patch(node: &Node, problems: &[String]) -> Option<Value> {
     node.metadata.name.as_ref()?;
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let current = conditions.find(|condition| condition.type_ == TYPE);

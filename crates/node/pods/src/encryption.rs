@@ -149,7 +149,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub fn keyring(&mut self, deps: &KubeletDeps) -> Keyring {
+    pub(crate) fn keyring(&mut self, deps: &KubeletDeps) -> Keyring {
         let member = &deps.member;
         let view = member.membership_view();
         let states = member.watch_peer_states().borrow().clone();

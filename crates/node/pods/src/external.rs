@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The components that are not built into engenho.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ExternalComponents {
+pub(crate) struct ExternalComponents {
     /// Socket of the CRI runtime.
     pub runtime: Option<PathBuf>,
     /// Configuration directory of the CNI plugins, or [`CNI_CHAINED`].
@@ -22,7 +22,7 @@ pub struct ExternalComponents {
 
 impl ExternalComponents {
     /// Returns the external components that `--runtime` and `--cni` select.
-    pub fn new(runtime: &Runtime, cni: Option<&Path>) -> Self {
+    pub(crate) fn new(runtime: &Runtime, cni: Option<&Path>) -> Self {
         Self {
             runtime: match runtime {
                 Runtime::Cri(socket) => Some(socket.clone()),
@@ -33,7 +33,7 @@ impl ExternalComponents {
     }
 
     /// Loads the record of the member's last run with pods, or returns `None` if it never ran pods.
-    pub fn load(paths: &Paths) -> Result<Option<Self>> {
+    pub(crate) fn load(paths: &Paths) -> Result<Option<Self>> {
         let path = &paths.external_components;
         match input::read(path, input::FILE_BYTES_MAX) {
             Ok(content) => serde_json::from_slice(&content),
@@ -50,7 +50,7 @@ impl ExternalComponents {
     }
 
     /// Saves the record.
-    pub fn save(&self, paths: &Paths) -> Result<()> {
+    pub(crate) fn save(&self, paths: &Paths) -> Result<()> {
         let content = serde_json::to_vec(self)?;
         // The temporary file of earlier releases.
         let _ = std::fs::remove_file(paths.external_components.with_extension("tmp"));
@@ -59,12 +59,12 @@ impl ExternalComponents {
     }
 
     /// Returns true if pods reach the built-in network through other CNI plugins.
-    pub fn is_chained(&self) -> bool {
+    pub(crate) fn is_chained(&self) -> bool {
         self.cni.as_deref() == Some(Path::new(CNI_CHAINED))
     }
 
     /// Returns the pod network options for these components.
-    pub fn network_options(&self, node: &str, paths: &Paths, program: &Path) -> Options {
+    pub(crate) fn network_options(&self, node: &str, paths: &Paths, program: &Path) -> Options {
         let offers_own = self.is_chained() || (self.runtime.is_some() && self.cni.is_none());
         Options {
             node: node.to_owned(),

@@ -15,7 +15,7 @@ use crate::claims::Claims;
 use crate::network;
 
 /// An external runtime, and the proxy that enforces NetworkPolicies.
-pub struct IsolatingRuntime {
+pub(crate) struct IsolatingRuntime {
     pub inner: Client,
     pub proxy: Proxy,
     pub claims: Arc<Claims>,

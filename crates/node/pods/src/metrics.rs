@@ -14,13 +14,13 @@ use revoada_core::env::Clock;
 
 /// Request count and latency of the API client, under client-go's metric names.
 #[derive(Clone)]
-pub struct ClientMetrics {
+pub(crate) struct ClientMetrics {
     requests: IntCounterVec,
     seconds: HistogramVec,
 }
 
 impl ClientMetrics {
-    pub fn new() -> prometheus::Result<Self> {
+    pub(crate) fn new() -> prometheus::Result<Self> {
         let requests = Opts::new(
             "rest_client_requests_total",
             "Number of API requests made by the kubelet, the Service proxy and DNS, by status code and method.",
@@ -36,7 +36,7 @@ impl ClientMetrics {
     }
 
     /// Starts timing a request, and returns the function that records its result.
-    pub fn begin(&self, method: Method) -> impl FnOnce(StatusCode) + use<> {
+    pub(crate) fn begin(&self, method: Method) -> impl FnOnce(StatusCode) + use<> {
         let (metrics, began) = (self.clone(), Instant::now());
         move |code| {
             metrics
@@ -66,7 +66,7 @@ impl Collector for RenewalErrors {
 }
 
 /// Registers these metrics with the kubelet's registry.
-pub fn register(
+pub(crate) fn register(
     registry: &Registry,
     client: &ClientMetrics,
     certificates: &Arc<Certificates>,

@@ -25,7 +25,7 @@ const POLICIES_DEADLINE: Duration = Duration::from_secs(5);
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Supplies the VXLAN overlay with the addresses that admitted members announce or connect from. Never returns.
-pub async fn follow_members(member: Member, network: Network) {
+pub(crate) async fn follow_members(member: Member, network: Network) {
     loop {
         let peer_states = member.watch_peer_states().borrow().clone();
         let mut addresses = BTreeSet::new();
@@ -47,7 +47,7 @@ pub async fn follow_members(member: Member, network: Network) {
 
 /// Sandbox networking for the embedded runtime: checks the pod's host ports, attaches it and waits for its
 /// NetworkPolicies.
-pub struct SandboxNetworking(
+pub(crate) struct SandboxNetworking(
     pub Network,
     pub Proxy,
     pub watch::Receiver<Arc<Reserved>>,

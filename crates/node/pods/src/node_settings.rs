@@ -18,7 +18,7 @@ use foundation::input;
 use super::KubeletDeps;
 
 /// The host's resolver configuration.
-pub const RESOLV_CONF: &str = "/etc/resolv.conf";
+pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The file with the upstream resolvers, on hosts that use systemd-resolved's stub.
 const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
 /// Offset from the first Service address. By convention, the cluster DNS has the tenth address of the Service CIDR.
@@ -31,7 +31,7 @@ const POD_PIDS_DIVISOR: i64 = 4;
 
 /// Takes the lock that makes this member the only one that runs pods in its network namespace, because the bridge,
 /// addresses and nftables rules need a single owner. Dropping the socket releases the lock.
-pub fn claim() -> Result<UnixDatagram> {
+pub(crate) fn claim() -> Result<UnixDatagram> {
     let name =
         SocketAddr::from_abstract_name(CLAIM).context("failed to lock this host's network namespace for pods")?;
     UnixDatagram::bind_addr(&name).map_err(|error| match error.kind() {
@@ -44,7 +44,7 @@ pub fn claim() -> Result<UnixDatagram> {
 }
 
 /// Returns the cluster DNS address.
-pub fn dns_address(service_cidr: &str) -> Result<IpAddr> {
+pub(crate) fn dns_address(service_cidr: &str) -> Result<IpAddr> {
     Ok(match first_service_address(service_cidr)? {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits().saturating_add(DNS_OFFSET)).into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits().saturating_add(DNS_OFFSET.into())).into(),
@@ -64,7 +64,7 @@ fn milli(amount: u64) -> Quantity {
 }
 
 /// Returns the kubelet's node settings.
-pub fn settings(deps: &KubeletDeps, cluster: &ClusterSettings, dns_address: IpAddr) -> NodeSettings {
+pub(crate) fn settings(deps: &KubeletDeps, cluster: &ClusterSettings, dns_address: IpAddr) -> NodeSettings {
     let (extra, config) = (&deps.announcer.extra(), &deps.kubelet);
     let pages = huge_pages();
     let mut capacity = Amounts::from([

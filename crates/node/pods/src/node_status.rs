@@ -22,7 +22,7 @@ const MANAGER: &str = "kubelet";
 const REPORTED: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
 
 /// Announces the kubelet's health through gossip.
-pub fn announce(deps: &KubeletDeps, report: KubeletReport) {
+pub(crate) fn announce(deps: &KubeletDeps, report: KubeletReport) {
     deps.announcer.update(|_, extra| extra.agent = Some(report));
 }
 

@@ -12,7 +12,7 @@ pub(crate) const HELM: &str = "helm";
 
 /// A member's flags for its built-in components.
 #[derive(Debug, Clone, Args)]
-pub struct ComponentFlags {
+pub(crate) struct ComponentFlags {
     /// Default image of the Jobs that run Helm for HelmCharts [must match on all members] [default: k3s's klipper-helm]
     #[arg(long, value_name = "REF", value_parser = image, help_heading = CONTROL_PLANE)]
     helm_job_image: Option<String>,

@@ -15,7 +15,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A parsed configuration file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct ConfigFile {
+pub(crate) struct ConfigFile {
     /// Path of the file.
     pub path: PathBuf,
     /// Values by key. A TOML array has several values.
@@ -24,7 +24,7 @@ pub struct ConfigFile {
 
 /// Returns the path from `--config` or `ENGENHO_CONFIG`. This runs before clap parses the arguments, because the file
 /// supplies their defaults.
-pub fn config_path(arguments: &[OsString], environment: Option<OsString>) -> Option<PathBuf> {
+pub(crate) fn config_path(arguments: &[OsString], environment: Option<OsString>) -> Option<PathBuf> {
     let mut rest = arguments.iter().skip(1);
     let mut found = None;
     while let Some(argument) = rest.next() {
@@ -43,7 +43,7 @@ pub fn config_path(arguments: &[OsString], environment: Option<OsString>) -> Opt
 
 impl ConfigFile {
     /// Reads the file. A key that is not in `known` is an error.
-    pub fn read(path: &Path, known: &BTreeSet<String>) -> Result<Self, CommandError> {
+    pub(crate) fn read(path: &Path, known: &BTreeSet<String>) -> Result<Self, CommandError> {
         let text = foundation::input::read_to_string(path, FILE_BYTES_MAX).map_err(|error| match error.kind() {
             std::io::ErrorKind::FileTooLarge => CommandError::usage(
                 format!("configuration file {} exceeds {FILE_BYTES_MAX} bytes", path.display()),

@@ -50,7 +50,7 @@ impl EnvtestArgs {
         own.and_then(|(_, own)| Self::from_arg_matches(own).ok())
     }
 
-    pub fn wanted_version(&self) -> Result<Option<&str>, CommandError> {
+    pub(crate) fn wanted_version(&self) -> Result<Option<&str>, CommandError> {
         let is_use = self.words.first().is_some_and(|word| word == "use");
         match &self.words[usize::from(is_use)..] {
             [] => Ok(None),

@@ -32,7 +32,11 @@ fn given<'a>(command: &'a Command, matches: &'a ArgMatches) -> impl Iterator<Ite
 
 impl Corrections {
     /// Examines a parsed command line. Refuses a positional argument in front of a subcommand.
-    pub fn find(mut command: &Command, mut matches: &ArgMatches, file: &ConfigFile) -> Result<Self, CommandError> {
+    pub(crate) fn find(
+        mut command: &Command,
+        mut matches: &ArgMatches,
+        file: &ConfigFile,
+    ) -> Result<Self, CommandError> {
         let mut found = Self::default();
         while let Some((name, inner_matches)) = matches.subcommand()
             && let Some(inner) = command.find_subcommand(name)
@@ -73,7 +77,7 @@ impl Corrections {
     }
 
     /// Returns the arguments and the file to parse again, or `None` if nothing changes.
-    pub fn apply(&self, arguments: &[OsString], file: &ConfigFile) -> Option<(Vec<OsString>, ConfigFile)> {
+    pub(crate) fn apply(&self, arguments: &[OsString], file: &ConfigFile) -> Option<(Vec<OsString>, ConfigFile)> {
         if self.repeated.is_empty() && self.overridden.is_empty() {
             return None;
         }

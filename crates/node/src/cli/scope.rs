@@ -21,7 +21,7 @@ pub(crate) enum Scope {
 
 impl Scope {
     /// Returns the scope of a command such as `chain show`. A test checks that every command has one.
-    pub fn of(command: &str) -> Option<Self> {
+    pub(crate) fn of(command: &str) -> Option<Self> {
         let (first, second) = command.split_once(' ').unwrap_or((command, ""));
         Some(match (first, second) {
             ("status" | "ui" | "promote" | "demote" | "drain" | "release" | "class" | "rotate" | "expel", "")

@@ -153,7 +153,7 @@ pub struct VolumeForgetArgs {
 /// Member flags for volume backups.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Volume backups")]
-pub struct VolumeBackupFlags {
+pub(crate) struct VolumeBackupFlags {
     /// restic repository for scheduled backups of this member's volumes: an absolute path, or s3://BUCKET/FOLDER
     #[arg(long, value_name = "LOCATION")]
     volume_backup_repository: Option<String>,

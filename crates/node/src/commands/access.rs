@@ -17,7 +17,7 @@ use crate::output::{CommandError, clean, print, rfc3339, table};
 const ID_DIGITS: usize = 10;
 
 /// Prints a notice on standard error if the format level was raised, which locks out older binaries.
-pub fn note_level(was_raised: bool) {
+pub(crate) fn note_level(was_raised: bool) {
     if was_raised {
         let level = revoada_core::format::IMPLICIT_MAX;
         let _ = writeln!(
@@ -28,7 +28,7 @@ pub fn note_level(was_raised: bool) {
 }
 
 /// Repeats the status's warning about the API's virtual IP, for a command that hands out that address.
-pub async fn note_api_vip(client: &Client) {
+pub(crate) async fn note_api_vip(client: &Client) {
     const WAIT: std::time::Duration = std::time::Duration::from_secs(2);
     let Ok(Ok(status)) = tokio::time::timeout(WAIT, client.status()).await else {
         return;
@@ -40,7 +40,7 @@ pub async fn note_api_vip(client: &Client) {
 }
 
 /// Changes a member's class.
-pub async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError> {
     let (class, words) = match args.class {
         NewClass::Control => (Class::Control, "is now a control member"),
         NewClass::Node => (
@@ -68,7 +68,7 @@ pub async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError>
 }
 
 /// Lists or revokes tickets.
-pub async fn tickets(command: CredentialCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn tickets(command: CredentialCommand, target: &Target) -> Result<(), CommandError> {
     let output = match command {
         CredentialCommand::List(output) => output.output,
         CredentialCommand::Revoke { id, output } => {
@@ -101,7 +101,7 @@ pub async fn tickets(command: CredentialCommand, target: &Target) -> Result<(), 
 }
 
 /// Lists or revokes kubeconfigs.
-pub async fn kubeconfigs(command: CredentialCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn kubeconfigs(command: CredentialCommand, target: &Target) -> Result<(), CommandError> {
     let output = match command {
         CredentialCommand::List(output) => output.output,
         CredentialCommand::Revoke { id, output } => {

@@ -15,7 +15,7 @@ use crate::output::{CommandError, print};
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
 /// Runs a subcommand of `audit`.
-pub fn audit(command: AuditCommand) -> Result<(), CommandError> {
+pub(crate) fn audit(command: AuditCommand) -> Result<(), CommandError> {
     match command {
         AuditCommand::Verify(args) => verify(&args),
     }

@@ -14,7 +14,7 @@ use crate::cli::{BinaryCommand, Output};
 use crate::output::{CommandError, bytes, clean, print, table};
 
 /// Runs a subcommand of `binary`.
-pub async fn binary(command: BinaryCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn binary(command: BinaryCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     match command {
         BinaryCommand::List(output) => {

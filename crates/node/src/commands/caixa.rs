@@ -9,7 +9,7 @@ use crate::cli::CaixaCommand;
 use crate::output::{CommandError, escape_line, plural, print};
 
 /// Prints the objects to standard output, and the warnings to standard error.
-pub fn caixa(CaixaCommand::Convert { file, image, strict }: CaixaCommand) -> Result<(), CommandError> {
+pub(crate) fn caixa(CaixaCommand::Convert { file, image, strict }: CaixaCommand) -> Result<(), CommandError> {
     let source = read_text(&file)
         .map_err(|error| CommandError::failed(format!("{error:#}"), "pass the path of a caixa.lisp in UTF-8"))?;
     let converted = convert(&source, image.as_deref())

@@ -13,7 +13,7 @@ use crate::cli::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainS
 use crate::output::{ChainNames, CommandError, block_view, clean, log_table, print, show_block, show_genesis};
 
 /// Runs a subcommand of `chain`.
-pub async fn chain(command: ChainCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn chain(command: ChainCommand, target: &Target) -> Result<(), CommandError> {
     match command {
         ChainCommand::Log(args) => log(args, target).await,
         ChainCommand::Show(args) => show(args, target).await,

@@ -11,14 +11,19 @@ use crate::cli::ChainVerifyArgs;
 use crate::output::{ChainNames, CommandError, clean, rfc3339, table};
 
 /// The output of a successful verification.
-pub struct Verification {
+pub(crate) struct Verification {
     pub text: String,
     pub json: Value,
 }
 
 impl Verification {
     /// Checks the attachments of a verified chain, and adds the results to the output.
-    pub fn extend(&mut self, export: &Export, chain: &ChainState, args: &ChainVerifyArgs) -> Result<(), CommandError> {
+    pub(crate) fn extend(
+        &mut self,
+        export: &Export,
+        chain: &ChainState,
+        args: &ChainVerifyArgs,
+    ) -> Result<(), CommandError> {
         if let Some(proof) = &export.attachments.fork {
             history::verify_fork(&export.bundle, proof)
                 .map_err(|error| forged(&format!("the attached proof of a fork is invalid: {error}")))?;

@@ -9,7 +9,7 @@ use crate::cli::{ComplianceCommand, ReportFormat};
 use crate::output::{CommandError, clean, plural, print};
 
 /// Runs a scan and prints its report.
-pub async fn compliance(
+pub(crate) async fn compliance(
     ComplianceCommand::Scan { output, strict }: ComplianceCommand,
     target: &Target,
 ) -> Result<(), CommandError> {

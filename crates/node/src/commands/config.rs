@@ -16,7 +16,7 @@ use crate::run::config::Mode;
 use crate::run::reload;
 
 /// Runs the command.
-pub fn config(command: ConfigCommand, effective: &EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) fn config(command: ConfigCommand, effective: &EffectiveConfig) -> Result<(), CommandError> {
     match command {
         ConfigCommand::Show { output, .. } => show(effective, output.output),
         ConfigCommand::Check { file } => {

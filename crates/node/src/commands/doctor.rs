@@ -13,7 +13,7 @@ use crate::output::{CommandError, plural, print, table};
 use crate::run::ip_family;
 
 /// Runs all checks and prints the results. Fails if a problem would prevent a member from running.
-pub fn doctor(args: &DoctorArgs, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) fn doctor(args: &DoctorArgs, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
     let ranges = args.pod_cidr.iter().chain(&args.service_cidr);
     let mut options = CheckOptions {
         data_dir: data_dir.to_owned(),

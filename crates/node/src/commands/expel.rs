@@ -14,7 +14,7 @@ use crate::cli::ExpelArgs;
 use crate::output::{CommandError, clean};
 
 /// Runs the command.
-pub async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let keys = KeyExposure::of(&client.chain().await?, &args.member);
     let request = ExpelRequest {

@@ -8,7 +8,7 @@ use crate::cli::{ExplainCommand, ExplainPodArgs, Output};
 use crate::output::{CommandError, clean, print, table};
 
 /// Prints each node's score for a pod, or the plugin that rejects the node.
-pub async fn explain(command: ExplainCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn explain(command: ExplainCommand, target: &Target) -> Result<(), CommandError> {
     let ExplainCommand::Pod(ExplainPodArgs { pod, output }) = command;
     let pod = if pod.contains('/') {
         pod

@@ -9,7 +9,7 @@ use crate::cli::{FormationCommand, FormationSetArgs, Output, SpreadValue};
 use crate::output::{CommandError, formation_words, plural, print};
 
 /// Prints the formation, after changing it for `set`.
-pub async fn formation(command: FormationCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn formation(command: FormationCommand, target: &Target) -> Result<(), CommandError> {
     match command {
         FormationCommand::Get(flag) => {
             let client = Client::open(target).await?;

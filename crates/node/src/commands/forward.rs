@@ -61,7 +61,7 @@ pub(super) fn client(access: &Kubeconfig) -> Result<Client> {
 }
 
 /// Runs the command until the process is stopped.
-pub async fn forward(target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn forward(target: &Target) -> Result<(), CommandError> {
     let KubeContext { path, name } = match target {
         Target::Cluster(context) => context.clone(),
         Target::Member(_) => super::target::default_context(None)?,

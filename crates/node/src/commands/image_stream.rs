@@ -67,7 +67,7 @@ pub(super) struct Spool {
 
 impl Spool {
     /// Copies the stream at `source` into the data directory. `has_tag` tells whether the user names the image.
-    pub fn fill(source: &Path, data_dir: &Path, has_tag: bool) -> Result<Self, CommandError> {
+    pub(crate) fn fill(source: &Path, data_dir: &Path, has_tag: bool) -> Result<Self, CommandError> {
         let what = describe(source);
         let unreadable = |error: io::Error| {
             let message = format!("failed to read {what}: {error}");
@@ -137,7 +137,7 @@ impl Spool {
     }
 
     /// Returns the absolute path of the file.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }

@@ -23,7 +23,7 @@ const LAST_STEP: &str = "to remove the source from a member's machine, run `enge
     source's own uninstaller can delete volumes, even moved ones, through their mounts in /var/lib/kubelet";
 
 /// Runs `import` or one of its subcommands.
-pub async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
     let from = KubeContext {
         path: args.from.take().unwrap_or_default(),
         name: args.from_context.take(),
@@ -60,7 +60,7 @@ pub(super) async fn destination(data_dir: &Path, target: &Target) -> Result<Dest
 }
 
 /// Runs `export`.
-pub async fn export(args: ExportArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn export(args: ExportArgs, target: &Target) -> Result<(), CommandError> {
     let report = engenho_import::export(&admin_context(target).await?, &args.out, &progress).await?;
     match args.output.output {
         Output::Json => print_json(&json!(report)),

@@ -26,7 +26,7 @@ const PASSPHRASE_ADVICE: &str = "The generated passphrase of automatic snapshots
     `engenho keys passphrase --all`.";
 
 /// Runs a subcommand of `keys`.
-pub async fn keys(command: KeysCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn keys(command: KeysCommand, target: &Target) -> Result<(), CommandError> {
     // With a key provider no file has the passphrase, and a restore needs it when the member cannot start.
     if let (KeysCommand::Passphrase { all }, Target::Member(data_dir)) = (&command, target)
         && !is_answered(data_dir)
@@ -49,7 +49,7 @@ pub async fn keys(command: KeysCommand, target: &Target) -> Result<(), CommandEr
 }
 
 /// Starts a rotation. Without a grace period, also waits for it to complete.
-pub async fn rotate(args: RotateArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn rotate(args: RotateArgs, target: &Target) -> Result<(), CommandError> {
     let client = &Client::open(target).await?;
     let has = |kind| args.keys.contains(&KeyKind::All) || args.keys.contains(&kind);
     let keys = KeyKinds {

@@ -15,7 +15,7 @@ use crate::cli::{KubeconfigArgs, Output};
 use crate::output::{CommandError, clean, print};
 
 /// Runs the command or one of its subcommands.
-pub async fn kubeconfig(args: KubeconfigArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn kubeconfig(args: KubeconfigArgs, target: &Target) -> Result<(), CommandError> {
     if let Some(command) = args.command {
         return super::access::kubeconfigs(command, target).await;
     }

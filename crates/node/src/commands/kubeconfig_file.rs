@@ -6,7 +6,7 @@ use engenho_pki::{IssuedCertificate, Kubeconfig};
 use serde_json::Value;
 
 /// A parsed kubeconfig.
-pub struct Document(Value);
+pub(crate) struct Document(Value);
 
 fn text<'a>(entry: &'a Value, field: &str) -> Result<&'a str> {
     entry[field].as_str().with_context(|| format!("{field} is missing"))
@@ -20,7 +20,7 @@ fn pem(entry: &Value, field: &str) -> Result<String> {
 }
 
 impl Document {
-    pub fn parse(yaml: &[u8]) -> Result<Self> {
+    pub(crate) fn parse(yaml: &[u8]) -> Result<Self> {
         Ok(Self(engenho_yaml::decode(yaml)?.value))
     }
 
@@ -36,7 +36,7 @@ impl Document {
     }
 
     /// Returns the server and the credentials of a context, by default the current one.
-    pub fn access(&self, context: Option<&str>) -> Result<Kubeconfig> {
+    pub(crate) fn access(&self, context: Option<&str>) -> Result<Kubeconfig> {
         let name = context.map_or_else(|| text(&self.0, "current-context"), Ok)?;
         let context = self.entry("context", name)?;
         let (cluster_name, user_name) = (text(context, "cluster")?, text(context, "user")?);
@@ -58,7 +58,7 @@ impl Document {
     }
 
     /// Returns the servers of the entries that `--forwarded` adds for the members of a cluster.
-    pub fn member_servers(&self, cluster: &str) -> Vec<&str> {
+    pub(crate) fn member_servers(&self, cluster: &str) -> Vec<&str> {
         let own = self
             .entries("cluster")
             .filter(|(name, _)| name.strip_prefix(cluster).is_some_and(|rest| rest.starts_with('/')));

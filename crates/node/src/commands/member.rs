@@ -34,7 +34,7 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const REMOVED_EXIT_STATUS: &str = "ENGENHO_REMOVED_EXIT_STATUS";
 
 /// Runs a member, which creates a cluster if it has no cluster, no ticket file and no join secret.
-pub fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
     let mode = match args.ticket_file.filter(|_| !identity::has_been_member(data_dir)) {
         None if args.witness && !identity::has_been_member(data_dir) && !join_secret::is_requested(&effective) => {
             return Err(CommandError::usage(
@@ -61,7 +61,7 @@ pub fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(
 }
 
 /// Runs a member of the ticket's cluster.
-pub fn join(args: JoinArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) fn join(args: JoinArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
     let ticket = ticket(&args.ticket)?;
     let witness = args.witness || ticket.witness;
     let piped_ticket = ticket.encode().ok().filter(|_| args.ticket == "-");

@@ -26,7 +26,7 @@ fn is_forbidden(dir: &Path) -> bool {
 impl MissingSudo {
     /// Returns `None` for root and for a container's main process, which sudo cannot help. Warns if the command could
     /// succeed on the wrong data directory.
-    pub fn check(cli: &Cli) -> Option<Self> {
+    pub(crate) fn check(cli: &Cli) -> Option<Self> {
         if rustix::process::geteuid().is_root() || crate::container::is_main_process() {
             return None;
         }
@@ -59,7 +59,7 @@ impl MissingSudo {
     }
 
     /// Makes the hint name sudo, if that would help.
-    pub fn explain(&self, mut error: CommandError) -> CommandError {
+    pub(crate) fn explain(&self, mut error: CommandError) -> CommandError {
         if self.misses_member && error.message.contains(&self.data_dir) {
             error.hint = HINT.to_owned();
         } else if !error.hint.contains("sudo") && (self.is_locked_out || error.message.contains("Permission denied")) {

@@ -11,7 +11,7 @@ use crate::cli::{Output, StatusArgs};
 use crate::output::{CommandError, print};
 
 /// Succeeds if the member is ready. Every failure has exit code 1, because Docker reserves the others.
-pub async fn ready(args: &StatusArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn ready(args: &StatusArgs, target: &Target) -> Result<(), CommandError> {
     let asking = async { Ok::<_, CommandError>(Client::open(target).await?.status_reply().await?) };
     let reply = asking.await.map_err(|error| error.with_kind(FailureKind::Failed))?;
     if let Some(problem) = problem(&reply) {

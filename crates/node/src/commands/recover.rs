@@ -14,7 +14,7 @@ const MAY_BE_VALID: &str = "Revocations, expulsions, class changes and key rotat
     undone, unless a kept member has them. Check `engenho chain log`, and repeat any that is missing.";
 
 /// Shows which members would be fenced, prompts for confirmation, and recovers the cluster.
-pub async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub(crate) async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     let plan = client.recovery_plan(args.force).await?;
     if args.yes {

@@ -19,7 +19,7 @@ const DIGITS_MIN: usize = 8;
 const DIGITS_SHOWN: usize = 16;
 
 /// Runs the command.
-pub async fn run(task: &ReleaseKeysTask, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn run(task: &ReleaseKeysTask, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let output = match task {
         ReleaseKeysTask::List(output) => output,

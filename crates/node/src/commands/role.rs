@@ -9,23 +9,23 @@ use crate::cli::{LeaveArgs, MemberArgs, Output};
 use crate::output::{CommandError, clean, print};
 
 /// Prefers a member as a voter.
-pub async fn promote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn promote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
     request_role(args, RoleRequest::Promote, false, "is now preferred as a voter", target).await
 }
 
 /// Demotes a voter to standby, or a standby to worker.
-pub async fn demote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn demote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
     request_role(args, RoleRequest::Demote, false, "is being demoted by one role", target).await
 }
 
 /// Removes a member's replica role. Its pods are not evicted.
-pub async fn drain(args: MemberArgs, force: bool, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn drain(args: MemberArgs, force: bool, target: &Target) -> Result<(), CommandError> {
     let done = "is drained of its replica role, but its pods are not evicted (`kubectl drain` does that)";
     request_role(args, RoleRequest::Drain, force, done, target).await
 }
 
 /// Removes the hold that `promote`, `demote` or `drain` set.
-pub async fn release(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn release(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
     request_role(args, RoleRequest::Release, false, "can take any role again", target).await
 }
 
@@ -64,7 +64,7 @@ async fn request_role(
 }
 
 /// Removes this member from the cluster.
-pub async fn leave(args: LeaveArgs, force: bool, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn leave(args: LeaveArgs, force: bool, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     client.leave_with(force).await?;
     print_result(

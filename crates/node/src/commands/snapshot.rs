@@ -27,7 +27,7 @@ const REISSUE: &str = "This machine cannot tell what was revoked after the snaps
     passphrase --all` again.";
 
 /// Runs the subcommand.
-pub async fn snapshot(
+pub(crate) async fn snapshot(
     command: SnapshotCommand,
     effective: &EffectiveConfig,
     data_dir: &Path,

@@ -18,7 +18,7 @@ use crate::output::{
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// Prints the status, once or until interrupted.
-pub async fn status(args: StatusArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn status(args: StatusArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let form = args.output.output;
     let first = client.status_reply().await?;

@@ -70,7 +70,7 @@ pub(super) struct Stream {
 
 impl Stream {
     /// Opens standard input, a pipe or a device. A terminal is refused.
-    pub fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_MAX);
         let path = path.to_owned();
         Thread::isolated("input stream").spawn(move || {

@@ -30,7 +30,7 @@ pub(super) struct SudoUser {
 
 impl SudoUser {
     /// Returns `None` without sudo, and in a root shell or script, whose next command also runs as root.
-    pub fn current() -> Option<Self> {
+    pub(crate) fn current() -> Option<Self> {
         let id = |name: &str| {
             std::env::var(name)
                 .ok()?
@@ -48,7 +48,7 @@ impl SudoUser {
     }
 
     /// Returns the user's home directory. sudo usually sets `HOME` to root's.
-    pub fn home(self) -> Option<OsString> {
+    pub(crate) fn home(self) -> Option<OsString> {
         let is_own = |home: &OsString| std::fs::metadata(home).is_ok_and(|found| found.uid() == self.uid);
         let local = || {
             home_in(
@@ -68,7 +68,7 @@ impl SudoUser {
     }
 
     /// Runs `work` on a thread that has only this user's IDs.
-    pub fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    pub(crate) fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let thread = Thread::isolated("sudo user").spawn(move || -> io::Result<T> {
             rustix::thread::set_thread_groups(&[])?;
             rustix::thread::set_thread_gid(Gid::from_raw(self.gid))?;
@@ -135,7 +135,7 @@ pub(super) struct PinnedPath {
 
 impl PinnedPath {
     /// Resolves a path, and refuses symlinks that root does not own. The file itself may be missing.
-    pub fn open(path: &Path, creates_directories: bool) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, creates_directories: bool) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let reversed = |path: &Path| path.iter().rev().map(OsStr::to_owned).collect::<Vec<OsString>>();
         let mut directory = File::from(rustix::fs::open(".", flags, Mode::empty())?);
@@ -171,7 +171,7 @@ impl PinnedPath {
     }
 
     /// Returns the file's text, which is empty if the file is missing.
-    pub fn read(&self) -> io::Result<String> {
+    pub(crate) fn read(&self) -> io::Result<String> {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let mut file = match rustix::fs::openat(&self.directory, self.name.as_os_str(), flags, Mode::empty()) {
             Err(Errno::NOENT) => return Ok(String::new()),

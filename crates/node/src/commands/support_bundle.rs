@@ -60,7 +60,7 @@ const CREDENTIALS: [&str; 8] = [
 ];
 
 /// Writes the archive. A file that cannot be collected contains the error instead.
-pub async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConfig) -> Result<(), CommandError> {
     let failed = |error: anyhow::Error| {
         CommandError::failed(
             format!("failed to write {}: {error:#}", out.display()),

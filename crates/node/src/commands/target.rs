@@ -7,13 +7,13 @@ use crate::cli::{Cli, Origin, Scope};
 use crate::output::CommandError;
 
 /// Returns a context of the kubeconfig that kubectl would use.
-pub fn default_context(name: Option<String>) -> Result<KubeContext, CommandError> {
+pub(crate) fn default_context(name: Option<String>) -> Result<KubeContext, CommandError> {
     let path = super::kubeconfig::merge_target(std::env::var_os("KUBECONFIG"), std::env::var_os("HOME"))?;
     Ok(KubeContext { path, name })
 }
 
 /// Returns the target of a command. One that acts on this machine refuses a kubeconfig, which suggests otherwise.
-pub fn of(cli: &Cli) -> Result<Target, CommandError> {
+pub(crate) fn of(cli: &Cli) -> Result<Target, CommandError> {
     let scope = Scope::of(cli.effective.command());
     let is_flag = |key| cli.effective.origin(key) == Origin::Flag;
     let context = match (cli.common.kubeconfig.clone(), cli.common.context.clone()) {

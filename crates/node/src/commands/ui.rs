@@ -15,7 +15,7 @@ use crate::cli::UiArgs;
 use crate::output::{CommandError, print};
 
 /// Serves the console until it is interrupted. Without a local member, kubectl's kubeconfig is used if `may_default`.
-pub async fn ui(args: UiArgs, target: &Target, may_default: bool) -> Result<(), CommandError> {
+pub(crate) async fn ui(args: UiArgs, target: &Target, may_default: bool) -> Result<(), CommandError> {
     if !args.listen.ip().is_loopback() {
         return Err(CommandError::usage(
             format!("{} is not a loopback address, and the console has no TLS", args.listen),

@@ -24,7 +24,7 @@ const REPORT_DEADLINE: Duration = Duration::from_secs(30);
 const REPORT_POLL: Duration = Duration::from_secs(2);
 
 /// Runs the command.
-pub async fn run(
+pub(crate) async fn run(
     client: &Client,
     version: String,
     dry_run: bool,

@@ -20,7 +20,7 @@ use crate::output::{CommandError, clean, print, table};
 const DISK_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Runs a subcommand of `volume`.
-pub fn volume(
+pub(crate) fn volume(
     command: VolumeCommand,
     flags: &EffectiveConfig,
     data_dir: &Path,

@@ -17,7 +17,7 @@ use super::block_on;
 use crate::output::CommandError;
 
 /// The replica and the snapshots of one volume.
-pub struct Image {
+pub(crate) struct Image {
     /// The columns that local-path volumes have too.
     pub volume: LocalVolume,
     entry: Entry,
@@ -26,14 +26,14 @@ pub struct Image {
 impl Image {
     /// Returns the name of the PersistentVolume, which identifies backups. Snapshots without a replica have none, because
     /// a restore may have given that name to another volume.
-    pub fn persistent_volume(&self) -> Option<&str> {
+    pub(crate) fn persistent_volume(&self) -> Option<&str> {
         let label = self.entry.label.as_ref();
         let name = label.map_or(&self.entry.volume, |label| &label.persistent_volume);
         self.entry.image.is_some().then_some(name)
     }
 
     /// Returns the field `image` of the JSON output.
-    pub fn details(&self) -> Value {
+    pub(crate) fn details(&self) -> Value {
         let entry = &self.entry;
         json!({
             "file": entry.image.as_deref().map(Path::to_string_lossy),
@@ -45,7 +45,7 @@ impl Image {
     }
 
     /// Fails unless the cluster has no use for the image.
-    pub fn check_orphaned(&self) -> Result<(), CommandError> {
+    pub(crate) fn check_orphaned(&self) -> Result<(), CommandError> {
         let (reason, hint) = match self.volume.state {
             VolumeState::Orphaned => return Ok(()),
             VolumeState::Unknown => (
@@ -99,7 +99,7 @@ fn state(volume: &str, node: &str, rows: &[VolumeRow]) -> VolumeState {
 }
 
 /// Lists the images.
-pub fn list(data_dir: &Path) -> anyhow::Result<Vec<Image>> {
+pub(crate) fn list(data_dir: &Path) -> anyhow::Result<Vec<Image>> {
     let directories = Directories::new(data_dir);
     // The disk is read first, so that a volume that is created meanwhile does not look orphaned.
     let entries = inventory(&directories)?;
@@ -119,7 +119,7 @@ pub fn list(data_dir: &Path) -> anyhow::Result<Vec<Image>> {
 }
 
 /// Deletes an orphaned image. It asks the cluster again, because a confirmation can take any time.
-pub fn delete(data_dir: &Path, name: &str) -> Result<(), CommandError> {
+pub(crate) fn delete(data_dir: &Path, name: &str) -> Result<(), CommandError> {
     let image = list(data_dir)?.into_iter().find(|image| image.volume.name == name);
     image.context("the volume is gone")?.check_orphaned()?;
     let deleted = Store::new(Directories::new(data_dir).store).delete(name);
@@ -149,7 +149,7 @@ fn is_last_copy(entry: &Entry, instance: Option<u64>, record: &Record) -> bool {
 }
 
 /// Fails if the stopped member has the last good copy of a volume, by the last records that it received.
-pub fn check_reset(data_dir: &Path) -> Result<(), CommandError> {
+pub(crate) fn check_reset(data_dir: &Path) -> Result<(), CommandError> {
     let (directories, mut titles) = (Directories::new(data_dir), Vec::new());
     let local = engenho_pods::volume_inventory(&Paths::new(data_dir));
     for entry in inventory(&directories)? {

@@ -13,7 +13,7 @@ use crate::output::{CommandError, bytes, clean, escape_line, plural, rfc3339, ta
 const KEPT: &str = "Kept";
 
 /// Runs the command.
-pub async fn run(command: ReplicaCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn run(command: ReplicaCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let rows = client.volumes().await?;
     let (output, words, rows) = match command {

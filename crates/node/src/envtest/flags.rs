@@ -65,7 +65,7 @@ pub(super) enum Parsed {
 
 impl Program {
     /// Returns the help text. envtest searches it for lines that start with a flag, to decide which flags it passes.
-    pub fn help(&self) -> String {
+    pub(crate) fn help(&self) -> String {
         let mut text = format!(
             "engenho's {} for envtest. It refuses flags that are not listed here.\n",
             self.name
@@ -82,7 +82,7 @@ impl Program {
     }
 
     /// Parses the arguments that follow the program's name.
-    pub fn parse(&self, arguments: &[OsString]) -> Result<Parsed, CommandError> {
+    pub(crate) fn parse(&self, arguments: &[OsString]) -> Result<Parsed, CommandError> {
         let refuse = |message: String| {
             let hint = format!("remove it; `{} --help` lists what engenho supports", self.name);
             CommandError::usage(message, hint)
@@ -147,39 +147,39 @@ pub(super) struct Flags {
 
 impl Flags {
     /// Returns the value of each occurrence of a flag.
-    pub fn all(&self, name: &'static str) -> &[String] {
+    pub(crate) fn all(&self, name: &'static str) -> &[String] {
         self.read.borrow_mut().insert(name);
         self.values.get(name).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the comma-separated items of all occurrences.
-    pub fn list(&self, name: &'static str) -> Vec<&str> {
+    pub(crate) fn list(&self, name: &'static str) -> Vec<&str> {
         let items = self.all(name).iter().flat_map(|text| text.split(','));
         items.map(str::trim).filter(|item| !item.is_empty()).collect()
     }
 
     /// Returns the last value, unless it is empty.
-    pub fn text(&self, name: &'static str) -> Option<&str> {
+    pub(crate) fn text(&self, name: &'static str) -> Option<&str> {
         self.all(name)
             .last()
             .map(String::as_str)
             .filter(|text| !text.is_empty())
     }
 
-    pub fn path(&self, name: &'static str) -> Option<PathBuf> {
+    pub(crate) fn path(&self, name: &'static str) -> Option<PathBuf> {
         self.text(name).map(PathBuf::from)
     }
 
-    pub fn is_on(&self, name: &'static str) -> Option<bool> {
+    pub(crate) fn is_on(&self, name: &'static str) -> Option<bool> {
         self.text(name).map(|text| text == "true")
     }
 
-    pub fn parsed<T: FromStr<Err: Display>>(&self, name: &'static str) -> Result<Option<T>> {
+    pub(crate) fn parsed<T: FromStr<Err: Display>>(&self, name: &'static str) -> Result<Option<T>> {
         let parse = |text: &str| text.parse::<T>().map_err(|error| invalid(name, text, &error));
         self.text(name).map(parse).transpose()
     }
 
-    pub fn duration(&self, name: &'static str) -> Result<Option<Duration>> {
+    pub(crate) fn duration(&self, name: &'static str) -> Result<Option<Duration>> {
         let parse = |text: &str| {
             let nanos = duration::parse(text).and_then(|nanos| u64::try_from(nanos).ok());
             nanos
@@ -190,7 +190,7 @@ impl Flags {
     }
 
     /// Logs the flags that nothing has read, because they depend on another flag.
-    pub fn warn_about_unread(&self) {
+    pub(crate) fn warn_about_unread(&self) {
         for name in self.values.keys().filter(|name| !self.read.borrow().contains(*name)) {
             tracing::warn!("--{name} has no effect with the other flags");
         }

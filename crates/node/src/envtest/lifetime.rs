@@ -31,7 +31,7 @@ pub(super) struct Lifetime {
 
 impl Lifetime {
     /// Completes when the server must end.
-    pub async fn end(&mut self) -> End {
+    pub(crate) async fn end(&mut self) -> End {
         while getppid() == self.parent {
             tokio::select! {
                 _ = self.terminate.recv() => return End::Signalled,

@@ -1,7 +1,7 @@
 //! Formatting of chain blocks as text, tables and JSON.
 
 use data_encoding::HEXLOWER;
-pub use engenho_host::chain_text::{ChainNames, describe_event, formation_words};
+pub(crate) use engenho_host::chain_text::{ChainNames, describe_event, formation_words};
 use revoada_core::MemberId;
 use revoada_core::chain::{Block, Bundle, Event, Seal};
 use revoada_core::release::ReleaseRecord;
@@ -158,7 +158,7 @@ fn field(name: &str, value: &str) -> String {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use revoada_core::chain::{ChainState, Checkpoint, Genesis, sign_recover, sign_seal};
     use revoada_core::formation::Formation;
     use revoada_core::key::SecretKey;

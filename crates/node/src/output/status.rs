@@ -364,7 +364,7 @@ fn member_changes(was: &MemberStatus, member: &MemberStatus, lines: &mut Vec<Str
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use revoada::member::{ChainStatus, FormationStatus};
     use revoada_core::{ClusterId, Hash32, Role};
 

@@ -24,14 +24,14 @@ use super::{Removed, VERSION};
 use crate::output::progress::Progress;
 
 /// File that exists from the creation of a cluster until its format level and settings are recorded.
-pub const FOUNDING_FILE: &str = "founding";
+pub(crate) const FOUNDING_FILE: &str = "founding";
 
 /// File with the ID of the cluster that has admitted this directory's key. It covers a first start that fails before the
 /// member file is written.
 const ADMITTED_FILE: &str = "admitted";
 
 /// The initial state of a member.
-pub struct InitialState {
+pub(crate) struct InitialState {
     pub name: String,
     pub known: MembershipView,
     pub start: Start,
@@ -54,7 +54,7 @@ impl InitialState {
 
     /// Returns the settings to record if the cluster is being created, also after a crash during the first start.
     /// Otherwise checks that this binary and its flags fit the cluster.
-    pub fn founding_settings(
+    pub(crate) fn founding_settings(
         &self,
         config: &RunConfig,
         requested: &RequestedSettings,
@@ -72,7 +72,7 @@ impl InitialState {
 }
 
 /// `arrival` is the result of the wait with a join secret, if there was one.
-pub async fn bootstrap(
+pub(crate) async fn bootstrap(
     config: &RunConfig,
     requested: &RequestedSettings,
     key: &SecretKey,

@@ -15,7 +15,7 @@ use super::VERSION;
 use crate::settings::{self, Settings};
 
 /// Dispatches calls by method.
-pub struct MeshCallHandler {
+pub(crate) struct MeshCallHandler {
     pub member: OnceLock<Member>,
     pub local: OnceLock<Arc<LocalApi>>,
     pub key_store: Arc<KeyStore>,

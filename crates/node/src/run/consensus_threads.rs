@@ -18,11 +18,11 @@ const WORKERS_MIN: usize = 2;
 const WORKERS_MAX: usize = 8;
 
 /// The consensus threads. Dropping this shuts them down without waiting, so call `Member::shutdown` first.
-pub struct ConsensusThreads(ThreadPool);
+pub(crate) struct ConsensusThreads(ThreadPool);
 
 impl ConsensusThreads {
     /// Starts one worker thread for every two CPUs.
-    pub fn start() -> io::Result<Self> {
+    pub(crate) fn start() -> io::Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = Builder::new_multi_thread()
             .worker_threads((cores / 2).clamp(WORKERS_MIN, WORKERS_MAX))
@@ -34,13 +34,13 @@ impl ConsensusThreads {
     }
 
     /// Returns the handle of their runtime.
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         self.0.handle()
     }
 }
 
 /// Moves mesh calls from the consensus threads to another runtime.
-pub struct OffloadedCalls {
+pub(crate) struct OffloadedCalls {
     pub calls: Arc<dyn CallHandler>,
     pub runtime: Handle,
 }

@@ -39,7 +39,12 @@ pub(super) struct ExitSignals {
 }
 
 impl ExitSignals {
-    pub fn new(member: &Member, stop: CancellationToken, restart: CancellationToken, leave: Arc<LeaveState>) -> Self {
+    pub(crate) fn new(
+        member: &Member,
+        stop: CancellationToken,
+        restart: CancellationToken,
+        leave: Arc<LeaveState>,
+    ) -> Self {
         let halted = member.watch_halted();
         Self {
             member: member.clone(),
@@ -51,7 +56,7 @@ impl ExitSignals {
     }
 
     /// Returns the result of `step`, or the member's outcome as `Err` if it is stopped or halts first.
-    pub async fn unless_stopped<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<ExitReason>> {
+    pub(crate) async fn unless_stopped<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<ExitReason>> {
         tokio::select! {
             value = step => Ok(value),
             () = self.stop.cancelled() => Err(Ok(ExitReason::Stopped)),
@@ -61,7 +66,7 @@ impl ExitSignals {
     }
 
     /// Like [`Self::unless_stopped`], but a completed leave also interrupts `step`.
-    pub async fn unless_ended<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<ExitReason>> {
+    pub(crate) async fn unless_ended<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<ExitReason>> {
         tokio::select! {
             value = step => Ok(value),
             () = self.stop.cancelled() => Err(Ok(ExitReason::Stopped)),
@@ -72,7 +77,7 @@ impl ExitSignals {
     }
 
     /// Waits for the member's end. `upgrade` completes with the binary to restart into.
-    pub async fn wait(&mut self, upgrade: impl Future<Output = PathBuf>) -> Result<ExitReason> {
+    pub(crate) async fn wait(&mut self, upgrade: impl Future<Output = PathBuf>) -> Result<ExitReason> {
         match self.unless_ended(upgrade).await {
             Ok(binary) => Ok(ExitReason::Upgrade(binary)),
             Err(ended) => ended,

@@ -28,7 +28,7 @@ pub(super) struct HaltGuard {
 impl HaltGuard {
     /// Replaces the process's failure handler. After the guard is dropped a panic is only logged: the exit code is
     /// decided, and tasks can panic while their runtimes shut down.
-    pub fn install(member: &Member, stop: CancellationToken) -> io::Result<Self> {
+    pub(crate) fn install(member: &Member, stop: CancellationToken) -> io::Result<Self> {
         let watchdog = Watchdog::start(member.watch_halted(), stop, HALT_DEADLINE, |reason| {
             tracing::error!(%reason, "failed to shut down after a halt; exiting");
             std::process::exit(1);

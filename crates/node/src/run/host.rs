@@ -29,7 +29,7 @@ const NAMES_DEADLINE: Duration = Duration::from_secs(5);
 const NAMES_PAUSE: Duration = Duration::from_millis(150);
 
 /// The addresses that this member's sockets are bound to.
-pub struct Listeners {
+pub(crate) struct Listeners {
     pub mesh: SocketAddr,
     pub api: SocketAddr,
     pub etcd: Option<SocketAddr>,
@@ -43,7 +43,7 @@ impl Listeners {
     }
 
     /// Writes the member's addresses into its announcement.
-    pub fn announce(
+    pub(crate) fn announce(
         &self,
         config: &RunConfig,
         found: &MemberAddresses,
@@ -69,7 +69,7 @@ pub fn listens_at(bound: IpAddr, virtual_ip: IpAddr) -> bool {
 }
 
 /// The last observed state of the host.
-pub struct HostMonitor {
+pub(crate) struct HostMonitor {
     /// Publishes the state to the other members.
     pub announcer: Arc<Announcer>,
     config: RunConfig,
@@ -81,7 +81,7 @@ pub struct HostMonitor {
 }
 
 impl HostMonitor {
-    pub fn new(config: &RunConfig, listeners: Listeners, found: MemberAddresses, announcer: Announcer) -> Self {
+    pub(crate) fn new(config: &RunConfig, listeners: Listeners, found: MemberAddresses, announcer: Announcer) -> Self {
         Self {
             announcer: Arc::new(announcer),
             listeners,
@@ -94,24 +94,24 @@ impl HostMonitor {
     }
 
     /// Returns this member's addresses and the URL of its API.
-    pub fn reached_at(&self) -> (OwnAddresses, String) {
+    pub(crate) fn reached_at(&self) -> (OwnAddresses, String) {
         let own = self.found.lock().own.clone();
         let url = self.listeners.api_url(&own);
         (own, url)
     }
 
     /// Returns the channel that signals each change after which the kubelet has to restart.
-    pub fn changes(&self) -> watch::Sender<()> {
+    pub(crate) fn changes(&self) -> watch::Sender<()> {
         self.changes.clone()
     }
 
     /// Replaces the additional SANs of the API server certificate.
-    pub fn set_tls_san(&self, names: &[String]) {
+    pub(crate) fn set_tls_san(&self, names: &[String]) {
         *self.tls_san.lock() = names.to_vec();
     }
 
     /// Sets the API's virtual IP, which becomes a SAN. Returns whether it is one already, and the API listens there.
-    pub fn set_api_vip(&self, address: Option<IpAddr>) -> bool {
+    pub(crate) fn set_api_vip(&self, address: Option<IpAddr>) -> bool {
         *self.api_vip.lock() = address;
         let is_served = |address: IpAddr| {
             listens_at(self.listeners.api.ip(), address) && self.found.lock().own.hosts.contains(&address.to_string())
@@ -120,7 +120,7 @@ impl HostMonitor {
     }
 
     /// Returns the API's virtual IP, if the cluster has one.
-    pub fn api_vip(&self) -> Option<engenho_admin_service::ApiVip> {
+    pub(crate) fn api_vip(&self) -> Option<engenho_admin_service::ApiVip> {
         let address = (*self.api_vip.lock())?;
         Some(engenho_admin_service::ApiVip {
             api: SocketAddr::new(address, self.listeners.api.port()),
@@ -129,7 +129,7 @@ impl HostMonitor {
     }
 
     /// Keeps the announcement and the certificates up to date. Never returns.
-    pub async fn follow(self: Arc<Self>, member: Member, certificates: Arc<Certificates>) {
+    pub(crate) async fn follow(self: Arc<Self>, member: Member, certificates: Arc<Certificates>) {
         let mut clock = JumpDetector::default();
         clock.jump(OsClock.unix_ms());
         let mut huge_pages = engenho_pods::huge_pages();
@@ -209,7 +209,7 @@ impl HostMonitor {
 
 /// Requests the serving certificate again until it has all SANs, for a few seconds. After that, [`HostMonitor::follow`] keeps
 /// retrying.
-pub async fn complete_certificate(member: &Member, certificates: &Certificates) {
+pub(crate) async fn complete_certificate(member: &Member, certificates: &Certificates) {
     let completing = async {
         while certificates.is_outdated(member) {
             tokio::time::sleep(NAMES_PAUSE).await;

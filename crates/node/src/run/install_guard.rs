@@ -33,7 +33,7 @@ pub(crate) struct SavedFile {
 
 impl SavedFile {
     /// Reads the file in a data directory. A missing one is empty.
-    pub fn read(data_dir: &Path) -> Result<Self> {
+    pub(crate) fn read(data_dir: &Path) -> Result<Self> {
         let path = data_dir.join(FILE);
         let content = match input::read(&path, 2 * input::MIB) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
@@ -52,13 +52,13 @@ impl SavedFile {
     }
 
     /// Returns the bytes of the file. If there are none, the file must not exist.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let guard = if self.is_guard { GUARD } else { &[] };
         [guard, self.configuration.as_deref().unwrap_or_default().as_bytes()].concat()
     }
 
     /// Replaces or removes the file in a data directory.
-    pub fn write(&self, data_dir: &Path) -> Result<()> {
+    pub(crate) fn write(&self, data_dir: &Path) -> Result<()> {
         let (path, content) = (data_dir.join(FILE), self.encode());
         let written = match content.is_empty() {
             true if !path.exists() => Ok(()),

@@ -41,7 +41,7 @@ async fn bind(address: SocketAddr) -> Result<TcpListener> {
 }
 
 /// The Prometheus endpoint (`--metrics`), with the components that it reads.
-pub struct Metrics {
+pub(crate) struct Metrics {
     member: Member,
     stores: Arc<Stores>,
     local: Arc<LocalApi>,
@@ -58,7 +58,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub fn new(
+    pub(crate) fn new(
         cx: &Context<'_>,
         control_plane: &ControlPlane,
         credentials: &Credentials,
@@ -82,7 +82,7 @@ impl Metrics {
     }
 
     /// Starts the listener, if one is configured. The member runs without it if the address is in use.
-    pub async fn start(self: Arc<Self>, cx: &Context<'_>) {
+    pub(crate) async fn start(self: Arc<Self>, cx: &Context<'_>) {
         cx.kubelet.set_component_metrics(Arc::<Self>::downgrade(&self));
         let Some(address) = cx.config.metrics else { return };
         match bind(address).await {
@@ -98,7 +98,7 @@ impl Metrics {
     }
 
     /// Returns all metrics in the Prometheus text format.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let (mut out, status) = (Families::default(), self.member.status());
         cluster::collect_raft(&mut out, &self.member, &status);
         cluster::collect_mesh(&mut out, &self.member);

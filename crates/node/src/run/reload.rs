@@ -139,7 +139,7 @@ pub(super) struct Reloader {
 
 impl Reloader {
     /// Starts watching the files and SIGHUP.
-    pub fn start(cx: &Context<'_>, source: ConfigSource, api: ReloadableConfig, pods: &Pods) {
+    pub(crate) fn start(cx: &Context<'_>, source: ConfigSource, api: ReloadableConfig, pods: &Pods) {
         if source.effective.file.is_none() && rustix::process::geteuid().is_root() {
             let unread = cli::unread_file_warning(Path::new(cli::CONFIG_FILE), &cx.config.data_dir);
             cx.warnings.set("unread configuration", Vec::from_iter(unread));

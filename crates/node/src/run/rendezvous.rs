@@ -44,7 +44,7 @@ pub(super) struct FirstStart<'a> {
 
 impl FirstStart<'_> {
     /// Waits until this machine has joined, or must create the cluster. Returns `None` after `stop`.
-    pub async fn wait(&self, settings: SecretSettings, stop: &CancellationToken) -> Result<Option<Arrival>> {
+    pub(crate) async fn wait(&self, settings: SecretSettings, stop: &CancellationToken) -> Result<Option<Arrival>> {
         let config = self.config;
         if config.format_level < join_secret::LEVEL {
             let level = join_secret::LEVEL;

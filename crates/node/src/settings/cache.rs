@@ -18,12 +18,12 @@ use super::record::Record;
 const FILE: &str = "cluster-settings.bin";
 
 /// Returns whether a member has received the cluster's settings.
-pub fn has_copy(data_dir: &Path) -> bool {
+pub(crate) fn has_copy(data_dir: &Path) -> bool {
     data_dir.join(FILE).exists()
 }
 
 /// Deletes the copy of a member that is no longer in its cluster.
-pub fn delete_copy(data_dir: &Path) {
+pub(crate) fn delete_copy(data_dir: &Path) {
     let path = data_dir.join(FILE);
     if let Err(error) = std::fs::remove_file(&path)
         && error.kind() != ErrorKind::NotFound
@@ -33,7 +33,7 @@ pub fn delete_copy(data_dir: &Path) {
 }
 
 /// The file is encrypted with a key derived from the member's, and then with its key provider.
-pub struct Cache {
+pub(crate) struct Cache {
     path: PathBuf,
     cipher: SecretEncryptor,
     cluster: ClusterId,
@@ -41,7 +41,12 @@ pub struct Cache {
 }
 
 impl Cache {
-    pub fn new(data_dir: &Path, key: &SecretKey, cluster: ClusterId, provider: Option<Provider>) -> Result<Self> {
+    pub(crate) fn new(
+        data_dir: &Path,
+        key: &SecretKey,
+        cluster: ClusterId,
+        provider: Option<Provider>,
+    ) -> Result<Self> {
         let secret = blake3::derive_key("engenho cluster settings cache 1", key.expose_bytes());
         let mut keys = EncryptionKeys::new();
         keys.add(EncryptionKey::generate(|out| out.copy_from_slice(&secret)))?;
@@ -54,7 +59,7 @@ impl Cache {
     }
 
     /// Returns the copy, and whether it is protected by the current key provider.
-    pub async fn load(&self) -> Result<Option<(Record, bool)>> {
+    pub(crate) async fn load(&self) -> Result<Option<(Record, bool)>> {
         let mut bytes = match input::read(&self.path, input::FILE_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read?,
@@ -75,7 +80,7 @@ impl Cache {
     }
 
     /// Replaces the copy. After a failure there is none, because a start must not use older rules.
-    pub async fn save(&self, record: &Record) -> Result<()> {
+    pub(crate) async fn save(&self, record: &Record) -> Result<()> {
         let saved = self.write(record).await;
         if saved.is_err() {
             let _ = std::fs::remove_file(&self.path);

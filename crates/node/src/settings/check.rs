@@ -43,7 +43,7 @@ async fn load_copy(data_dir: &Path) -> Result<Option<Record>> {
 
 /// Refuses the flags that differ from the copy of the member in `data_dir`, which need not run. Returns a warning if that
 /// copy is unreadable, which must not prevent the member's repair.
-pub async fn check_flags(data_dir: &Path, flags: &EffectiveConfig) -> Result<Option<String>, CommandError> {
+pub(crate) async fn check_flags(data_dir: &Path, flags: &EffectiveConfig) -> Result<Option<String>, CommandError> {
     if !has_copy(data_dir) {
         return Ok(None);
     }

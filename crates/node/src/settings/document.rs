@@ -24,7 +24,7 @@ const INCLUDES_MAX: usize = 64;
 
 /// The text of a file, in which each path of another file is replaced by a reference to `includes`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Document {
+pub(crate) struct Document {
     pub text: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub includes: Vec<Document>,
@@ -172,12 +172,12 @@ fn keep_current_context(kubeconfig: &mut Value) {
 
 impl Document {
     /// Reads the file of a setting, and the files that it names.
-    pub fn read(key: &str, path: &Path) -> Result<Self> {
+    pub(crate) fn read(key: &str, path: &Path) -> Result<Self> {
         Self::read_as(Format::of(key), path)
     }
 
     /// Returns the S3 credentials of this process's environment.
-    pub fn of_s3_environment() -> Result<Self> {
+    pub(crate) fn of_s3_environment() -> Result<Self> {
         let text = variables::render(&variables::of_environment()?);
         Self::pack(Format::S3, text, Path::new(""))
     }
@@ -212,7 +212,7 @@ impl Document {
     }
 
     /// Checks that a received document names no file of the host.
-    pub fn check(&self, key: &str) -> Result<()> {
+    pub(crate) fn check(&self, key: &str) -> Result<()> {
         self.check_as(Format::of(key))
     }
 
@@ -241,16 +241,16 @@ impl Document {
 /// Documents as files in memory, so that no secret reaches a disk. Equal content has the same path, which child
 /// processes can open too.
 #[derive(Default)]
-pub struct MemoryFiles(Mutex<BTreeMap<[u8; 32], File>>);
+pub(crate) struct MemoryFiles(Mutex<BTreeMap<[u8; 32], File>>);
 
 impl MemoryFiles {
     /// Returns the path of a document.
-    pub fn path(&self, document: &Document) -> Result<PathBuf> {
+    pub(crate) fn path(&self, document: &Document) -> Result<PathBuf> {
         self.open(document, &mut BTreeSet::new())
     }
 
     /// Closes the files of all other documents. Their paths may be reused.
-    pub fn retain<'a>(&self, documents: impl IntoIterator<Item = &'a Document>) {
+    pub(crate) fn retain<'a>(&self, documents: impl IntoIterator<Item = &'a Document>) {
         let mut documents = documents.into_iter();
         let mut used = BTreeSet::new();
         if self.0.lock().is_empty() {
@@ -290,7 +290,7 @@ fn create(text: &str) -> std::io::Result<File> {
 }
 
 /// Replaces the paths of [`MemoryFiles`] in a message, where they would mean nothing.
-pub fn without_memory_paths(message: &str) -> String {
+pub(crate) fn without_memory_paths(message: &str) -> String {
     static PATH: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new("/proc/[0-9]+/fd/[0-9]+").ok());
     match &*PATH {
         Some(path) => path.replace_all(message, "(cluster setting)").into_owned(),

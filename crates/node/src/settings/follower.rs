@@ -53,7 +53,7 @@ type Problems = BTreeMap<String, (State, String)>;
 type Check = Result<BTreeMap<String, String>, Failure>;
 
 /// The cluster's settings on one member.
-pub struct Settings {
+pub(crate) struct Settings {
     pub started: Started,
     /// The values for the configuration reload.
     pub overlay: watch::Sender<Overlay>,
@@ -81,7 +81,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn new(
+    pub(crate) fn new(
         started: Started,
         member: &Member,
         stores: &Arc<Stores>,
@@ -136,14 +136,14 @@ impl Settings {
     }
 
     /// Returns whether the member's flag for this key has no effect.
-    pub fn is_overridden(&self, key: &str) -> bool {
+    pub(crate) fn is_overridden(&self, key: &str) -> bool {
         let received = self.received.borrow();
         let is_decided = received.record.as_ref().map(|record| record.decides(key));
         keys::find(key).is_some() && is_decided.unwrap_or(self.started.in_use.is_complete)
     }
 
     /// Follows the cluster's settings. Never returns.
-    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+    pub(crate) fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let applier = Applier {
                 settings: Arc::clone(&self),

@@ -9,13 +9,13 @@ use revoada_core::Class;
 use super::failure;
 use crate::cli::{ConfigKey, SettingClass, member_keys};
 
-pub const S3_CREDENTIALS: &str = "s3-credentials-file";
-pub const S3_ENDPOINT: &str = "s3-endpoint";
-pub const POD_ENCRYPTION: &str = "pod-encryption";
-pub const PROXY_CA: &str = "requestheader-client-ca-file";
-pub const PROXY_NAMES: &str = "requestheader-allowed-names";
-pub const REPOSITORY: &str = "volume-backup-repository";
-pub const PASSPHRASE: &str = "volume-backup-passphrase-file";
+pub(crate) const S3_CREDENTIALS: &str = "s3-credentials-file";
+pub(crate) const S3_ENDPOINT: &str = "s3-endpoint";
+pub(crate) const POD_ENCRYPTION: &str = "pod-encryption";
+pub(crate) const PROXY_CA: &str = "requestheader-client-ca-file";
+pub(crate) const PROXY_NAMES: &str = "requestheader-allowed-names";
+pub(crate) const REPOSITORY: &str = "volume-backup-repository";
+pub(crate) const PASSPHRASE: &str = "volume-backup-passphrase-file";
 
 /// Settings whose files are never shown.
 const SECRET: [&str; 6] = [
@@ -64,24 +64,24 @@ const OF_NODES: [&str; 7] = [
 static KEYS: LazyLock<Vec<ConfigKey>> = LazyLock::new(member_keys);
 
 /// Returns the keys of all classes.
-pub fn all() -> &'static [ConfigKey] {
+pub(crate) fn all() -> &'static [ConfigKey] {
     &KEYS
 }
 
 /// Returns the keys that the cluster can store.
-pub fn storable() -> impl Iterator<Item = &'static ConfigKey> {
+pub(crate) fn storable() -> impl Iterator<Item = &'static ConfigKey> {
     all().iter().filter(|key| key.class() == SettingClass::Cluster)
 }
 
 /// Returns the storable key of this name.
-pub fn find(name: &str) -> Option<&'static ConfigKey> {
+pub(crate) fn find(name: &str) -> Option<&'static ConfigKey> {
     all()
         .iter()
         .find(|key| key.name == name && key.class() == SettingClass::Cluster)
 }
 
 /// Like [`find`], with the reason that the cluster cannot store the key.
-pub fn require(name: &str) -> Result<&'static ConfigKey, Failure> {
+pub(crate) fn require(name: &str) -> Result<&'static ConfigKey, Failure> {
     find(name).ok_or_else(|| {
         let message = match SettingClass::of(name) {
             Some(SettingClass::Machine) => {
@@ -106,12 +106,12 @@ pub fn require(name: &str) -> Result<&'static ConfigKey, Failure> {
 }
 
 /// A key of a later release counts as secret.
-pub fn is_secret(name: &str) -> bool {
+pub(crate) fn is_secret(name: &str) -> bool {
     SECRET.contains(&name) || SettingClass::of(name).is_none()
 }
 
 /// Returns a member's own texts of a key, without the user and password of an S3 endpoint.
-pub fn without_userinfo(name: &str, values: &[String]) -> Vec<String> {
+pub(crate) fn without_userinfo(name: &str, values: &[String]) -> Vec<String> {
     let strip = |text: &String| match text.rsplit_once('@').filter(|_| name == S3_ENDPOINT) {
         Some((before, host)) => {
             let scheme = ["https://", "http://"]
@@ -124,22 +124,22 @@ pub fn without_userinfo(name: &str, values: &[String]) -> Vec<String> {
     values.iter().map(strip).collect()
 }
 
-pub fn guards_access(name: &str) -> bool {
+pub(crate) fn guards_access(name: &str) -> bool {
     ACCESS.contains(&name)
 }
 
 /// Returns whether a setting lets users in.
-pub fn grants_access(name: &str) -> bool {
+pub(crate) fn grants_access(name: &str) -> bool {
     CREDENTIALS.contains(&name)
 }
 
 /// Returns whether a member reads the setting's file whenever it needs it, as it does with passphrases.
-pub fn is_read_at_each_use(name: &str) -> bool {
+pub(crate) fn is_read_at_each_use(name: &str) -> bool {
     is_secret(name) && find(name).is_some_and(|key| !key.is_live())
 }
 
 /// Returns whether a member of `class` needs a setting. `repository` is the cluster's for volume backups.
-pub fn is_needed(name: &str, class: Class, repository: Option<&str>) -> bool {
+pub(crate) fn is_needed(name: &str, class: Class, repository: Option<&str>) -> bool {
     match class {
         Class::Control => true,
         Class::Witness => name == "election-timeout-ms",
@@ -150,12 +150,12 @@ pub fn is_needed(name: &str, class: Class, repository: Option<&str>) -> bool {
 }
 
 /// Returns whether a member of `class` needs a setting with any repository.
-pub fn may_be_needed(name: &str, class: Class) -> bool {
+pub(crate) fn may_be_needed(name: &str, class: Class) -> bool {
     is_needed(name, class, Some("s3://"))
 }
 
 /// Returns the keys that only control members use.
-pub fn of_control_members() -> BTreeSet<String> {
+pub(crate) fn of_control_members() -> BTreeSet<String> {
     let unused = storable().filter(|key| !may_be_needed(&key.name, Class::Node));
     unused.map(|key| key.name.clone()).collect()
 }

@@ -19,7 +19,7 @@ use super::record::{Author, COMPLETE_LEVEL, Record, Value, as_edits};
 use crate::cli::{ConfigKey, EffectiveConfig, Origin};
 
 /// Kind of the alarm for a flag that differs from the store, and for members with different security settings.
-pub const ALARM: &str = "SettingsDiffer";
+pub(crate) const ALARM: &str = "SettingsDiffer";
 
 /// Interval between reads of the files. A change counts once two reads agree, so that a half-written file is skipped.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -56,13 +56,13 @@ fn read(key: &ConfigKey, own: &EffectiveConfig) -> Option<Result<Value, Failure>
 }
 
 /// Returns all of a member's own values.
-pub fn read_all(own: &EffectiveConfig) -> OwnValues {
+pub(crate) fn read_all(own: &EffectiveConfig) -> OwnValues {
     let values = keys::storable().filter_map(|key| Some((key.name.clone(), read(key, own)?)));
     values.collect()
 }
 
 /// Returns the source of an own value, for display.
-pub fn describe_origin(key: &str, own: &EffectiveConfig) -> String {
+pub(crate) fn describe_origin(key: &str, own: &EffectiveConfig) -> String {
     match own.origin(key) {
         Origin::Default if key == S3_CREDENTIALS => "the AWS_* variables or profile".to_owned(),
         _ => own.describe_origin(key),
@@ -70,7 +70,7 @@ pub fn describe_origin(key: &str, own: &EffectiveConfig) -> String {
 }
 
 /// Returns the argument of `engenho config set` for a flag. Values other than paths can have passwords.
-pub fn as_argument(key: &str, own: &EffectiveConfig) -> String {
+pub(crate) fn as_argument(key: &str, own: &EffectiveConfig) -> String {
     match own.values(key) {
         [path] if names_file(key) => format!("{key}={path}"),
         _ if names_file(key) => format!("{key}=FILE"),
@@ -115,7 +115,7 @@ impl Settings {
     }
 
     /// Stores this member's flags in the cluster that it is creating, before any other member can ask for them.
-    pub async fn seed(&self) -> Result<(), Failure> {
+    pub(crate) async fn seed(&self) -> Result<(), Failure> {
         let level = self.member.membership_view().state().level();
         let own = self.started.own_values.iter();
         let values = Values::from_iter(own.filter_map(|(key, value)| Some((key.clone(), value.clone().ok()?))));

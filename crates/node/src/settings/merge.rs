@@ -18,14 +18,14 @@ use crate::run::reload;
 
 /// The inputs of a configuration that are no settings.
 #[derive(Clone)]
-pub struct Base {
+pub(crate) struct Base {
     pub data_dir: PathBuf,
     /// The issuer of service account tokens, which no OIDC provider may have.
     pub issuer: String,
 }
 
 /// A valid configuration.
-pub struct Merged {
+pub(crate) struct Merged {
     pub config: RunConfig,
     pub effective: EffectiveConfig,
     /// The cluster's values that are left out, with the reason.
@@ -33,7 +33,7 @@ pub struct Merged {
 }
 
 /// Returns the texts that the flag would have.
-pub fn texts(value: &Value, files: &MemoryFiles) -> Result<Vec<String>> {
+pub(crate) fn texts(value: &Value, files: &MemoryFiles) -> Result<Vec<String>> {
     match &value.file {
         Some(file) => Ok(vec![files.path(file)?.display().to_string()]),
         None => Ok(value.values.clone()),
@@ -53,7 +53,7 @@ fn machine_flags(own: &EffectiveConfig) -> EffectiveConfig {
 }
 
 /// Returns the configuration of a member's flags without those for the cluster's settings, if that is valid.
-pub fn machine_config(own: &EffectiveConfig, data_dir: &Path) -> Option<RunConfig> {
+pub(crate) fn machine_config(own: &EffectiveConfig, data_dir: &Path) -> Option<RunConfig> {
     let base = Base {
         data_dir: data_dir.to_owned(),
         issuer: engenho_member::keys::ISSUER.to_owned(),
@@ -64,7 +64,7 @@ pub fn machine_config(own: &EffectiveConfig, data_dir: &Path) -> Option<RunConfi
 
 impl Base {
     /// Returns the configuration with all of `supplied`, or the reason that it is invalid.
-    pub fn build(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged> {
+    pub(crate) fn build(&self, own: &EffectiveConfig, supplied: &Values, files: &MemoryFiles) -> Result<Merged> {
         let mut effective = own.clone();
         for (key, value) in supplied {
             effective.replace(key, texts(value, files)?);
@@ -109,7 +109,7 @@ impl Base {
     }
 
     /// Like [`Self::build`], but leaves out the values that do not work on this member, so that it can start.
-    pub fn merge(&self, own: &EffectiveConfig, in_use: &InUse, files: &MemoryFiles) -> Result<Merged> {
+    pub(crate) fn merge(&self, own: &EffectiveConfig, in_use: &InUse, files: &MemoryFiles) -> Result<Merged> {
         let own = &if in_use.is_complete {
             machine_flags(own)
         } else {
@@ -145,7 +145,7 @@ impl Base {
     }
 
     /// Checks the values as a member without settings of its own would use them.
-    pub fn validate(&self, values: &Values) -> Result<()> {
+    pub(crate) fn validate(&self, values: &Values) -> Result<()> {
         self.build(&EffectiveConfig::default(), values, &MemoryFiles::default())
             .map(drop)
     }

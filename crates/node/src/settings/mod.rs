@@ -6,32 +6,32 @@
 
 mod cache;
 mod check;
-pub mod document;
+pub(crate) mod document;
 mod follower;
-pub mod keys;
+pub(crate) mod keys;
 mod local;
 mod merge;
-pub mod overlay;
+pub(crate) mod overlay;
 mod plan;
-pub mod record;
+pub(crate) mod record;
 mod replica;
-pub mod restart;
+pub(crate) mod restart;
 mod service;
 mod start;
 mod upgrade;
-pub mod wire;
+pub(crate) mod wire;
 
 use engenho_host::failure::{Failure, FailureKind};
 
-pub use self::cache::{delete_copy, has_copy};
-pub use self::check::check_flags;
-pub use self::follower::Settings;
-pub use self::local::ALARM;
-pub use self::merge::machine_config;
-pub use self::replica::{METHOD_ADMIN, METHOD_FOLLOW};
-pub use self::service::{METHOD_CHECK, METHOD_REPORT, RemoteSettings};
-pub use self::start::Started;
-pub use self::upgrade::METHOD_IN_USE;
+pub(crate) use self::cache::{delete_copy, has_copy};
+pub(crate) use self::check::check_flags;
+pub(crate) use self::follower::Settings;
+pub(crate) use self::local::ALARM;
+pub(crate) use self::merge::machine_config;
+pub(crate) use self::replica::{METHOD_ADMIN, METHOD_FOLLOW};
+pub(crate) use self::service::{METHOD_CHECK, METHOD_REPORT, RemoteSettings};
+pub(crate) use self::start::Started;
+pub(crate) use self::upgrade::METHOD_IN_USE;
 
 fn failure(kind: FailureKind, message: impl Into<String>) -> Failure {
     let message = message.into();

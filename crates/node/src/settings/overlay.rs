@@ -11,7 +11,7 @@ const WEBHOOK_VERSION: &str = "authentication-token-webhook-version";
 
 /// A value of the cluster, as a flag would have it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Override {
+pub(crate) struct Override {
     pub values: Vec<String>,
     pub digest: Option<String>,
     /// See [`Record::decides`](super::record::Record::decides).
@@ -20,7 +20,7 @@ pub struct Override {
 
 /// The cluster's values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Overlay {
+pub(crate) struct Overlay {
     pub values: BTreeMap<String, Override>,
     /// A key without a value has its default, whatever the member's flag says.
     pub is_complete: bool,
@@ -28,13 +28,13 @@ pub struct Overlay {
 
 impl Overlay {
     /// Returns the cluster's value of a key, unless the member uses its own.
-    pub fn get(&self, key: &str, own: &EffectiveConfig) -> Option<&Override> {
+    pub(crate) fn get(&self, key: &str, own: &EffectiveConfig) -> Option<&Override> {
         let value = self.values.get(key)?;
         (value.is_forced || own.origin(key) == Origin::Default).then_some(value)
     }
 
     /// Returns `live`, which comes from `own`, with the cluster's values.
-    pub fn apply(&self, mut live: LiveConfig, own: &EffectiveConfig) -> LiveConfig {
+    pub(crate) fn apply(&self, mut live: LiveConfig, own: &EffectiveConfig) -> LiveConfig {
         let text = |key: &str| self.get(key, own)?.values.first().cloned();
         let default = || {
             keys::find(WEBHOOK_VERSION)
@@ -68,7 +68,7 @@ impl Overlay {
 
 /// The state after a reload.
 #[derive(Debug, Clone, Default)]
-pub struct Loaded {
+pub(crate) struct Loaded {
     pub overlay: Overlay,
     /// The member's own configuration.
     pub own: EffectiveConfig,

@@ -10,14 +10,14 @@ use super::keys;
 use super::record::{Record, Value};
 
 /// Values by key.
-pub type Values = BTreeMap<String, Value>;
+pub(crate) type Values = BTreeMap<String, Value>;
 
 /// A member's flags for the cluster's settings, or the reason that one cannot be stored.
-pub type OwnValues = BTreeMap<String, Result<Value, Failure>>;
+pub(crate) type OwnValues = BTreeMap<String, Result<Value, Failure>>;
 
 /// The values that a member uses. All other keys have their defaults.
 #[derive(Debug, Clone, Default)]
-pub struct InUse {
+pub(crate) struct InUse {
     /// See [`Record::complete`].
     pub is_complete: bool,
     pub stored: Values,
@@ -27,7 +27,7 @@ pub struct InUse {
 
 impl InUse {
     /// Until the record is complete, a flag counts unless a command has stored its key, as it does in engenho 0.4.0.
-    pub fn of(record: &Record, flags: &OwnValues) -> Self {
+    pub(crate) fn of(record: &Record, flags: &OwnValues) -> Self {
         let mut own = flags.clone();
         own.retain(|key, _| !record.decides(key));
         let mut stored = record.values();
@@ -55,7 +55,7 @@ fn is_default(key: &str, value: &Value) -> bool {
 }
 
 /// Returns whether two values have the same effect. `None` is the default.
-pub fn is_same(key: &str, one: Option<&Value>, other: Option<&Value>) -> bool {
+pub(crate) fn is_same(key: &str, one: Option<&Value>, other: Option<&Value>) -> bool {
     match [one, other].map(|value| value.filter(|value| !is_default(key, value))) {
         [Some(one), Some(other)] => match (&one.file, &other.file) {
             (Some(one), Some(other)) => is_same_file(one, other),
@@ -76,7 +76,7 @@ fn is_same_file(one: &Document, other: &Document) -> bool {
 
 /// Returns the keys whose values differ between the start and now. A member reads some of its own files at each use,
 /// and `may_have_changed` says whether it must give one up although it was equal at the start.
-pub fn differing(started: &InUse, wanted: &InUse, may_have_changed: impl Fn(&str) -> bool) -> BTreeSet<String> {
+pub(crate) fn differing(started: &InUse, wanted: &InUse, may_have_changed: impl Fn(&str) -> bool) -> BTreeSet<String> {
     let differs = |key: &&String| {
         let loses_own = started.own.contains_key(*key) && !wanted.own.contains_key(*key);
         let is_equal = match (started.get(key), wanted.get(key)) {
@@ -91,7 +91,7 @@ pub fn differing(started: &InUse, wanted: &InUse, may_have_changed: impl Fn(&str
 }
 
 /// Returns whether a running member cannot apply the change of a [`differing`] key.
-pub fn needs_restart(key: &str, started: &InUse, wanted: &InUse) -> bool {
+pub(crate) fn needs_restart(key: &str, started: &InUse, wanted: &InUse) -> bool {
     match key {
         // A reload can neither remove an authorizer, nor notice another kubeconfig under the same text.
         "authorization-config" => true,
@@ -101,7 +101,7 @@ pub fn needs_restart(key: &str, started: &InUse, wanted: &InUse) -> bool {
 }
 
 /// Returns the flags that differ from a member's part of the record, or whose files cannot be read.
-pub fn conflicts<'a>(part: &Record, flags: &'a OwnValues) -> Vec<&'a str> {
+pub(crate) fn conflicts<'a>(part: &Record, flags: &'a OwnValues) -> Vec<&'a str> {
     let conflicts = flags.iter().filter(|(key, own)| {
         let stored = part.value(key);
         let is_decided = part.complete && part.is_needed(key, part.class.unwrap_or_default());
@@ -115,7 +115,7 @@ pub fn conflicts<'a>(part: &Record, flags: &'a OwnValues) -> Vec<&'a str> {
 
 /// Returns the sources of credentials that came from a flag of `me`, which no longer has it. Whoever removed the flag may
 /// take them for revoked.
-pub fn dropped<'a>(part: &'a Record, me: MemberId, flags: &OwnValues) -> Vec<&'a str> {
+pub(crate) fn dropped<'a>(part: &'a Record, me: MemberId, flags: &OwnValues) -> Vec<&'a str> {
     let seeded = part.entries.iter();
     let seeded = seeded.filter(|(_, entry)| entry.seeded_by == Some(me) && entry.value.is_some());
     let dropped = seeded.filter(|(key, _)| keys::grants_access(key) && !flags.contains_key(*key));

@@ -13,7 +13,7 @@ use super::plan::Values;
 use crate::cli::ConfigKey;
 
 /// First format level at which a record is [complete](Record::complete).
-pub const COMPLETE_LEVEL: u32 = format::CUSTODY;
+pub(crate) const COMPLETE_LEVEL: u32 = format::CUSTODY;
 /// Number of changes that the history keeps.
 const HISTORY_MAX: usize = 200;
 const VALUES_BYTES_MAX: usize = 2048;
@@ -23,7 +23,7 @@ const NOBODY: MemberId = MemberId([0; 32]);
 /// The value of a setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Value {
+pub(crate) struct Value {
     /// The texts of the flag, unless it names a file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<String>,
@@ -36,7 +36,7 @@ pub struct Value {
 
 impl Value {
     /// Returns the value of a flag with these texts. Reads the file, if it names one.
-    pub fn read(key: &ConfigKey, values: &[String]) -> Result<Self> {
+    pub(crate) fn read(key: &ConfigKey, values: &[String]) -> Result<Self> {
         let mut value = Self::default();
         match values {
             [path] if key.is_path => value.file = Some(Document::read(&key.name, Path::new(path))?),
@@ -54,7 +54,7 @@ impl Value {
     }
 
     /// Checks that a received value has the form of its key.
-    pub fn check(&self, key: &ConfigKey) -> Result<()> {
+    pub(crate) fn check(&self, key: &ConfigKey) -> Result<()> {
         ensure!(
             self.file.is_some() == key.is_path && (key.is_list || self.values.len() == usize::from(!key.is_path)),
             "it has the wrong type: use the engenho version of the members"
@@ -74,7 +74,7 @@ impl Value {
     }
 
     /// Returns a text for display, which reveals nothing of a secret.
-    pub fn describe(&self, key: &str) -> String {
+    pub(crate) fn describe(&self, key: &str) -> String {
         match &self.file {
             _ if keys::is_secret(key) => "(secret)".to_owned(),
             Some(file) => format!("(file {})", &blake3::hash(file.text.as_bytes()).to_hex()[..8]),
@@ -87,7 +87,7 @@ impl Value {
 /// The circumstances of a change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Stamp {
+pub(crate) struct Stamp {
     pub revision: u64,
     pub time_ms: u64,
     pub user: String,
@@ -98,7 +98,7 @@ pub struct Stamp {
 /// A stored setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// Only engenho 0.4.0 stores `None`.
     pub value: Option<Value>,
     /// The member whose flag the value came from, until a command sets it.
@@ -110,7 +110,7 @@ pub struct Entry {
 /// An item of the history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Change {
+pub(crate) struct Change {
     pub key: String,
     /// The description of the new value; `None` for a removal.
     pub value: Option<String>,
@@ -119,7 +119,7 @@ pub struct Change {
 
 /// The source of an edit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Author {
+pub(crate) enum Author {
     /// An administrator's command.
     Command,
     /// A member's flags, at the cluster's creation or its upgrade. It also stands for the other authors of engenho 0.4.0.
@@ -128,17 +128,17 @@ pub enum Author {
 }
 
 /// New values by key. `None` removes the value.
-pub type Edits = BTreeMap<String, Option<Value>>;
+pub(crate) type Edits = BTreeMap<String, Option<Value>>;
 
 /// Returns the edits that store `values`.
-pub fn as_edits(values: &Values) -> Edits {
+pub(crate) fn as_edits(values: &Values) -> Edits {
     Edits::from_iter(values.iter().map(|(key, value)| (key.clone(), Some(value.clone()))))
 }
 
 /// All settings of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
+pub(crate) struct Record {
     /// Number of writes so far.
     pub revision: u64,
     /// The cluster's epoch. Zero in a member's part.
@@ -161,12 +161,12 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn value(&self, key: &str) -> Option<&Value> {
+    pub(crate) fn value(&self, key: &str) -> Option<&Value> {
         self.entries.get(key)?.value.as_ref()
     }
 
     /// Returns the complete record with these values of the flags of `member`.
-    pub fn seed(values: &Values, member: MemberId) -> Self {
+    pub(crate) fn seed(values: &Values, member: MemberId) -> Self {
         let mut record = Self {
             complete: true,
             ..Self::default()
@@ -176,7 +176,7 @@ impl Record {
     }
 
     /// Returns the values of the keys that this release knows.
-    pub fn values(&self) -> Values {
+    pub(crate) fn values(&self) -> Values {
         let known = self.entries.iter().filter(|(key, _)| keys::find(key).is_some());
         known
             .filter_map(|(key, entry)| Some((key.clone(), entry.value.clone()?)))
@@ -184,12 +184,12 @@ impl Record {
     }
 
     /// Returns whether a member's flag for this key has no effect.
-    pub fn decides(&self, key: &str) -> bool {
+    pub(crate) fn decides(&self, key: &str) -> bool {
         self.complete || self.entries.get(key).is_some_and(|entry| entry.seeded_by.is_none())
     }
 
     /// Drops the exceptions of those that are no longer members.
-    pub fn keep_exceptions(&mut self, is_member: impl Fn(&MemberId) -> bool) {
+    pub(crate) fn keep_exceptions(&mut self, is_member: impl Fn(&MemberId) -> bool) {
         self.exceptions.retain(|_, members| {
             members.retain(|id, _| is_member(id));
             !members.is_empty()
@@ -197,7 +197,7 @@ impl Record {
     }
 
     /// Forgets who seeded the entries after a restore or a recovery, because that member may be a new machine.
-    pub fn enter_epoch(&mut self, epoch: u64) {
+    pub(crate) fn enter_epoch(&mut self, epoch: u64) {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.entries.retain(|_, entry| entry.value.is_some());
             for entry in self.entries.values_mut() {
@@ -207,7 +207,7 @@ impl Record {
     }
 
     /// Applies the edits that `member` sends, and returns the keys that changed.
-    pub fn edit(&mut self, edits: &Edits, author: Author, member: MemberId, mut stamp: Stamp) -> Vec<String> {
+    pub(crate) fn edit(&mut self, edits: &Edits, author: Author, member: MemberId, mut stamp: Stamp) -> Vec<String> {
         stamp.revision = self.revision + 1;
         let seeded_by = (author == Author::Founder).then_some(member);
         let mut changed = Vec::new();
@@ -244,7 +244,7 @@ impl Record {
     }
 
     /// Returns whether a member of `class` needs a setting.
-    pub fn is_needed(&self, key: &str, class: Class) -> bool {
+    pub(crate) fn is_needed(&self, key: &str, class: Class) -> bool {
         let repository = self.value(keys::REPOSITORY).and_then(|value| value.values.first());
         keys::is_needed(key, class, repository.map(String::as_str))
     }
@@ -268,7 +268,7 @@ impl Record {
     }
 
     /// Returns the part that a member of `class` gets.
-    pub fn for_class(&self, class: Class) -> Self {
+    pub(crate) fn for_class(&self, class: Class) -> Self {
         let mut entries = self.entries.clone();
         entries.retain(|key, _| self.is_needed(key, class) && (class == Class::Control || !self.is_withheld(key)));
         Self {
@@ -281,7 +281,7 @@ impl Record {
     }
 
     /// Returns the part for a member's class, with its exceptions.
-    pub fn for_member(&self, member: MemberId, class: Class) -> Self {
+    pub(crate) fn for_member(&self, member: MemberId, class: Class) -> Self {
         let mut part = self.for_class(class);
         for (key, members) in &self.exceptions {
             if class == Class::Control && keys::guards_access(key) {
@@ -308,16 +308,16 @@ impl Record {
 pub(super) mod tests {
     use super::*;
 
-    pub const FOUNDER: MemberId = MemberId([1; 32]);
+    pub(crate) const FOUNDER: MemberId = MemberId([1; 32]);
 
-    pub fn text(text: &str) -> Value {
+    pub(crate) fn text(text: &str) -> Value {
         Value {
             values: vec![text.to_owned()],
             ..Value::default()
         }
     }
 
-    pub fn file(text: &str) -> Value {
+    pub(crate) fn file(text: &str) -> Value {
         Value {
             file: Some(Document {
                 text: text.to_owned(),
@@ -327,7 +327,7 @@ pub(super) mod tests {
         }
     }
 
-    pub fn edit(record: &mut Record, author: Author, key: &str, value: Option<Value>) -> bool {
+    pub(crate) fn edit(record: &mut Record, author: Author, key: &str, value: Option<Value>) -> bool {
         let edits = Edits::from([(key.to_owned(), value)]);
         !record.edit(&edits, author, FOUNDER, Stamp::default()).is_empty()
     }

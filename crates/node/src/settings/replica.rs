@@ -31,9 +31,9 @@ use super::wire::Written;
 use super::{failed, failure, keys, restart};
 
 /// Mesh RPC with which any member follows the settings.
-pub const METHOD_FOLLOW: &str = "settings-follow";
+pub(crate) const METHOD_FOLLOW: &str = "settings-follow";
 /// Mesh RPC with which a control member reads and writes them all.
-pub const METHOD_ADMIN: &str = "settings-admin";
+pub(crate) const METHOD_ADMIN: &str = "settings-admin";
 
 /// Keys below the store's root. They have no further slash, so that no CRD can make them objects of the API.
 const RECORD_KEY: &str = "config.engenho.io/settings";
@@ -160,7 +160,7 @@ fn put(storage: &Storage, record: &Record) -> Result<Op, Failure> {
 }
 
 /// Access to the replicas, starting with this member's own.
-pub struct Replicas {
+pub(crate) struct Replicas {
     pub member: Member,
     pub stores: Arc<Stores>,
     pub key_store: Arc<KeyStore>,
@@ -170,7 +170,7 @@ pub struct Replicas {
 /// The client.
 impl Replicas {
     /// Returns this member's part of the record. With `known`, waits for a while, and returns `None` if nothing changes.
-    pub async fn fetch(&self, known: Option<&Record>) -> Result<Option<Record>, Failure> {
+    pub(crate) async fn fetch(&self, known: Option<&Record>) -> Result<Option<Record>, Failure> {
         self.call(Call::Fetch {
             known: known.map(digest),
         })
@@ -178,20 +178,20 @@ impl Replicas {
     }
 
     /// Returns the reason that this member must not restart yet, or `None` if it is its turn.
-    pub async fn take_turn(&self) -> Result<Option<String>, Failure> {
+    pub(crate) async fn take_turn(&self) -> Result<Option<String>, Failure> {
         self.call(Call::TakeTurn).await
     }
 
-    pub async fn end_turn(&self) -> Result<(), Failure> {
+    pub(crate) async fn end_turn(&self) -> Result<(), Failure> {
         self.call(Call::EndTurn).await
     }
 
     /// Returns the whole record, and the member that is restarting.
-    pub async fn read(&self) -> Result<(Record, Option<MemberId>), Failure> {
+    pub(crate) async fn read(&self) -> Result<(Record, Option<MemberId>), Failure> {
         self.call(Call::Read).await
     }
 
-    pub async fn write(&self, edits: Edits, user: &str, dry_run: bool) -> Result<Written, Failure> {
+    pub(crate) async fn write(&self, edits: Edits, user: &str, dry_run: bool) -> Result<Written, Failure> {
         // Below the level, a replica may not know the call.
         self.require_level()?;
         let user = user.to_owned();
@@ -204,7 +204,7 @@ impl Replicas {
         .await
     }
 
-    pub fn require_level(&self) -> Result<(), Failure> {
+    pub(crate) fn require_level(&self) -> Result<(), Failure> {
         if self.member.membership_view().state().level() >= format::STORAGE {
             return Ok(());
         }
@@ -264,7 +264,7 @@ impl Replicas {
 /// The server.
 impl Replicas {
     /// Handles [`METHOD_FOLLOW`] and [`METHOD_ADMIN`]. The mesh admits only control members to the latter.
-    pub async fn answer(&self, peer: MemberId, method: &str, payload: &[u8]) -> Result<Vec<u8>, String> {
+    pub(crate) async fn answer(&self, peer: MemberId, method: &str, payload: &[u8]) -> Result<Vec<u8>, String> {
         let call = serde_json::from_slice::<Call>(payload).ok();
         let call = call.filter(|call| call.method() == method).ok_or("malformed request")?;
         serde_json::to_vec(&self.serve(peer, &call).await).map_err(|error| error.to_string())
@@ -405,7 +405,7 @@ impl Replicas {
     }
 
     /// Lets `change` put the values of flags into the local replica's record, unless that is complete.
-    pub async fn complete(
+    pub(crate) async fn complete(
         &self,
         user: &str,
         change: impl FnOnce(&mut Record, Stamp) -> Result<(), Failure>,

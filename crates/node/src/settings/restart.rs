@@ -20,7 +20,7 @@ const RUNNING: &str = "/proc/self/exe";
 /// The outcome of a member that has stopped in order to start again.
 #[derive(Debug, thiserror::Error)]
 #[error("the member must restart to apply the cluster's settings")]
-pub struct Restart;
+pub(crate) struct Restart;
 
 /// Returns the reason that the member `id` must not restart now.
 pub(super) async fn obstacle(member: &Member, stores: &Stores, id: MemberId) -> Option<String> {
@@ -73,7 +73,7 @@ fn can_spare_voter(voters: usize, unhealthy: usize) -> bool {
 }
 
 /// Replaces this process with the same binary and command line. `ticket` replaces one from standard input.
-pub fn exec(ticket: Option<String>) -> std::io::Error {
+pub(crate) fn exec(ticket: Option<String>) -> std::io::Error {
     let inode = |path: &Path| path.metadata().map(|metadata| (metadata.dev(), metadata.ino())).ok();
     // The file's name becomes that of the process, but a package manager may have replaced the file.
     let installed = std::env::current_exe().ok();

@@ -24,10 +24,10 @@ use super::wire::{MemberView, Report, Request, State, Stored, View, Written};
 use super::{METHOD_IN_USE, failed, failure, keys};
 
 /// Mesh RPC that returns a member's [`Report`]. Its payload is the current revision.
-pub const METHOD_REPORT: &str = "settings-report";
+pub(crate) const METHOD_REPORT: &str = "settings-report";
 
 /// Mesh RPC that returns the values of a [`Record`] that would fail on a member, with the reasons.
-pub const METHOD_CHECK: &str = "settings-check";
+pub(crate) const METHOD_CHECK: &str = "settings-check";
 
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 const CHECK_DEADLINE: Duration = Duration::from_secs(3);
@@ -53,7 +53,7 @@ fn mark_withheld_repository(record: &Record, members: &mut [MemberView]) {
 
 impl Settings {
     /// Handles the mesh RPCs of the settings.
-    pub fn answer<'a>(
+    pub(crate) fn answer<'a>(
         &'a self,
         peer: MemberId,
         method: &'a str,
@@ -302,7 +302,7 @@ impl SettingsApi for Settings {
 }
 
 /// The API server's handler of the settings' route.
-pub struct RemoteSettings(pub Arc<Settings>);
+pub(crate) struct RemoteSettings(pub Arc<Settings>);
 
 #[async_trait::async_trait]
 impl Handler for RemoteSettings {

@@ -23,7 +23,7 @@ use crate::run::config::{LiveConfig, Mode, RunConfig};
 use crate::run::reload::{self, ConfigSource};
 
 /// The state at the start of the process.
-pub struct Started {
+pub(crate) struct Started {
     /// The flags' values with the cluster's.
     pub effective: EffectiveConfig,
     /// The reloadable settings without the cluster's.
@@ -46,7 +46,7 @@ pub struct Started {
 impl Started {
     /// Reads the cache, and puts the cluster's values into `config`. A member that creates its cluster at
     /// `founding_level` starts with the values that it is going to store.
-    pub async fn load(
+    pub(crate) async fn load(
         config: &mut RunConfig,
         source: &ConfigSource,
         key: &SecretKey,

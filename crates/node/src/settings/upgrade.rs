@@ -18,7 +18,7 @@ use super::record::{Author, COMPLETE_LEVEL, Edits, Record, Stamp, Value};
 use super::{failed, keys};
 
 /// Mesh RPC that returns a member's [`Usage`].
-pub const METHOD_IN_USE: &str = "settings-in-use";
+pub(crate) const METHOD_IN_USE: &str = "settings-in-use";
 
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use super::record::{Change, Edits, Stamp};
 /// A request other than for the [`View`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub enum Request {
+pub(crate) enum Request {
     /// Returns [`Written`].
     Edit { edits: Edits, dry_run: bool },
     /// Stores the member's own values of the keys, or of all. Returns [`Written`].
@@ -25,7 +25,7 @@ pub enum Request {
 /// The result of a write.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Written {
+pub(crate) struct Written {
     pub revision: u64,
     /// The keys of the request.
     pub keys: Vec<String>,
@@ -36,7 +36,7 @@ pub struct Written {
 /// The output of `engenho config get -o json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct View {
+pub(crate) struct View {
     pub revision: u64,
     /// The reason that this is the member's own copy, which may be outdated and has no history.
     pub unconfirmed: Option<String>,
@@ -52,7 +52,7 @@ pub struct View {
 /// A stored setting.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Stored {
+pub(crate) struct Stored {
     pub value: String,
     /// The member whose flag it came from, until the settings are [complete](View::complete).
     pub follows: Option<String>,
@@ -62,7 +62,7 @@ pub struct Stored {
 /// A member's answer, or the lack of one.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MemberView {
+pub(crate) struct MemberView {
     pub name: String,
     pub class: Class,
     pub report: Option<Report>,
@@ -75,7 +75,7 @@ pub struct MemberView {
 /// The state of the settings on a member.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Report {
+pub(crate) struct Report {
     /// The revision that the member has; `None` before it has any.
     pub revision: Option<u64>,
     /// The settings that its class uses.
@@ -85,7 +85,7 @@ pub struct Report {
 /// A member's value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Effective {
+pub(crate) struct Effective {
     pub value: String,
     /// `cluster`, `default`, or the member's flag, variable or file.
     pub source: String,
@@ -97,7 +97,7 @@ pub struct Effective {
 /// Whether a value is in effect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum State {
+pub(crate) enum State {
     /// The member has loaded it, and is ready.
     Applied,
     Pending,
@@ -109,7 +109,7 @@ pub enum State {
 }
 
 impl State {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Applied => "applied",
             Self::Pending => "pending",
@@ -121,7 +121,7 @@ impl State {
 
 impl MemberView {
     /// Returns the state of a key at `revision` of the settings, or `None` if the member does not use the key.
-    pub fn effective(&self, key: &str, revision: u64) -> Option<Effective> {
+    pub(crate) fn effective(&self, key: &str, revision: u64) -> Option<Effective> {
         let without_value = |state, reason: &str| Effective {
             state,
             reason: Some(reason.to_owned()),

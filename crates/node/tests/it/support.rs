@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Returns the binary under test: `ENGENHO_TEST_BINARY` if set, else the one from this build.
-pub fn binary() -> &'static Path {
+pub(crate) fn binary() -> &'static Path {
     static BINARY: LazyLock<PathBuf> = LazyLock::new(|| {
         std::env::var_os("ENGENHO_TEST_BINARY").map_or_else(|| env!("CARGO_BIN_EXE_engenho").into(), PathBuf::from)
     });
@@ -18,45 +18,45 @@ pub fn binary() -> &'static Path {
 }
 
 /// Runs `engenho config set` with these `KEY=VALUE` settings, which waits until the members have applied them.
-pub async fn set_config(member: &engenho_harness::MemberProcess, settings: &[&str]) -> anyhow::Result<()> {
+pub(crate) async fn set_config(member: &engenho_harness::MemberProcess, settings: &[&str]) -> anyhow::Result<()> {
     let args = [&["config", "set"], settings].concat();
     member.cli(&args).await?.ok().map(drop)
 }
 
 /// Maximum time from start to ready, for a debug build with seven other members starting concurrently.
-pub const READY: Duration = Duration::from_secs(60);
+pub(crate) const READY: Duration = Duration::from_secs(60);
 
 /// Maximum time until writes resume after the leader dies. `cargo xtask bench` checks the 2 s target on a release
 /// build; this bound only catches a broken failover.
-pub const RESUME: Duration = Duration::from_secs(10);
+pub(crate) const RESUME: Duration = Duration::from_secs(10);
 
 /// Maximum time for a cluster to reach its formation.
-pub const SETTLED: Duration = Duration::from_secs(90);
+pub(crate) const SETTLED: Duration = Duration::from_secs(90);
 
 /// Deadline against a hang, for something that takes a moment on an idle machine.
-pub const HANG: Duration = Duration::from_secs(60);
+pub(crate) const HANG: Duration = Duration::from_secs(60);
 
 /// Maximum number of concurrent tests. They mostly wait, but their members miss heartbeats on a saturated machine.
 const SLOTS: u32 = 4;
 static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
 
 /// Runs a test concurrently with others.
-pub fn side_by_side(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
+pub(crate) fn side_by_side(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     run_in(1, test);
 }
 
 /// Runs a test with a large cluster, concurrently with at most one other test.
-pub fn large(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
+pub(crate) fn large(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     run_in(SLOTS - 1, test);
 }
 
 /// Runs a test by itself, for loads that must not time out.
-pub fn alone(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
+pub(crate) fn alone(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     run_in(SLOTS, test);
 }
 
 /// Blocks until a slot is free, for a test that has its own runtime.
-pub fn slot() -> SemaphorePermit<'static> {
+pub(crate) fn slot() -> SemaphorePermit<'static> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(FREE.acquire()).unwrap()
 }
@@ -70,7 +70,7 @@ fn run_in(slots: u32, test: impl AsyncFnOnce() -> anyhow::Result<()>) {
 }
 
 /// Returns the options for a load of 20 writes per second.
-pub fn gentle(namespace: &str, first_id: u64) -> LoadOptions {
+pub(crate) fn gentle(namespace: &str, first_id: u64) -> LoadOptions {
     LoadOptions {
         namespace: namespace.into(),
         interval: Duration::from_millis(50),
@@ -80,7 +80,7 @@ pub fn gentle(namespace: &str, first_id: u64) -> LoadOptions {
 }
 
 /// Reads all writes back. Fails if one was lost or duplicated, or if none was acknowledged.
-pub async fn require_all(client: &ApiClient, namespace: &str, record: &LoadRecord) -> anyhow::Result<Audit> {
+pub(crate) async fn require_all(client: &ApiClient, namespace: &str, record: &LoadRecord) -> anyhow::Result<Audit> {
     let audit = audit(client, namespace, record).await?;
     audit.require_clean()?;
     ensure!(
@@ -92,12 +92,12 @@ pub async fn require_all(client: &ApiClient, namespace: &str, record: &LoadRecor
 }
 
 /// Returns a ConfigMap manifest.
-pub fn config_map(name: &str, value: &str) -> Value {
+pub(crate) fn config_map(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"value": value}})
 }
 
 /// Returns the API path of a ConfigMap in the default namespace, or of the collection if `name` is empty.
-pub fn config_maps(name: &str) -> String {
+pub(crate) fn config_maps(name: &str) -> String {
     match name {
         "" => "/api/v1/namespaces/default/configmaps".into(),
         name => format!("/api/v1/namespaces/default/configmaps/{name}"),
@@ -106,7 +106,7 @@ pub fn config_maps(name: &str) -> String {
 
 /// Creates a new ConfigMap, retrying for up to 20 s. A 409 counts as success, because an earlier attempt may have been
 /// applied.
-pub async fn create(client: &ApiClient, name: &str) -> anyhow::Result<()> {
+pub(crate) async fn create(client: &ApiClient, name: &str) -> anyhow::Result<()> {
     eventually("a write is answered", Duration::from_secs(20), async || {
         let reply = client.post(&config_maps(""), &config_map(name, name)).await?;
         ensure!(
@@ -121,7 +121,7 @@ pub async fn create(client: &ApiClient, name: &str) -> anyhow::Result<()> {
 }
 
 /// Returns `data.value` of a ConfigMap.
-pub async fn value(client: &ApiClient, name: &str) -> anyhow::Result<String> {
+pub(crate) async fn value(client: &ApiClient, name: &str) -> anyhow::Result<String> {
     let object = client.get(&config_maps(name)).await?.want(200)?.json()?;
     object["data"]["value"]
         .as_str()
@@ -130,12 +130,12 @@ pub async fn value(client: &ApiClient, name: &str) -> anyhow::Result<String> {
 }
 
 /// Replaces a file atomically, so that a member that reloads it never sees it empty.
-pub fn replace_file(path: &Path, content: &str) -> std::io::Result<()> {
+pub(crate) fn replace_file(path: &Path, content: &str) -> std::io::Result<()> {
     foundation::file::replace_volatile(path, content, 0o644)
 }
 
 /// Waits until a member's Node exists and is Ready. The leader's controller writes it after the member has joined.
-pub async fn until_node_is_ready(client: &ApiClient, name: &str) -> anyhow::Result<()> {
+pub(crate) async fn until_node_is_ready(client: &ApiClient, name: &str) -> anyhow::Result<()> {
     eventually(&format!("the Node {name} is ready"), READY, async || {
         let node = client.get(&format!("/api/v1/nodes/{name}")).await?.want(200)?.json()?;
         let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
@@ -147,7 +147,7 @@ pub async fn until_node_is_ready(client: &ApiClient, name: &str) -> anyhow::Resu
 }
 
 /// Mounts a small tmpfs, which is removed together with the test host.
-pub fn little_disk(at: &Path) -> anyhow::Result<()> {
+pub(crate) fn little_disk(at: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(at)?;
     let mounted = std::process::Command::new("mount")
         .args(["-t", "tmpfs", "-o", "size=700m", "tmpfs"])
@@ -158,7 +158,7 @@ pub fn little_disk(at: &Path) -> anyhow::Result<()> {
 }
 
 /// Fails if the member has logged at the level ERROR, on which operators alert.
-pub fn require_no_errors(member: &engenho_harness::MemberProcess) -> anyhow::Result<()> {
+pub(crate) fn require_no_errors(member: &engenho_harness::MemberProcess) -> anyhow::Result<()> {
     let log = std::fs::read_to_string(member.log())?;
     match log.lines().find(|line| line.contains(" ERROR ")) {
         Some(line) => anyhow::bail!("{} logged an error: {line}", member.name),
@@ -167,7 +167,7 @@ pub fn require_no_errors(member: &engenho_harness::MemberProcess) -> anyhow::Res
 }
 
 /// Fails unless the member's metric `engenho_alarms` has `count` alarms of this kind.
-pub async fn require_alarm_metric(
+pub(crate) async fn require_alarm_metric(
     member: &engenho_harness::MemberProcess,
     kind: &str,
     count: usize,

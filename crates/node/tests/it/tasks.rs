@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use crate::support::{HANG, READY, binary, create, side_by_side, value};
 
 /// Kills the member if it runs, and starts it with an empty log. `failing` names a task that panics when it starts.
-pub async fn restart(member: &mut MemberProcess, failing: Option<&str>) -> Result<()> {
+pub(crate) async fn restart(member: &mut MemberProcess, failing: Option<&str>) -> Result<()> {
     if member.is_running() {
         member.kill().await?;
     }
@@ -26,11 +26,11 @@ pub async fn restart(member: &mut MemberProcess, failing: Option<&str>) -> Resul
 }
 
 /// Returns the member's log since its last [`restart`].
-pub fn log(member: &MemberProcess) -> Result<String> {
+pub(crate) fn log(member: &MemberProcess) -> Result<String> {
     Ok(String::from_utf8_lossy(&std::fs::read(member.log())?).into_owned())
 }
 
-pub fn require_logged(member: &MemberProcess, text: &str) -> Result<()> {
+pub(crate) fn require_logged(member: &MemberProcess, text: &str) -> Result<()> {
     ensure!(
         log(member)?.contains(text),
         "no `{text}` in the log:\n{}",
@@ -40,7 +40,7 @@ pub fn require_logged(member: &MemberProcess, text: &str) -> Result<()> {
 }
 
 /// Makes a critical task panic. The process must exit with an error code, and name the task.
-pub async fn require_exit(member: &mut MemberProcess, task: &str) -> Result<()> {
+pub(crate) async fn require_exit(member: &mut MemberProcess, task: &str) -> Result<()> {
     restart(member, Some(task)).await?;
     let status = member.exit(READY).await?;
     ensure!(
@@ -52,7 +52,7 @@ pub async fn require_exit(member: &mut MemberProcess, task: &str) -> Result<()> 
 }
 
 /// Makes a restarting task panic once. It must start again, and the member must become ready.
-pub async fn require_restart(member: &mut MemberProcess, task: &str) -> Result<()> {
+pub(crate) async fn require_restart(member: &mut MemberProcess, task: &str) -> Result<()> {
     restart(member, Some(task)).await?;
     member.ready(READY).await?;
     let restarted = format!("restarting task task=\"{task}\"");

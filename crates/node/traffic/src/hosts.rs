@@ -23,7 +23,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Returns a TCP address on a member's host. It is the API's, which firewalls let through.
-pub fn probe_address(peer: &PeerState) -> Option<SocketAddr> {
+pub(crate) fn probe_address(peer: &PeerState) -> Option<SocketAddr> {
     let api = peer
         .announcement
         .api
@@ -42,7 +42,7 @@ fn restarting(member: &Member) -> BTreeSet<MemberId> {
 }
 
 /// Lists the members. `unreachable` are those whose host did not answer a probe.
-pub fn list(member: &Member, unreachable: &BTreeSet<MemberId>) -> Vec<Host> {
+pub(crate) fn list(member: &Member, unreachable: &BTreeSet<MemberId>) -> Vec<Host> {
     let (view, peers, restarting) = (
         member.membership_view(),
         member.watch_peer_states().borrow().clone(),
@@ -91,7 +91,7 @@ pub fn list(member: &Member, unreachable: &BTreeSet<MemberId>) -> Vec<Host> {
 }
 
 /// Lists the members that run pods, in the order of their ids.
-pub fn nodes(member: &Member) -> Vec<NodeTraffic> {
+pub(crate) fn nodes(member: &Member) -> Vec<NodeTraffic> {
     let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
     let admitted = view.chain().admitted().iter().filter(|(_, admitted)| !admitted.witness);
     Vec::from_iter(admitted.filter_map(|(id, admitted)| {
@@ -108,7 +108,11 @@ pub fn nodes(member: &Member) -> Vec<NodeTraffic> {
 }
 
 /// Keeps both lists up to date. Never returns.
-pub async fn follow(member: Member, known: watch::Sender<Vec<Host>>, known_nodes: watch::Sender<Vec<NodeTraffic>>) {
+pub(crate) async fn follow(
+    member: Member,
+    known: watch::Sender<Vec<Host>>,
+    known_nodes: watch::Sender<Vec<NodeTraffic>>,
+) {
     let (mut views, mut peers) = (member.watch_membership_view(), member.watch_peer_states());
     let (mut unreachable, mut health) = (BTreeSet::new(), member.watch_health());
     loop {

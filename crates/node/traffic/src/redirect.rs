@@ -11,12 +11,12 @@ use engenho_nft::{
 
 const TABLE: &str = "engenho-contracts";
 /// The data plane's port. It serves only connections that were redirected to it.
-pub const PORT: u16 = 10_270;
+pub(crate) const PORT: u16 = 10_270;
 const FIRST: Register = Register::new(0);
 
 /// The interceptions of a node that runs pods.
 #[derive(Default)]
-pub struct Redirects {
+pub(crate) struct Redirects {
     entries: Entries,
     /// True if the kernel is known to have no table.
     is_removed: bool,
@@ -24,7 +24,7 @@ pub struct Redirects {
 
 impl Redirects {
     /// Takes note of a change, and adds or removes the frontend that the interceptions need.
-    pub fn follow(&mut self, delta: &mut Delta) {
+    pub(crate) fn follow(&mut self, delta: &mut Delta) {
         let mut own = delta.clone();
         own.changes
             .retain(|_, entry| matches!(entry.as_deref(), None | Some(Entry::Interception(_))));
@@ -44,7 +44,7 @@ impl Redirects {
     }
 
     /// Updates or repairs the table. Without `has_port` it is removed, because another program may listen there. Blocking.
-    pub fn sync(&mut self, has_port: bool) -> Result<(), Error> {
+    pub(crate) fn sync(&mut self, has_port: bool) -> Result<(), Error> {
         if has_port && !self.entries.is_empty() {
             self.is_removed = false;
             // The first translation wins, so this precedes that of Services.
@@ -129,7 +129,7 @@ fn rule(version: Version) -> Rule {
     )
 }
 
-pub fn remove() -> Result<(), Error> {
+pub(crate) fn remove() -> Result<(), Error> {
     engenho_nft::remove(&Table::inet(TABLE))
 }
 

@@ -13,7 +13,7 @@ use engenho_member::ports::Ports;
 
 /// The frontends and backends that are withheld from the data plane.
 #[derive(Default)]
-pub struct Refused {
+pub(crate) struct Refused {
     sockets: BTreeMap<Key, Vec<Socket>>,
     pub backends: Faults,
 }
@@ -21,7 +21,7 @@ pub struct Refused {
 impl Refused {
     /// Turns each frontend on one of these ports into a removal, and each external backend into one without endpoints.
     /// Its address does not matter, because a host has more of them than its member knows.
-    pub fn filter(&mut self, delta: &mut Delta, own: &Ports) {
+    pub(crate) fn filter(&mut self, delta: &mut Delta, own: &Ports) {
         if delta.is_complete {
             *self = Self::default();
         }
@@ -53,7 +53,7 @@ impl Refused {
     }
 
     /// Returns an error for each refused socket.
-    pub fn errors(&self) -> impl Iterator<Item = (Socket, io::Error)> + '_ {
+    pub(crate) fn errors(&self) -> impl Iterator<Item = (Socket, io::Error)> + '_ {
         let error = || io::Error::new(io::ErrorKind::AddrInUse, "engenho uses this port; choose another one");
         self.sockets.values().flatten().map(move |socket| (*socket, error()))
     }

@@ -11,7 +11,7 @@ use engenho_warnings::Warner;
 use serde_json::Value;
 
 /// Start of the message for an error in a pod template.
-pub const PODS_REFUSED: &str = "will have its new pods refused";
+pub(crate) const PODS_REFUSED: &str = "will have its new pods refused";
 
 /// Start of the message for a static pod that the new version stops.
 const STOPPED: &str = "will be stopped";
@@ -36,7 +36,7 @@ pub fn is_unreported(change: &ObjectChange) -> bool {
 }
 
 /// Returns the changes to the served kinds and to the operator's feature gates.
-pub fn on_cluster(old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
+pub(crate) fn on_cluster(old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
     let [before, after] = [old, new].map(|settings| Catalog::for_version(settings.features.version()));
     let mut changes = Vec::new();
     for (catalog, other, effect) in [(after, before, "is now served"), (before, after, "is no longer served")] {
@@ -66,7 +66,7 @@ pub fn on_cluster(old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
 }
 
 /// Returns the changes for the static pods of a node with this kubelet.
-pub fn on_static_pods(new: Features, node: &str, kubelet: KubeletReport) -> Vec<ObjectChange> {
+pub(crate) fn on_static_pods(new: Features, node: &str, kubelet: KubeletReport) -> Vec<ObjectChange> {
     if !new.enabled(Feature::PreventStaticPodAPIReferences) {
         return Vec::new();
     }
@@ -95,7 +95,7 @@ pub fn on_static_pods(new: Features, node: &str, kubelet: KubeletReport) -> Vec<
 }
 
 /// Returns the errors and warnings that only the new version has for a stored object.
-pub fn on_object(old: Features, new: Features, resource: &Resource, object: &Value) -> Vec<String> {
+pub(crate) fn on_object(old: Features, new: Features, resource: &Resource, object: &Value) -> Vec<String> {
     let mut found = objections(new, resource, object);
     if !found.is_empty() {
         let known = objections(old, resource, object);

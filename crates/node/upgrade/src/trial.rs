@@ -56,11 +56,11 @@ impl Attempt {
         staging::dir(data_dir).join("attempt.json")
     }
 
-    pub fn read(data_dir: &Path) -> Option<Self> {
+    pub(crate) fn read(data_dir: &Path) -> Option<Self> {
         serde_json::from_slice(&input::read(Self::path(data_dir), input::FILE_BYTES_MAX).ok()?).ok()
     }
 
-    pub fn write(&self, data_dir: &Path) -> std::io::Result<()> {
+    pub(crate) fn write(&self, data_dir: &Path) -> std::io::Result<()> {
         std::fs::create_dir_all(staging::dir(data_dir))?;
         file::replace(&Self::path(data_dir), serde_json::to_vec(self)?, file::PRIVATE)
     }

@@ -55,7 +55,7 @@ pub(crate) struct Exit {
 }
 
 impl Program {
-    pub fn new(name: &'static str, flags: &[&str]) -> Result<Self> {
+    pub(crate) fn new(name: &'static str, flags: &[&str]) -> Result<Self> {
         let output = File::from(memfd_create(name, MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
         output.set_len(OUTPUT_BYTES_MAX)?;
         fcntl_add_seals(&output, SealFlags::GROW)?;
@@ -68,22 +68,22 @@ impl Program {
         Ok(Self { name, command, output })
     }
 
-    pub fn arg(mut self, argument: impl AsRef<OsStr>) -> Self {
+    pub(crate) fn arg(mut self, argument: impl AsRef<OsStr>) -> Self {
         self.command.arg(argument);
         self
     }
 
-    pub async fn exit(self) -> Result<Exit> {
+    pub(crate) async fn exit(self) -> Result<Exit> {
         let status = tokio::process::Command::from(self.command).status().await;
         Exit::new(self.name, status, self.output)
     }
 
-    pub fn blocking_exit(mut self) -> Result<Exit> {
+    pub(crate) fn blocking_exit(mut self) -> Result<Exit> {
         Exit::new(self.name, self.command.status(), self.output)
     }
 
     /// Runs the program, which must succeed.
-    pub async fn run(self) -> Result<()> {
+    pub(crate) async fn run(self) -> Result<()> {
         self.exit().await?.output().map(drop)
     }
 }
@@ -98,7 +98,7 @@ impl Exit {
     }
 
     /// Returns the output of a program that succeeded.
-    pub fn output(self) -> Result<Vec<u8>> {
+    pub(crate) fn output(self) -> Result<Vec<u8>> {
         if self.status.success() {
             return Ok(self.output);
         }

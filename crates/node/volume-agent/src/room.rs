@@ -26,13 +26,13 @@ impl Room {
     }
 
     /// Returns the space that may be promised to claims.
-    pub fn offered_capacity_bytes(&self) -> u64 {
+    pub(crate) fn offered_capacity_bytes(&self) -> u64 {
         let taken_bytes = self.snapshot_bytes.saturating_add(self.withheld_bytes());
         self.space.capacity_bytes.saturating_sub(taken_bytes)
     }
 
     /// Returns the space for new replicas. It is zero only if writes fail, which is how the leader reads it.
-    pub fn offered_free_bytes(&self) -> u64 {
+    pub(crate) fn offered_free_bytes(&self) -> u64 {
         if self.space.free_bytes == 0 {
             return 0;
         }
@@ -42,7 +42,7 @@ impl Room {
 
     /// Returns the size of the images to remove, so that no snapshot has to go before them, and new replicas of
     /// `seeding_bytes` can be copied.
-    pub fn images_to_remove_bytes(&self, seeding_bytes: u64) -> u64 {
+    pub(crate) fn images_to_remove_bytes(&self, seeding_bytes: u64) -> u64 {
         let wanted_bytes = (2 * self.space.reserve_bytes)
             .saturating_add(self.withheld_bytes())
             .saturating_add(seeding_bytes);

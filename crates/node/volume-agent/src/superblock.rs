@@ -37,7 +37,7 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    pub fn of(block: &[u8; BLOCK_BYTES]) -> Self {
+    pub(crate) fn of(block: &[u8; BLOCK_BYTES]) -> Self {
         let word = |at: usize| [block[at], block[at + 1], block[at + 2], block[at + 3]];
         let little = |at| u32::from_le_bytes(word(at));
         let big = |at| u64::from(u32::from_be_bytes(word(at)));

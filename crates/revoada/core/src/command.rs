@@ -200,11 +200,16 @@ pub enum MeshCommand {
 mod as_borsh {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub fn serialize<S: Serializer>(value: &impl borsh::BorshSerialize, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(
+        value: &impl borsh::BorshSerialize,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&borsh::to_vec(value).map_err(serde::ser::Error::custom)?)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>, T: borsh::BorshDeserialize>(deserializer: D) -> Result<T, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>, T: borsh::BorshDeserialize>(
+        deserializer: D,
+    ) -> Result<T, D::Error> {
         borsh::from_slice(&Vec::<u8>::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }

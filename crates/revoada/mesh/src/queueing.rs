@@ -23,19 +23,19 @@ impl Default for BaseRtt {
 }
 
 impl BaseRtt {
-    pub fn record(&mut self, rtt: Duration, now: Duration) {
+    pub(crate) fn record(&mut self, rtt: Duration, now: Duration) {
         if now >= self.period_until {
             (self.shortest, self.period_until) = ([rtt, self.shortest[0]], now + PERIOD);
         }
         self.shortest[0] = self.shortest[0].min(rtt);
     }
 
-    pub fn get(&self) -> Duration {
+    pub(crate) fn get(&self) -> Duration {
         self.shortest[0].min(self.shortest[1])
     }
 
     /// Returns the round trip beyond which the path has a queue.
-    pub fn late_after(&self) -> Duration {
+    pub(crate) fn late_after(&self) -> Duration {
         self.get() + DELAY_MAX
     }
 }

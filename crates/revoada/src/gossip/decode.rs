@@ -44,7 +44,7 @@ pub(super) struct Decoder {
 impl Decoder {
     /// Returns the state of each member's newest generation. With `needs_signature`, a generation without a signed
     /// announcement is ignored.
-    pub fn newest_states(
+    pub(crate) fn newest_states(
         &mut self,
         cluster: ClusterId,
         chitchat: &Chitchat,
@@ -89,7 +89,7 @@ impl Decoder {
     }
 
     /// Forgets the decoded values. A new chitchat instance may hold other values under the same versions.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.decoded.clear();
     }
 

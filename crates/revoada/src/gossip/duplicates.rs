@@ -31,7 +31,7 @@ pub(super) struct DuplicateDetector(BTreeMap<u64, HeartbeatTracker>);
 
 impl DuplicateDetector {
     /// Records the current heartbeat of each generation other than `own`, and returns the required action.
-    pub fn observe(&mut self, own: u64, heartbeats: Vec<(u64, u64)>, now_ms: u64) -> Option<DuplicateProcess> {
+    pub(crate) fn observe(&mut self, own: u64, heartbeats: Vec<(u64, u64)>, now_ms: u64) -> Option<DuplicateProcess> {
         for (generation, heartbeat) in heartbeats {
             let track = self.0.entry(generation).or_insert(HeartbeatTracker {
                 heartbeat,

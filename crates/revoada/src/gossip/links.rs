@@ -71,12 +71,12 @@ pub(crate) struct LinkReports {
 
 impl LinkReports {
     /// Returns the reports that are not empty, including this member's.
-    pub fn all(&self) -> BTreeMap<MemberId, Arc<Report>> {
+    pub(crate) fn all(&self) -> BTreeMap<MemberId, Arc<Report>> {
         self.received.lock().clone()
     }
 
     /// Returns whether any report has a relayed link.
-    pub fn has_relayed(&self) -> bool {
+    pub(crate) fn has_relayed(&self) -> bool {
         let received = self.received.lock();
         let mut links = received.values().flat_map(|report| report.links.values());
         links.any(|reported| reported.link.via.is_some())
@@ -122,7 +122,7 @@ pub(crate) struct LinkTracker {
 
 impl LinkTracker {
     /// Records a measurement. A new path counts at once, and a new round trip after [`SETTLE_MS`] and the pause.
-    pub fn observe(&mut self, peer: MemberId, measured: ReportedLink, now_ms: u64) {
+    pub(crate) fn observe(&mut self, peer: MemberId, measured: ReportedLink, now_ms: u64) {
         let Tracked { reported, differs } = self.links.entry(peer).or_default();
         let Link { via, rtt_ms } = measured.link;
         #[cfg(feature = "mutations")]
@@ -153,7 +153,7 @@ impl LinkTracker {
     }
 
     /// Returns the links to report, and forgets other peers than `members`. Earlier members have priority.
-    pub fn report(&mut self, members: &[MemberId]) -> BTreeMap<MemberId, ReportedLink> {
+    pub(crate) fn report(&mut self, members: &[MemberId]) -> BTreeMap<MemberId, ReportedLink> {
         self.pause_ms = PAUSE_PER_MEMBER_MS * members.len().saturating_sub(SMALL_CLUSTER_MAX) as u64;
         if self.links.len() >= members.len() {
             self.links.retain(|id, _| members.contains(id));

@@ -97,7 +97,7 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    pub fn new(me: MemberId) -> Self {
+    pub(crate) fn new(me: MemberId) -> Self {
         let start = usize::from(me.as_bytes()[0]);
         Self {
             me,
@@ -113,7 +113,7 @@ impl Pacer {
     }
 
     /// Records that a member's liveness or values have changed.
-    pub fn changed(&mut self, member: MemberId, now_ms: u64) {
+    pub(crate) fn changed(&mut self, member: MemberId, now_ms: u64) {
         self.changed_ms = now_ms;
         if member == self.me {
             self.own_changed_ms = now_ms;
@@ -121,7 +121,7 @@ impl Pacer {
     }
 
     /// Plans a round. `peers` are all members, including this one, sorted by id.
-    pub fn round(&mut self, peers: &[Peer], now_ms: u64) -> Round {
+    pub(crate) fn round(&mut self, peers: &[Peer], now_ms: u64) -> Round {
         let me = self.me;
         let is_replica = peers.iter().any(|peer| peer.id == me && peer.is_replica);
         let is_small = peers.len() <= SMALL_CLUSTER_MAX;

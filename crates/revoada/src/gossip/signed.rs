@@ -53,7 +53,7 @@ struct Entry {
 
 impl VerifiedValues {
     /// Verifies the current text of a slot, and returns the last accepted JSON.
-    pub fn read(&mut self, cluster: ClusterId, slot: Slot, text: &str, needs_signature: bool) -> Option<&str> {
+    pub(crate) fn read(&mut self, cluster: ClusterId, slot: Slot, text: &str, needs_signature: bool) -> Option<&str> {
         let entry = self.0.entry(slot).or_default();
         if entry.text != text {
             entry.text = text.to_owned();
@@ -69,7 +69,7 @@ impl VerifiedValues {
     }
 
     /// Removes the slots for which `keep` returns false.
-    pub fn retain(&mut self, keep: impl Fn(&Slot) -> bool) {
+    pub(crate) fn retain(&mut self, keep: impl Fn(&Slot) -> bool) {
         self.0.retain(|slot, _| keep(slot));
     }
 }

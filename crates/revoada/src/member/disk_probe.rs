@@ -36,7 +36,7 @@ struct State {
 
 impl ProbeState {
     /// Returns the disk's evidence. `log_write` is the WAL's unfinished write.
-    pub fn evidence(&self, log_write: Option<u64>) -> DiskEvidence {
+    pub(crate) fn evidence(&self, log_write: Option<u64>) -> DiskEvidence {
         let state = self.0.lock();
         let mut evidence = DiskEvidence::default();
         evidence.log_write = log_write;

@@ -28,7 +28,7 @@ fn checksum(raw: &[u8]) -> [u8; 32] {
 }
 
 impl MemberFile {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut raw = codec::encode(self).to_vec();
         raw.extend(self.known.state().level().to_le_bytes());
         raw.extend(checksum(&raw));
@@ -36,7 +36,7 @@ impl MemberFile {
     }
 
     /// Fails with `Unsupported` for a file of a newer level, and with `InvalidData` for a damaged one.
-    pub fn decode(raw: &[u8]) -> io::Result<Self> {
+    pub(crate) fn decode(raw: &[u8]) -> io::Result<Self> {
         let checked = raw.split_last_chunk().filter(|(body, sum)| checksum(body) == **sum);
         let (content, level) = match checked.and_then(|(body, _)| body.split_last_chunk()) {
             Some((content, level)) => (content, u32::from_le_bytes(*level)),

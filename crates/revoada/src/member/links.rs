@@ -84,7 +84,7 @@ pub(super) struct LinkReporter {
 
 impl LinkReporter {
     /// Measures the links if that is due, and passes the relays' addresses to the mesh.
-    pub fn measure(&mut self, shared: &Shared) {
+    pub(crate) fn measure(&mut self, shared: &Shared) {
         let now_ms = shared.gossip.now_ms();
         if now_ms - self.measured_ms < MEASURE_MS {
             return;

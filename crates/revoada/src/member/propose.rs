@@ -22,7 +22,7 @@ use crate::raft::state_machine::{Reply, StateMachineId};
 use crate::rpc::{RpcError, call, pb};
 
 /// Maximum payload size of one proposal.
-pub const PAYLOAD_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Timeout of the first attempt at a remote leader, and the interval at which a leader rechecks its quorum. A retry
 /// with the same id is safe, but appends the entry again.

@@ -48,7 +48,7 @@ pub(crate) struct SupersededFiles {
 }
 
 impl SupersededFiles {
-    pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         Self {
             disk,
             dir: data_dir.join(SUPERSEDED_DIR),
@@ -58,7 +58,7 @@ impl SupersededFiles {
         }
     }
 
-    pub fn add(&self, superseded: &Superseded) -> io::Result<()> {
+    pub(crate) fn add(&self, superseded: &Superseded) -> io::Result<()> {
         let raw = serde_json::to_vec(superseded)?;
         let name = format!("{}.json", Hash32(blake3::hash(&raw).into()).short());
         revoada_log::write_file(&*self.disk, &self.dir.join(name), &raw)?;
@@ -66,16 +66,16 @@ impl SupersededFiles {
     }
 
     /// Starts an attempt to apply the files.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.added.notify_one();
     }
 
     /// Keeps the blocks of `old` that `new` lacks, if they revoke anything.
-    pub fn keep(&self, old: &MeshState, new: &MeshState) -> io::Result<()> {
+    pub(crate) fn keep(&self, old: &MeshState, new: &MeshState) -> io::Result<()> {
         Superseded::between(old, new).map_or(Ok(()), |superseded| self.add(&superseded))
     }
 
-    pub fn all(&self) -> Vec<(PathBuf, Superseded)> {
+    pub(crate) fn all(&self) -> Vec<(PathBuf, Superseded)> {
         let names = self.disk.list(&self.dir).unwrap_or_default().into_iter();
         let paths = names
             .filter(|name| name.ends_with(".json"))

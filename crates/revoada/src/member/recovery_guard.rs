@@ -40,7 +40,7 @@ pub(super) struct RecoveryGuard {
 
 impl RecoveryGuard {
     /// Reads an earlier refusal from `path`.
-    pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Self {
+    pub(crate) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Self {
         let raw = revoada_log::read_file(&*disk, &path, 128).ok().flatten();
         let refused = raw.and_then(|raw| String::from_utf8(raw).ok()?.trim().parse().ok());
         Self {
@@ -56,7 +56,7 @@ impl RecoveryGuard {
 
     /// Records the current quorum state. A quorum starts with a leader, and lasts through elections while a majority of
     /// the voters is alive.
-    pub fn observe(&self, majority_alive: bool, has_leader: bool) {
+    pub(crate) fn observe(&self, majority_alive: bool, has_leader: bool) {
         let mut seen = self.quorum_seen.lock();
         *seen = (majority_alive && (has_leader || seen.is_some())).then(Instant::now);
         if seen.is_some() {
@@ -65,7 +65,7 @@ impl RecoveryGuard {
     }
 
     /// Records that this member heard from a leader `age` ago, or was acknowledged by a quorum as the leader.
-    pub fn record_replication(&self, age: Duration) {
+    pub(crate) fn record_replication(&self, age: Duration) {
         let mut replicated = self.replicated.lock();
         *replicated = replicated.max(Instant::now().checked_sub(age));
     }
@@ -74,7 +74,7 @@ impl RecoveryGuard {
     ///
     /// Raft can commit writes before gossip sees a majority alive. Recent replication does not justify a permanent
     /// refusal, because the quorum may have just been lost.
-    pub fn defers(&self) -> bool {
+    pub(crate) fn defers(&self) -> bool {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("obey-recovery") {
             return false;
@@ -84,22 +84,22 @@ impl RecoveryGuard {
     }
 
     /// Returns true once for each member and cause. A proof arrives again with every connection attempt.
-    pub fn should_log(&self, member: MemberId, cause: BadProof) -> bool {
+    pub(crate) fn should_log(&self, member: MemberId, cause: BadProof) -> bool {
         self.logged.lock().insert((member, cause))
     }
 
     /// Returns the member whose recovery was refused.
-    pub fn refused(&self) -> Option<MemberId> {
+    pub(crate) fn refused(&self) -> Option<MemberId> {
         *self.refused.lock()
     }
 
     /// Returns whether this member has just seen a quorum.
-    pub fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         self.quorum_seen.lock().is_some_and(|at| at.elapsed() < QUORUM_FRESH)
     }
 
     /// Returns whether the recovery by `survivor` is refused.
-    pub fn refuses(&self, survivor: MemberId) -> bool {
+    pub(crate) fn refuses(&self, survivor: MemberId) -> bool {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("obey-recovery") {
             return false;

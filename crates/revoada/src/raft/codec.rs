@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Version of the encoding that this build writes, and the only one it reads.
-pub const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 
 /// Error decoding a message.
 #[derive(Debug, thiserror::Error)]
@@ -37,13 +37,13 @@ impl From<CodecError> for std::io::Error {
 }
 
 /// Encodes a version byte and a postcard body.
-pub fn encode<T: Serialize>(value: &T) -> Bytes {
+pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
     let out = vec![VERSION];
     Bytes::from(postcard::to_extend(value, out).expect("encoding plain data to memory cannot fail"))
 }
 
 /// Decodes the output of [`encode`].
-pub fn decode<T: DeserializeOwned>(what: &'static str, raw: &[u8]) -> Result<T, CodecError> {
+pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, raw: &[u8]) -> Result<T, CodecError> {
     match raw.split_first() {
         Some((&VERSION, body)) => decode_body(what, body),
         Some((&other, _)) => Err(CodecError::Version {
@@ -55,7 +55,10 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, raw: &[u8]) -> Result<T, 
 }
 
 /// Decodes the output of [`encode`], and also returns the trailing bytes.
-pub fn decode_prefix<'a, T: DeserializeOwned>(what: &'static str, raw: &'a [u8]) -> Result<(T, &'a [u8]), CodecError> {
+pub(crate) fn decode_prefix<'a, T: DeserializeOwned>(
+    what: &'static str,
+    raw: &'a [u8],
+) -> Result<(T, &'a [u8]), CodecError> {
     match raw.split_first() {
         Some((&VERSION, body)) => postcard::take_from_bytes(body).map_err(|source| CodecError::Malformed {
             what,
@@ -70,12 +73,12 @@ pub fn decode_prefix<'a, T: DeserializeOwned>(what: &'static str, raw: &'a [u8])
 }
 
 /// Encodes postcard without the version byte, for envelopes that have a version field.
-pub fn encode_body<T: Serialize>(value: &T) -> Bytes {
+pub(crate) fn encode_body<T: Serialize>(value: &T) -> Bytes {
     Bytes::from(postcard::to_stdvec(value).expect("encoding plain data to memory cannot fail"))
 }
 
 /// Decodes the output of [`encode_body`].
-pub fn decode_body<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, CodecError> {
+pub(crate) fn decode_body<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, CodecError> {
     postcard::from_bytes(body).map_err(|source| CodecError::Malformed {
         what,
         bytes: body.len(),

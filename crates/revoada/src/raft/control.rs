@@ -18,7 +18,7 @@ use super::state_machine::raft_view;
 use super::types::{Payload, TypeConfig};
 
 /// A consistent reading of a replica's Raft metrics.
-pub struct ReplicaStatus {
+pub(crate) struct ReplicaStatus {
     /// Current term.
     pub term: u64,
     /// The current leader, if one is known.
@@ -37,25 +37,25 @@ pub struct ReplicaStatus {
 
 impl ReplicaStatus {
     /// Returns the index of the last applied entry, or 0 if there is none.
-    pub fn applied_index(&self) -> u64 {
+    pub(crate) fn applied_index(&self) -> u64 {
         self.last_applied.unwrap_or(0)
     }
 }
 
 /// Error of [`ServerStateWatch::changed`]: Raft has stopped.
-pub struct RaftStopped;
+pub(crate) struct RaftStopped;
 
 /// Subscription to changes of the vote, the leader, the server state and the configuration.
-pub struct ServerStateWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+pub(crate) struct ServerStateWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl ServerStateWatch {
     /// Waits for the next change. Cancel-safe.
-    pub async fn changed(&mut self) -> Result<(), RaftStopped> {
+    pub(crate) async fn changed(&mut self) -> Result<(), RaftStopped> {
         self.0.changed().await.map_err(|_| RaftStopped)
     }
 
     /// Returns the current leader, if one is known.
-    pub fn leader(&self) -> Option<MemberId> {
+    pub(crate) fn leader(&self) -> Option<MemberId> {
         self.0.borrow_watched().current_leader
     }
 
@@ -68,7 +68,7 @@ impl ServerStateWatch {
 }
 
 /// Error of [`Replica::write`].
-pub enum WriteError {
+pub(crate) enum WriteError {
     /// This replica is not the leader. Carries the leader, if one is known.
     NotLeader(Option<MemberId>),
     /// Any other failure. The entry may have been appended.
@@ -77,7 +77,7 @@ pub enum WriteError {
 
 impl Replica {
     /// Returns the current status.
-    pub fn status(&self) -> ReplicaStatus {
+    pub(crate) fn status(&self) -> ReplicaStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         ReplicaStatus {
@@ -92,29 +92,29 @@ impl Replica {
     }
 
     /// Returns the current leader, if one is known.
-    pub fn leader(&self) -> Option<MemberId> {
+    pub(crate) fn leader(&self) -> Option<MemberId> {
         self.raft.metrics().borrow_watched().current_leader
     }
 
     /// Returns the effective Raft configuration.
-    pub fn config(&self) -> RaftView {
+    pub(crate) fn config(&self) -> RaftView {
         raft_view(&self.metrics().membership_config)
     }
 
     /// Subscribes to changes of the server state.
-    pub fn watch_server_state(&self) -> ServerStateWatch {
+    pub(crate) fn watch_server_state(&self) -> ServerStateWatch {
         ServerStateWatch(self.raft.server_metrics())
     }
 
     /// Returns the last index that `member` has acknowledged to this leader.
-    pub fn match_index(&self, member: &MemberId) -> Option<u64> {
+    pub(crate) fn match_index(&self, member: &MemberId) -> Option<u64> {
         let metrics = self.metrics();
         Some(metrics.replication.as_ref()?.get(member)?.as_ref()?.index)
     }
 
     /// Returns the number of entries that `member` is behind this leader. `None` if nothing is replicated to the member,
     /// or if it has acknowledged nothing yet.
-    pub fn lag(&self, member: &MemberId) -> Option<u64> {
+    pub(crate) fn lag(&self, member: &MemberId) -> Option<u64> {
         let metrics = self.metrics();
         let last = metrics.last_log_index.unwrap_or(0);
         let matched = metrics.replication.as_ref()?.get(member)?.as_ref()?.index;
@@ -131,7 +131,7 @@ impl Replica {
     }
 
     /// Returns whether a quorum has acknowledged this leader within the last `time`. Always true for the only voter.
-    pub fn has_quorum_ack_within(&self, time: Duration) -> bool {
+    pub(crate) fn has_quorum_ack_within(&self, time: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         // A leader that is no longer a voter depends on the remaining voter, even if there is only one.
@@ -159,18 +159,18 @@ impl Replica {
     }
 
     /// Returns the term of the stored vote. Unlike [`Replica::status`] this queries the Raft task, and so never lags.
-    pub async fn stored_term(&self) -> Result<u64, String> {
+    pub(crate) async fn stored_term(&self) -> Result<u64, String> {
         self.with_state(|state| state.vote_ref().leader_id.term).await
     }
 
     /// Returns whether Raft has been initialized. Fails if Raft has stopped.
-    pub async fn is_initialized(&self) -> Result<bool, String> {
+    pub(crate) async fn is_initialized(&self) -> Result<bool, String> {
         self.with_state(|state| state.log_ids.last().is_some() || state.vote_ref().leader_id.term > 0)
             .await
     }
 
     /// Appends an encoded command and waits until it is applied. Returns the log index and the encoded response.
-    pub async fn write(&self, command: Bytes) -> Result<(u64, Bytes), WriteError> {
+    pub(crate) async fn write(&self, command: Bytes) -> Result<(u64, Bytes), WriteError> {
         let written = self.gate().run(self.raft.client_write(Payload(command))).await;
         match written.map_err(|closing| WriteError::Failed(closing.to_string()))? {
             Ok(response) => Ok((response.log_id.index, response.data.0)),
@@ -182,37 +182,41 @@ impl Replica {
     }
 
     /// Adds a learner, without waiting for it to catch up.
-    pub async fn add_learner(&self, member: MemberId) -> Result<(), String> {
+    pub(crate) async fn add_learner(&self, member: MemberId) -> Result<(), String> {
         let change = self.raft.add_learner(member, (), false);
         self.gate().call(change).await.map(drop)
     }
 
     /// Removes a learner.
-    pub async fn remove_learner(&self, member: MemberId) -> Result<(), String> {
+    pub(crate) async fn remove_learner(&self, member: MemberId) -> Result<(), String> {
         let change = ChangeMembers::<MemberId, ()>::RemoveNodes(BTreeSet::from([member]));
         let change = self.raft.change_membership(change, false);
         self.gate().call(change).await.map(drop)
     }
 
     /// Replaces the voters through joint consensus. With `keep_as_learners`, the removed voters become learners.
-    pub async fn replace_voters(&self, voters: BTreeSet<MemberId>, keep_as_learners: bool) -> Result<(), String> {
+    pub(crate) async fn replace_voters(
+        &self,
+        voters: BTreeSet<MemberId>,
+        keep_as_learners: bool,
+    ) -> Result<(), String> {
         let change = ChangeMembers::<MemberId, ()>::ReplaceAllVoters(voters);
         let change = self.raft.change_membership(change, keep_as_learners);
         self.gate().call(change).await.map(drop)
     }
 
     /// Starts a leadership transfer, without waiting for it to complete.
-    pub async fn transfer_leader(&self, to: MemberId) -> Result<(), String> {
+    pub(crate) async fn transfer_leader(&self, to: MemberId) -> Result<(), String> {
         self.gate().call(self.raft.trigger().transfer_leader(to)).await
     }
 
     /// Sends a heartbeat now, if this replica is the leader.
-    pub async fn trigger_heartbeat(&self) -> Result<(), String> {
+    pub(crate) async fn trigger_heartbeat(&self) -> Result<(), String> {
         self.gate().call(self.raft.trigger().heartbeat()).await
     }
 
     /// Starts an election now, beginning with a pre-vote.
-    pub async fn trigger_pre_vote(&self) -> Result<(), String> {
+    pub(crate) async fn trigger_pre_vote(&self) -> Result<(), String> {
         self.gate().call(self.raft.trigger().elect(true)).await
     }
 
@@ -227,7 +231,7 @@ impl Replica {
     }
 
     /// Sets whether this replica campaigns when its election timeout expires.
-    pub fn enable_elections(&self, enabled: bool) {
+    pub(crate) fn enable_elections(&self, enabled: bool) {
         self.raft.runtime_config().elect(enabled);
     }
 
@@ -237,7 +241,7 @@ impl Replica {
     }
 
     /// Writes a snapshot of all applied entries, and purges the log up to it.
-    pub async fn compact_log(&self) -> Result<(), String> {
+    pub(crate) async fn compact_log(&self) -> Result<(), String> {
         let wanted = self.status().applied_index();
         let mut server_state = self.watch_server_state();
         let deadline = tokio::time::Instant::now() + Duration::from_secs(10);

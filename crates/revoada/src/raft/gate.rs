@@ -29,7 +29,7 @@ pub(super) struct Gate {
 
 impl Gate {
     /// Fails once the gate is closed.
-    pub fn check(&self) -> Result<(), Closing> {
+    pub(crate) fn check(&self) -> Result<(), Closing> {
         match self.closing.is_cancelled() {
             true => Err(Closing),
             false => Ok(()),
@@ -38,7 +38,10 @@ impl Gate {
 
     /// Runs `call`, and drops it when the gate closes. It is boxed, because openraft's futures are large and deeply
     /// nested, and would be part of every caller's.
-    pub fn run<'a, T: 'a>(&'a self, call: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, Result<T, Closing>> {
+    pub(crate) fn run<'a, T: 'a>(
+        &'a self,
+        call: impl Future<Output = T> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, Closing>> {
         Box::pin(async move {
             let _token = self.calls.token();
             tokio::select! {
@@ -50,7 +53,7 @@ impl Gate {
     }
 
     /// Like [`Self::run`] for a call that can fail. Both kinds of error become text.
-    pub fn call<'a, T: 'a, E: ToString + 'a>(
+    pub(crate) fn call<'a, T: 'a, E: ToString + 'a>(
         &'a self,
         call: impl Future<Output = Result<T, E>> + Send + 'a,
     ) -> impl Future<Output = Result<T, String>> + Send + 'a {
@@ -61,12 +64,12 @@ impl Gate {
     }
 
     /// Ends `stream` when the gate closes.
-    pub fn cut<S: Stream>(&self, stream: S) -> impl Stream<Item = S::Item> + use<S> {
+    pub(crate) fn cut<S: Stream>(&self, stream: S) -> impl Stream<Item = S::Item> + use<S> {
         stream.take_until(self.closing.clone().cancelled_owned())
     }
 
     /// Like [`Self::cut`], and [`Self::close`] waits until the stream is dropped, so its last item has been handled.
-    pub fn track<S: Stream>(&self, stream: S) -> impl Stream<Item = S::Item> + use<S> {
+    pub(crate) fn track<S: Stream>(&self, stream: S) -> impl Stream<Item = S::Item> + use<S> {
         let token = self.calls.token();
         self.cut(stream).inspect(move |_| {
             let _held = &token;
@@ -74,7 +77,7 @@ impl Gate {
     }
 
     /// Rejects new calls, and waits for the current ones to end.
-    pub async fn close(&self) {
+    pub(crate) async fn close(&self) {
         self.closing.cancel();
         self.calls.close();
         let _ = tokio::time::timeout(DRAIN_DEADLINE, self.calls.wait()).await;

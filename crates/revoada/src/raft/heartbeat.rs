@@ -113,7 +113,7 @@ pub(super) struct Heartbeats(parking_lot::Mutex<Option<Pipeline>>);
 impl Heartbeats {
     /// Sends one heartbeat, on a stream from `open` if it needs a new one. The caller may cancel this after `timeout`.
     /// The response then counts for a call that starts within `stall`.
-    pub async fn send(
+    pub(crate) async fn send(
         &mut self,
         request: AppendEntriesRequest<C>,
         timeout: Duration,

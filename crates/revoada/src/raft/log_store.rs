@@ -37,7 +37,7 @@ const RETAINED_SEGMENTS_MAX: usize = 128;
 
 /// Identifies one log, so that a lost or swapped log is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogIdentity {
+pub(crate) struct LogIdentity {
     /// The member that owns the log.
     pub member: MemberId,
     /// A random number, chosen when the log was created.
@@ -48,14 +48,14 @@ pub struct LogIdentity {
 
 impl LogIdentity {
     /// Creates an identity.
-    pub fn new(member: MemberId, id: u64, votes_from: u64) -> Self {
+    pub(crate) fn new(member: MemberId, id: u64, votes_from: u64) -> Self {
         Self { member, id, votes_from }
     }
 }
 
 /// Cheap handle to the log, shared by the writer and the readers.
 #[derive(Clone)]
-pub struct LogStore {
+pub(crate) struct LogStore {
     log: Log,
     snapshots: SnapshotStore,
     signatures: Arc<Mutex<BTreeMap<LogId, Bytes>>>,
@@ -68,7 +68,7 @@ pub struct LogStore {
 
 impl LogStore {
     /// Wraps an opened log.
-    pub fn new(log: Log, snapshots: SnapshotStore) -> Self {
+    pub(crate) fn new(log: Log, snapshots: SnapshotStore) -> Self {
         Self {
             log,
             snapshots,
@@ -80,7 +80,7 @@ impl LogStore {
     }
 
     /// Returns the underlying WAL, for statistics and shutdown.
-    pub fn log(&self) -> &Log {
+    pub(crate) fn log(&self) -> &Log {
         &self.log
     }
 
@@ -131,14 +131,14 @@ impl LogStore {
     }
 
     /// Returns the index of the last entry, purged or not.
-    pub fn last_index(&self) -> Option<u64> {
+    pub(crate) fn last_index(&self) -> Option<u64> {
         self.log
             .last_index()
             .or_else(|| self.log.purged().map(|(index, _)| index))
     }
 
     /// Returns whether the log never held an entry or a vote.
-    pub fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         self.last_index().is_none() && self.log.state(SLOT_VOTE).is_none()
     }
 
@@ -149,23 +149,23 @@ impl LogStore {
     }
 
     /// Returns the identity, if one was stored.
-    pub fn identity(&self) -> io::Result<Option<LogIdentity>> {
+    pub(crate) fn identity(&self) -> io::Result<Option<LogIdentity>> {
         let raw = self.log.state(SLOT_IDENTITY);
         Ok(raw.map(|raw| codec::decode("log identity", &raw)).transpose()?)
     }
 
     /// Stores the identity durably.
-    pub async fn set_identity(&self, identity: LogIdentity) -> io::Result<()> {
+    pub(crate) async fn set_identity(&self, identity: LogIdentity) -> io::Result<()> {
         wait(|done| self.log.put_state(SLOT_IDENTITY, codec::encode(&identity), true, done)).await
     }
 
     /// Returns the duration of the latest fsync.
-    pub fn sync_ms(&self) -> u64 {
+    pub(crate) fn sync_ms(&self) -> u64 {
         self.log.latest_fsync().as_millis() as u64
     }
 
     /// Waits until all earlier appends are durable.
-    pub async fn flush(&self) -> io::Result<()> {
+    pub(crate) async fn flush(&self) -> io::Result<()> {
         // The log completes operations in order, and this one writes nothing new.
         let committed = self.log.state(SLOT_COMMITTED);
         let committed = committed.unwrap_or_else(|| v1::encode(&None::<LogId>));
@@ -285,7 +285,7 @@ impl LogStore {
     }
 
     /// Purges the log up to and including `last`, after a snapshot that covers those entries.
-    pub async fn purge_all(&self, last: LogId) -> io::Result<()> {
+    pub(crate) async fn purge_all(&self, last: LogId) -> io::Result<()> {
         wait(|done| self.log.purge_to(last.index, v1::encode(&last), done)).await
     }
 }

@@ -61,7 +61,7 @@ pub(super) const CANDIDACY_KEY: &str = "engenho-candidacy-bin";
 
 /// openraft's network factory, which creates one client per peer.
 #[derive(Clone)]
-pub struct Network {
+pub(crate) struct Network {
     rpc: RpcClient,
     snapshots: SnapshotStore,
     pub(super) signer: Arc<Signer>,
@@ -187,7 +187,7 @@ impl RaftNetworkFactory<C> for Network {
 const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(160));
 
 /// The Raft client for one peer.
-pub struct PeerNetwork {
+pub(crate) struct PeerNetwork {
     peer: MemberId,
     network: Network,
     /// Counts consecutive failures to open an append stream.
@@ -197,7 +197,7 @@ pub struct PeerNetwork {
 }
 
 /// Wraps one encoded message in an envelope.
-pub fn envelope<T: Serialize>(value: &T) -> pb::Envelope {
+pub(crate) fn envelope<T: Serialize>(value: &T) -> pb::Envelope {
     pb::Envelope {
         version: u32::from(codec::VERSION),
         body: codec::encode_body(value),
@@ -206,7 +206,7 @@ pub fn envelope<T: Serialize>(value: &T) -> pb::Envelope {
 }
 
 /// Decodes an envelope, rejecting versions that this build does not support.
-pub fn open<T: DeserializeOwned>(what: &'static str, envelope: &pb::Envelope) -> Result<T, codec::CodecError> {
+pub(crate) fn open<T: DeserializeOwned>(what: &'static str, envelope: &pb::Envelope) -> Result<T, codec::CodecError> {
     if envelope.version != u32::from(codec::VERSION) {
         return Err(codec::CodecError::Version {
             what,

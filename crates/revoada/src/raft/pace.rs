@@ -22,7 +22,7 @@ pub(crate) struct HeartbeatPace {
 }
 
 impl HeartbeatPace {
-    pub fn new(timing: Timing, now: Instant) -> Self {
+    pub(crate) fn new(timing: Timing, now: Instant) -> Self {
         let busy = Duration::from_millis(timing.heartbeat_ms);
         let promised_ms = timing.election_min_ms.min(Timing::default().election_min_ms);
         Self {
@@ -38,14 +38,14 @@ impl HeartbeatPace {
     }
 
     /// Records the end of the log.
-    pub fn observe(&mut self, last_index: Option<u64>, now: Instant) {
+    pub(crate) fn observe(&mut self, last_index: Option<u64>, now: Instant) {
         if std::mem::replace(&mut self.last_index, last_index) != last_index {
             self.busy_at = now;
         }
     }
 
     /// Returns the leader's interval. A heartbeat that no quorum has acknowledged restores the full rate.
-    pub fn interval(&mut self, quorum_ack_age: Option<Duration>, now: Instant) -> Duration {
+    pub(crate) fn interval(&mut self, quorum_ack_age: Option<Duration>, now: Instant) -> Duration {
         if quorum_ack_age.is_none_or(|age| age > self.idle + self.busy / 2) {
             self.busy_at = now;
         }
@@ -53,7 +53,7 @@ impl HeartbeatPace {
     }
 
     /// Returns the time after the request of `contact` at which a follower misses a heartbeat.
-    pub fn overdue(&self, contact: Instant) -> Duration {
+    pub(crate) fn overdue(&self, contact: Instant) -> Duration {
         self.interval_at(contact, FOLLOWER_IDLE_AFTER) + self.busy / 2
     }
 

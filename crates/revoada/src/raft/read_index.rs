@@ -26,7 +26,7 @@ type C = TypeConfig;
 
 /// Error confirming leadership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadIndexError {
+pub(crate) enum ReadIndexError {
     /// This member is not the leader. Carries the leader, if one is known.
     #[error("another member leads")]
     NotLeader(Option<MemberId>),
@@ -53,7 +53,7 @@ struct LeaderClaim {
 /// Leader lease: the last quorum confirmation stays valid while no other leader can have been elected (Ongaro's thesis,
 /// 6.4.1). After a message from its leader, a voter neither campaigns nor votes for at least the minimum election
 /// timeout.
-pub struct ReadLease {
+pub(crate) struct ReadLease {
     /// True if this member serves reads from the lease when it leads. It honours other leaders' leases either way.
     is_used: bool,
     /// The minimum election timeout, capped at the default so that it holds even if other voters have another setting.
@@ -174,7 +174,7 @@ impl Replica {
 
     /// Returns the index that must be applied before a read that starts now. After this call starts, a quorum confirms
     /// that it has seen no later term (Ongaro's thesis, 6.4), unless a [`ReadLease`] covers the read.
-    pub async fn confirmed_index(&self, deadline: Duration) -> Result<u64, ReadIndexError> {
+    pub(crate) async fn confirmed_index(&self, deadline: Duration) -> Result<u64, ReadIndexError> {
         let confirming = async {
             let mut applied = self.machine.applied();
             applied.mark_unchanged();

@@ -113,7 +113,7 @@ pub(crate) struct History {
 }
 
 /// One open replica. Dropping it does not stop it; call [`Replica::close`].
-pub struct Replica {
+pub(crate) struct Replica {
     /// The openraft handle. Calls that reach its core must pass [`Replica::gate`].
     pub(super) raft: RaftHandle,
     /// State machine.
@@ -243,7 +243,7 @@ impl Replica {
     }
 
     /// Returns whether this replica may vote and campaign: always, unless it was rebuilt and has not caught up.
-    pub fn may_vote(&self) -> bool {
+    pub(crate) fn may_vote(&self) -> bool {
         self.store.last_index().unwrap_or(0) >= self.votes_from
     }
 
@@ -269,7 +269,7 @@ impl Replica {
     }
 
     /// Triggers a snapshot whenever one is due, until the replica stops.
-    pub async fn take_snapshots(&self) {
+    pub(crate) async fn take_snapshots(&self) {
         let mut running = self.raft.server_metrics();
         loop {
             tokio::select! {
@@ -283,7 +283,7 @@ impl Replica {
     }
 
     /// Bootstraps a cluster with this member as its only voter.
-    pub async fn initialize(&self, me: MemberId) -> Result<(), ReplicaError> {
+    pub(crate) async fn initialize(&self, me: MemberId) -> Result<(), ReplicaError> {
         let initializing = self.raft.initialize(BTreeMap::from([(me, ())]));
         self.gate().call(initializing).await.map_err(ReplicaError::Fatal)
     }
@@ -308,12 +308,12 @@ impl Replica {
     }
 
     /// Returns the WAL statistics.
-    pub fn log_stats(&self) -> revoada_log::LogStats {
+    pub(crate) fn log_stats(&self) -> revoada_log::LogStats {
         self.store.log().stats()
     }
 
     /// Stops Raft and closes the log. All acknowledged entries are already on disk.
-    pub async fn close(&self) -> Result<(), ReplicaError> {
+    pub(crate) async fn close(&self) -> Result<(), ReplicaError> {
         self.wait_for_space(false);
         let stopped = tokio::time::timeout(CORE_DEADLINE, self.stop_core()).await;
         // A snapshot that is being written takes longer, but does not read the log.

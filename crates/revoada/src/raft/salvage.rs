@@ -26,7 +26,7 @@ pub struct Salvaged {
 }
 
 /// Applies the entries after the newest intact snapshot, up to the first gap. Later entries depend on the missing ones. Blocks.
-pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path, app: Arc<dyn Application>) -> io::Result<Salvaged> {
+pub(crate) fn salvage(disk: &Arc<dyn Disk>, dir: &Path, app: Arc<dyn Application>) -> io::Result<Salvaged> {
     let snapshot_dir = dir.join("snapshots");
     let mut positions = SnapshotStore::positions(&**disk, &snapshot_dir).map_err(io::Error::other)?;
     let newest_snapshot = positions.last().copied();

@@ -21,7 +21,7 @@ type C = TypeConfig;
 
 /// Gives the service access to the member's replica.
 #[tonic::async_trait]
-pub trait ReplicaSource: Send + Sync + 'static {
+pub(crate) trait ReplicaSource: Send + Sync + 'static {
     /// Returns the running replica, if it belongs to `epoch`.
     fn running(&self, epoch: u64) -> Option<Arc<Replica>>;
 
@@ -45,13 +45,13 @@ pub trait ReplicaSource: Send + Sync + 'static {
 }
 
 /// Implementation of the `Raft` gRPC service.
-pub struct RaftService<S> {
+pub(crate) struct RaftService<S> {
     source: Arc<S>,
 }
 
 impl<S: ReplicaSource> RaftService<S> {
     /// Creates a service that uses the current replica of `source`.
-    pub fn new(source: Arc<S>) -> Self {
+    pub(crate) fn new(source: Arc<S>) -> Self {
         Self { source }
     }
 

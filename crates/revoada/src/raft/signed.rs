@@ -32,7 +32,7 @@ const BATCH_BYTES: usize = 64 << 20;
 
 /// A replica's signing key, and the membership view that determines the trusted members.
 #[derive(Clone)]
-pub struct Signer {
+pub(crate) struct Signer {
     /// This member's key.
     pub key: SecretKey,
     /// The membership view.
@@ -40,7 +40,7 @@ pub struct Signer {
 }
 
 /// Verified entries that follow `prev`.
-pub struct LogSuffix {
+pub(crate) struct LogSuffix {
     pub(super) prev: LogId,
     pub(super) entries: Vec<Entry>,
 }

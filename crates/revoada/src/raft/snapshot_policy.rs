@@ -23,7 +23,7 @@ pub(super) struct SnapshotTrigger {
 
 impl SnapshotTrigger {
     /// Counts an entry, and returns true if a snapshot is due after it.
-    pub fn is_due(&mut self, index: u64, entry_bytes: u64, snapshot_bytes: impl FnOnce() -> u64) -> bool {
+    pub(crate) fn is_due(&mut self, index: u64, entry_bytes: u64, snapshot_bytes: impl FnOnce() -> u64) -> bool {
         self.bytes += entry_bytes.max(ENTRY_BYTES_MIN);
         let n = (index.max(1).trailing_zeros() as usize).min(self.marks.len() - 1);
         let stretch_bytes = self.bytes - self.marks[n];

@@ -55,7 +55,7 @@ pub(super) struct SnapshotFetch<'a> {
 }
 
 impl SnapshotFetch<'_> {
-    pub async fn into_store(self, store: SnapshotStore) -> Result<SnapshotRef, ReceiveError> {
+    pub(crate) async fn into_store(self, store: SnapshotStore) -> Result<SnapshotRef, ReceiveError> {
         let SnapshotOffer {
             position,
             hash,

@@ -36,7 +36,7 @@ const SPACE_POLL: Duration = Duration::from_secs(5);
 
 /// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
+pub(crate) enum Reply {
     /// The application's response.
     App(Bytes),
     /// The mesh state's outcome.
@@ -55,7 +55,7 @@ pub enum Reply {
 }
 
 /// Metadata stored with a snapshot.
-pub struct StoredMeta {
+pub(crate) struct StoredMeta {
     /// Last entry included in the snapshot.
     pub last_log_id: Option<LogId>,
     /// Raft configuration at that entry.
@@ -64,7 +64,7 @@ pub struct StoredMeta {
 
 impl StoredMeta {
     /// Returns the index of the last included entry.
-    pub fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         self.last_log_id.map_or(0, |id| id.index)
     }
 }
@@ -88,14 +88,14 @@ impl Inner {
 
 /// Cheap handle to a replica's state machine.
 #[derive(Clone)]
-pub struct StateMachine {
+pub(crate) struct StateMachine {
     shared: Arc<Shared>,
     /// See [`StateMachine::lend`].
     _loan: Option<Arc<DropGuard>>,
 }
 
 /// Identifies a state machine without keeping it alive.
-pub struct StateMachineId(std::sync::Weak<Shared>);
+pub(crate) struct StateMachineId(std::sync::Weak<Shared>);
 
 struct Shared {
     inner: Mutex<Inner>,
@@ -115,7 +115,7 @@ struct Shared {
 
 impl StateMachine {
     /// Restores the newest snapshot, if there is one. openraft applies the log entries after it.
-    pub fn open(app: Arc<dyn Application>, snapshots: SnapshotStore) -> io::Result<Self> {
+    pub(crate) fn open(app: Arc<dyn Application>, snapshots: SnapshotStore) -> io::Result<Self> {
         let inner = Inner {
             mesh: MeshState::default(),
             dedupe: Dedupe::default(),
@@ -157,27 +157,27 @@ impl StateMachine {
     }
 
     /// Returns this state machine's id.
-    pub fn id(&self) -> StateMachineId {
+    pub(crate) fn id(&self) -> StateMachineId {
         StateMachineId(Arc::downgrade(&self.shared))
     }
 
     /// Returns whether `id` identifies this state machine.
-    pub fn is(&self, id: &StateMachineId) -> bool {
+    pub(crate) fn is(&self, id: &StateMachineId) -> bool {
         std::ptr::eq(id.0.as_ptr(), Arc::as_ptr(&self.shared))
     }
 
     /// Subscribes to the latest membership view, which is `None` until the genesis is applied.
-    pub fn membership_view(&self) -> watch::Receiver<Option<Arc<MembershipView>>> {
+    pub(crate) fn membership_view(&self) -> watch::Receiver<Option<Arc<MembershipView>>> {
         self.shared.view.subscribe()
     }
 
     /// Subscribes to the index of the last applied entry.
-    pub fn applied(&self) -> watch::Receiver<u64> {
+    pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.shared.applied.subscribe()
     }
 
     /// Returns the id of the last applied entry.
-    pub fn last_applied(&self) -> Option<LogId> {
+    pub(crate) fn last_applied(&self) -> Option<LogId> {
         self.shared.inner.lock().last_applied
     }
 
@@ -226,7 +226,7 @@ impl StateMachine {
     }
 
     /// Returns the snapshot store.
-    pub fn snapshots(&self) -> &SnapshotStore {
+    pub(crate) fn snapshots(&self) -> &SnapshotStore {
         &self.shared.snapshots
     }
 
@@ -261,7 +261,7 @@ impl StateMachine {
     }
 
     /// Decodes a command. Fails if this build cannot apply it.
-    pub fn decode(&self, raw: &[u8]) -> Result<Command, String> {
+    pub(crate) fn decode(&self, raw: &[u8]) -> Result<Command, String> {
         let command = Command::decode(raw).map_err(|error| error.to_string())?;
         match &command {
             // Term 0 does not exist, so such a payload is never applied.
@@ -278,7 +278,7 @@ impl StateMachine {
 
     /// Applies one entry. An undecodable entry is an error and changes nothing, because skipping it would make this
     /// replica diverge.
-    pub fn apply_entry(&self, entry: &Entry) -> io::Result<ApplyResponse> {
+    pub(crate) fn apply_entry(&self, entry: &Entry) -> io::Result<ApplyResponse> {
         let mut inner = self.shared.inner.lock();
         let log_id = entry.log_id;
         let at = LogPosition {
@@ -362,7 +362,7 @@ impl StateMachine {
 
     /// Makes `me` the only voter, as if by one more entry, and returns that entry's id. The new index is needed because
     /// a snapshot at the last real index may already exist, and would not be replaced.
-    pub fn begin_epoch(&self, me: revoada_core::MemberId, unix_ms: u64) -> LogId {
+    pub(crate) fn begin_epoch(&self, me: revoada_core::MemberId, unix_ms: u64) -> LogId {
         let mut inner = self.shared.inner.lock();
         let last = inner.last_applied.unwrap_or_else(|| LogId::new_term_index(0, 0));
         let log_id = LogId::new(last.leader_id, last.index + 1);
@@ -381,12 +381,12 @@ impl StateMachine {
     }
 
     /// Writes a snapshot of the current state. Blocks.
-    pub fn write_snapshot(&self) -> io::Result<SnapshotRef> {
+    pub(crate) fn write_snapshot(&self) -> io::Result<SnapshotRef> {
         self.capture().store(&self.shared.snapshots)
     }
 
     /// Returns a consistent copy of the current state.
-    pub fn capture(&self) -> StateSnapshot {
+    pub(crate) fn capture(&self) -> StateSnapshot {
         let inner = self.shared.inner.lock();
         StateSnapshot {
             meta: StoredMeta {
@@ -403,12 +403,12 @@ impl StateMachine {
     }
 
     /// Returns the latest state hashes, oldest first.
-    pub fn hashes(&self) -> Vec<StateHash> {
+    pub(crate) fn hashes(&self) -> Vec<StateHash> {
         self.shared.hashes.lock().clone()
     }
 
     /// Hashes the current state. Blocks.
-    pub fn hash_now(&self) -> io::Result<()> {
+    pub(crate) fn hash_now(&self) -> io::Result<()> {
         self.add_hash(&mut self.capture())
     }
 

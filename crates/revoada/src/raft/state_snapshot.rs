@@ -28,7 +28,7 @@ pub(super) struct MeshSnapshot {
 }
 
 impl MeshSnapshot {
-    pub fn read(input: &mut dyn Read) -> io::Result<Self> {
+    pub(crate) fn read(input: &mut dyn Read) -> io::Result<Self> {
         Ok(codec::decode("mesh state of a snapshot", &read_section(input)?)?)
     }
 }
@@ -90,7 +90,7 @@ impl StateSnapshot {
 }
 
 /// Streams the output of [`StateSnapshot::export`] into a snapshot store. Returns the membership view of that state.
-pub fn import(input: &mut dyn Read, store: &SnapshotStore) -> io::Result<MembershipView> {
+pub(crate) fn import(input: &mut dyn Read, store: &SnapshotStore) -> io::Result<MembershipView> {
     let raw_meta = read_section(input)?;
     let meta: StoredMeta = v1::decode("snapshot meta", &raw_meta)?;
     let mesh = MeshSnapshot::read(input)?;
@@ -102,7 +102,7 @@ pub fn import(input: &mut dyn Read, store: &SnapshotStore) -> io::Result<Members
 }
 
 /// Reads the membership view from the beginning of the output of [`StateSnapshot::export`].
-pub fn exported_view(input: &mut dyn Read) -> io::Result<MembershipView> {
+pub(crate) fn exported_view(input: &mut dyn Read) -> io::Result<MembershipView> {
     let meta: StoredMeta = v1::decode("snapshot meta", &read_section(input)?)?;
     membership_view(&meta, &MeshSnapshot::read(input)?)
 }

@@ -19,7 +19,7 @@ use super::types::Vote;
 const REPLAY_ENTRIES: u64 = 64;
 
 /// The log, and the state machine as of the newest snapshot.
-pub struct Storage {
+pub(crate) struct Storage {
     pub(super) store: LogStore,
     /// State machine.
     pub machine: StateMachine,
@@ -28,7 +28,7 @@ pub struct Storage {
 
 /// The part of the log to replay.
 #[derive(Clone, Copy)]
-pub enum Replay {
+pub(crate) enum Replay {
     /// The entries that this replica knows to be committed.
     Committed,
     /// All entries. The last ones may not have been committed.
@@ -53,7 +53,7 @@ fn open_snapshots(disk: Arc<dyn Disk>, dir: &Path, log: &Log) -> Result<Snapshot
 
 impl Storage {
     /// Opens the files in `dir`, or creates empty ones.
-    pub async fn open(
+    pub(crate) async fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         app: Arc<dyn Application>,
@@ -80,37 +80,37 @@ impl Storage {
     }
 
     /// Returns whether the log never held an entry or a vote.
-    pub fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         self.store.is_blank()
     }
 
     /// Returns the index of the last entry.
-    pub fn last_index(&self) -> Option<u64> {
+    pub(crate) fn last_index(&self) -> Option<u64> {
         self.store.last_index()
     }
 
     /// Returns the log's identity. Logs of engenho 0.1.0 have none.
-    pub fn identity(&self) -> Result<Option<LogIdentity>, ReplicaError> {
+    pub(crate) fn identity(&self) -> Result<Option<LogIdentity>, ReplicaError> {
         self.store
             .identity()
             .map_err(ReplicaError::io("reading the log", &self.dir))
     }
 
     /// Stores the log's identity.
-    pub async fn set_identity(&self, identity: LogIdentity) -> Result<(), ReplicaError> {
+    pub(crate) async fn set_identity(&self, identity: LogIdentity) -> Result<(), ReplicaError> {
         let stored = self.store.set_identity(identity).await;
         stored.map_err(ReplicaError::io("writing the log", &self.dir))
     }
 
     /// Stores a vote for `term`, so that a log without a later vote rejects leaders of earlier terms and candidates up
     /// to `term`.
-    pub async fn begin_at_term(&mut self, term: u64) -> Result<(), ReplicaError> {
+    pub(crate) async fn begin_at_term(&mut self, term: u64) -> Result<(), ReplicaError> {
         let stored = self.store.save_vote(&Vote::new(term, MemberId::default())).await;
         stored.map_err(ReplicaError::io("writing the log", &self.dir))
     }
 
     /// Applies the entries after the snapshot.
-    pub async fn replay(&mut self, extent: Replay) -> Result<(), ReplicaError> {
+    pub(crate) async fn replay(&mut self, extent: Replay) -> Result<(), ReplicaError> {
         let replayed = async {
             let last = match extent {
                 Replay::Committed => self.store.read_committed().await?.map(|id| id.index),
@@ -130,7 +130,7 @@ impl Storage {
     }
 
     /// Replaces the log with a snapshot of all entries, committed or not, with `me` as the only voter.
-    pub async fn rewrite_as_sole_voter(&mut self, me: MemberId, unix_ms: u64) -> Result<(), ReplicaError> {
+    pub(crate) async fn rewrite_as_sole_voter(&mut self, me: MemberId, unix_ms: u64) -> Result<(), ReplicaError> {
         self.replay(Replay::All).await?;
         let last = self.machine.begin_epoch(me, unix_ms);
         // A restored replica has no vote, and must not be elected in a term before that of its last entry.
@@ -159,7 +159,7 @@ impl Storage {
     }
 
     /// Closes the log.
-    pub async fn close(self) -> Result<(), ReplicaError> {
+    pub(crate) async fn close(self) -> Result<(), ReplicaError> {
         let log = self.store.log().clone();
         let closed = crate::blocking::run(move || log.close()).await;
         closed

@@ -46,7 +46,7 @@ impl Timing {
 
 /// The election timeout that the voters currently require. RPC timeouts between replicas scale with it.
 #[derive(Debug, Clone)]
-pub struct Deadlines {
+pub(crate) struct Deadlines {
     election_timeout_ms: Arc<AtomicU64>,
 }
 

@@ -17,7 +17,7 @@ use super::types::{self, TypeConfig as C};
 use crate::rpc::pb;
 
 /// A type with a version 1 form.
-pub trait Versioned: Sized {
+pub(crate) trait Versioned: Sized {
     /// The version 1 form.
     type V1: Serialize + DeserializeOwned;
 
@@ -29,22 +29,22 @@ pub trait Versioned: Sized {
 }
 
 /// Encodes a value for the disk.
-pub fn encode<T: Versioned>(value: &T) -> Bytes {
+pub(crate) fn encode<T: Versioned>(value: &T) -> Bytes {
     codec::encode(&value.to_v1())
 }
 
 /// Decodes the output of [`encode`].
-pub fn decode<T: Versioned>(what: &'static str, raw: &[u8]) -> Result<T, CodecError> {
+pub(crate) fn decode<T: Versioned>(what: &'static str, raw: &[u8]) -> Result<T, CodecError> {
     codec::decode(what, raw).map(T::from_v1)
 }
 
 /// Encodes a value for a peer.
-pub fn envelope<T: Versioned>(value: &T) -> pb::Envelope {
+pub(crate) fn envelope<T: Versioned>(value: &T) -> pb::Envelope {
     network::envelope(&value.to_v1())
 }
 
 /// Decodes the output of [`envelope`].
-pub fn open<T: Versioned>(what: &'static str, envelope: &pb::Envelope) -> Result<T, CodecError> {
+pub(crate) fn open<T: Versioned>(what: &'static str, envelope: &pb::Envelope) -> Result<T, CodecError> {
     network::open(what, envelope).map(T::from_v1)
 }
 
@@ -81,7 +81,7 @@ impl<T: Versioned, E: Versioned> Versioned for Result<T, E> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct LogId {
+pub(crate) struct LogId {
     term: u64,
     index: u64,
 }
@@ -102,7 +102,7 @@ impl Versioned for types::LogId {
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct Vote {
+pub(crate) struct Vote {
     term: u64,
     voted_for: Option<MemberId>,
     committed: bool,
@@ -128,7 +128,7 @@ impl Versioned for types::Vote {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Membership {
+pub(crate) struct Membership {
     configs: Vec<BTreeSet<MemberId>>,
     nodes: BTreeSet<MemberId>,
 }
@@ -149,7 +149,7 @@ impl Versioned for openraft::Membership<MemberId, ()> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct SnapshotMeta {
+pub(crate) struct SnapshotMeta {
     last_log_id: Option<LogId>,
     membership_log_id: Option<LogId>,
     membership: Membership,
@@ -176,7 +176,7 @@ impl Versioned for super::state_machine::StoredMeta {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Entry {
+pub(crate) struct Entry {
     log_id: LogId,
     payload: Payload,
 }
@@ -215,7 +215,7 @@ impl Versioned for types::Entry {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct AppendRequest {
+pub(crate) struct AppendRequest {
     vote: Vote,
     prev_log_id: Option<LogId>,
     entries: Vec<Entry>,
@@ -245,7 +245,7 @@ impl Versioned for raft::AppendEntriesRequest<C> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum AppendResponse {
+pub(crate) enum AppendResponse {
     Success,
     PartialSuccess(Option<LogId>),
     Conflict,
@@ -275,7 +275,7 @@ impl Versioned for raft::AppendEntriesResponse<C> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum AppendError {
+pub(crate) enum AppendError {
     Conflict(LogId),
     HigherVote(Vote),
 }
@@ -299,7 +299,7 @@ impl Versioned for raft::StreamAppendError<C> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct VoteRequest {
+pub(crate) struct VoteRequest {
     vote: Vote,
     last_log_id: Option<LogId>,
     leadership_transfer: bool,
@@ -326,7 +326,7 @@ impl Versioned for raft::VoteRequest<C> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct VoteResponse {
+pub(crate) struct VoteResponse {
     vote: Vote,
     granted: bool,
     last_log_id: Option<LogId>,
@@ -367,7 +367,7 @@ impl Versioned for raft::SnapshotResponse<C> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct TransferRequest {
+pub(crate) struct TransferRequest {
     from: Vote,
     to: MemberId,
     last_log_id: Option<LogId>,
@@ -391,7 +391,7 @@ impl Versioned for raft::TransferLeaderRequest<C> {
 
 /// Each variant holds the expected value, then the actual value.
 #[derive(Serialize, Deserialize)]
-pub enum TransferError {
+pub(crate) enum TransferError {
     VoteChanged(Vote, Vote),
     LogNotFlushed(Option<LogId>, Option<LogId>),
 }

@@ -32,7 +32,7 @@ pub(super) struct SentAppend {
 }
 
 impl SentAppend {
-    pub fn of(request: &AppendEntriesRequest<C>) -> Self {
+    pub(crate) fn of(request: &AppendEntriesRequest<C>) -> Self {
         Self {
             term: request.vote.leader_id.term,
             prev: request.prev_log_id,
@@ -48,7 +48,7 @@ pub(super) struct ResponseValidator(Mutex<Option<(u64, Instant)>>);
 impl ResponseValidator {
     /// Returns the vote that a member in `term` adopts from a witness that claims a higher term. The vote names no
     /// leader.
-    pub fn higher_vote(&self, term: u64, claimed: &Vote) -> Result<Vote, ImplausibleResponse> {
+    pub(crate) fn higher_vote(&self, term: u64, claimed: &Vote) -> Result<Vote, ImplausibleResponse> {
         let claimed = claimed.leader_id.term.min(term.saturating_add(TERM_STEP));
         let mut last = self.0.lock();
         let accepted = match *last {
@@ -61,7 +61,7 @@ impl ResponseValidator {
             .ok_or(ImplausibleResponse)
     }
 
-    pub fn append(
+    pub(crate) fn append(
         &self,
         sent: SentAppend,
         answer: AppendEntriesResponse<C>,
@@ -76,7 +76,7 @@ impl ResponseValidator {
         }
     }
 
-    pub fn streamed(
+    pub(crate) fn streamed(
         &self,
         sent: SentAppend,
         answer: StreamAppendResult<C>,
@@ -93,7 +93,7 @@ impl ResponseValidator {
 
     /// Validates the response to a vote request for `asked` from a member in `term`. The witness's last log id is
     /// removed, because a longer log would delay the next election.
-    pub fn vote(
+    pub(crate) fn vote(
         &self,
         term: u64,
         asked: Vote,

@@ -50,7 +50,7 @@ pub enum RpcError {
 
 /// Cheap client handle. All clones share the sessions.
 #[derive(Clone)]
-pub struct RpcClient {
+pub(crate) struct RpcClient {
     shared: Arc<Shared>,
 }
 
@@ -61,7 +61,7 @@ struct Shared {
 
 impl RpcClient {
     /// Creates a client that calls over `mesh`.
-    pub fn new(mesh: Arc<dyn Mesh>) -> Self {
+    pub(crate) fn new(mesh: Arc<dyn Mesh>) -> Self {
         Self {
             shared: Arc::new(Shared {
                 mesh,
@@ -72,21 +72,21 @@ impl RpcClient {
 
     /// Returns a client for a peer's `Raft` service. Snapshots use a separate stream class, so that they never delay a
     /// heartbeat.
-    pub fn raft(&self, peer: MemberId, class: StreamClass) -> RaftClient<Channel> {
+    pub(crate) fn raft(&self, peer: MemberId, class: StreamClass) -> RaftClient<Channel> {
         RaftClient::new(self.session(peer, class))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Returns a client for a peer's `Peer` service.
-    pub fn peer(&self, peer: MemberId) -> PeerClient<Channel> {
+    pub(crate) fn peer(&self, peer: MemberId) -> PeerClient<Channel> {
         PeerClient::new(self.session(peer, StreamClass::Rpc))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Drops the sessions of members that are no longer admitted.
-    pub fn retain(&self, keep: impl Fn(&MemberId) -> bool) {
+    pub(crate) fn retain(&self, keep: impl Fn(&MemberId) -> bool) {
         self.shared.sessions.lock().retain(|(peer, _), _| keep(peer));
     }
 
@@ -115,7 +115,7 @@ impl RpcClient {
 }
 
 /// Runs one unary call with a timeout, and adds the peer to its error.
-pub async fn call<T>(
+pub(crate) async fn call<T>(
     peer: MemberId,
     deadline: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -131,7 +131,7 @@ pub async fn call<T>(
 }
 
 /// Converts a gRPC status, distinguishing a call that was never sent from one that failed.
-pub fn from_status(peer: MemberId, status: &tonic::Status) -> RpcError {
+pub(crate) fn from_status(peer: MemberId, status: &tonic::Status) -> RpcError {
     let message = match std::error::Error::source(status) {
         Some(source) => format!("{}: {source}", status.message()),
         None => status.message().to_owned(),

@@ -3,14 +3,14 @@
 mod client;
 mod server;
 
-pub use client::{RpcClient, RpcError, call, from_status};
-pub use server::{JOIN_SERVER, JoinPeer, MESH_SERVER, PeerStream, RpcPeer, join_server, mesh_server};
+pub(crate) use client::{RpcClient, RpcError, call, from_status};
+pub(crate) use server::{JOIN_SERVER, JoinPeer, MESH_SERVER, PeerStream, RpcPeer, join_server, mesh_server};
 
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all)]
-pub mod pb {
+pub(crate) mod pb {
     tonic::include_proto!("engenho.mesh.v1");
 }
 
 /// Maximum size of one RPC message.
-pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;

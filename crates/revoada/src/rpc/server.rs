@@ -27,14 +27,14 @@ const BACKLOG: usize = 64;
 const CALLS_MAX: u32 = 1024;
 
 /// Task name of the server for members.
-pub const MESH_SERVER: &str = "mesh gRPC server";
+pub(crate) const MESH_SERVER: &str = "mesh gRPC server";
 
 /// Task name of the server for joining members.
-pub const JOIN_SERVER: &str = "join gRPC server";
+pub(crate) const JOIN_SERVER: &str = "join gRPC server";
 
 /// The caller of an RPC: the connection's authenticated key.
 #[derive(Debug, Clone, Copy)]
-pub struct RpcPeer(pub MemberId);
+pub(crate) struct RpcPeer(pub MemberId);
 
 /// The caller of a join RPC: a key that has proved possession but is not admitted, and its address.
 #[derive(Debug, Clone, Copy)]
@@ -87,7 +87,7 @@ impl<P: Unpin> AsyncWrite for PeerStream<P> {
 }
 
 /// Returns the server for members: the sender for its streams, and its task. `raft_gate` authorizes each call to `raft`.
-pub fn mesh_server<R: Raft, P: Peer>(
+pub(crate) fn mesh_server<R: Raft, P: Peer>(
     raft: R,
     raft_gate: impl tonic::service::Interceptor + Clone + Send + Sync + 'static,
     peer: P,
@@ -110,7 +110,7 @@ pub fn mesh_server<R: Raft, P: Peer>(
 }
 
 /// Returns the server for joining members, which offers only the join service.
-pub fn join_server<J: Join>(join: J, stop: CancellationToken) -> (mpsc::Sender<PeerStream<JoinPeer>>, Task<()>) {
+pub(crate) fn join_server<J: Join>(join: J, stop: CancellationToken) -> (mpsc::Sender<PeerStream<JoinPeer>>, Task<()>) {
     let (tx, rx) = mpsc::channel(BACKLOG);
     let router = builder().add_service(JoinServer::new(join).max_encoding_message_size(MESSAGE_BYTES_MAX));
     (tx, task::critical(JOIN_SERVER, serve(router, rx, stop)))

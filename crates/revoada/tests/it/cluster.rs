@@ -8,7 +8,7 @@ use tokio::test;
 
 use crate::it::harness::{Node, key, wait};
 
-pub fn voters(status: &revoada::Status) -> usize {
+pub(crate) fn voters(status: &revoada::Status) -> usize {
     status
         .members
         .iter()
@@ -17,7 +17,7 @@ pub fn voters(status: &revoada::Status) -> usize {
 }
 
 /// Runs one cluster at a time. With five clusters on two cores, the failure detectors would time out.
-pub async fn alone() -> tokio::sync::MutexGuard<'static, ()> {
+pub(crate) async fn alone() -> tokio::sync::MutexGuard<'static, ()> {
     static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "warn,openraft=off".into());
     // The first test's subscriber is used by all tests.

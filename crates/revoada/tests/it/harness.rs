@@ -24,17 +24,17 @@ use revoada_core::ticket::Ticket;
 use revoada_core::{Hash32, MemberId};
 use revoada_mesh::{DiscoveryConfig, Identity, Mesh, MeshConfig, QuicMesh};
 
-pub const VERSION: &str = "0.1.0";
+pub(crate) const VERSION: &str = "0.1.0";
 
 /// A payload that takes seconds to apply.
-pub const SLOW: &str = "slow";
+pub(crate) const SLOW: &str = "slow";
 
 /// A payload that a replica cannot decode after [`Node::forget_future`].
-pub const FUTURE: &str = "future";
+pub(crate) const FUTURE: &str = "future";
 
 /// The replicated list, and whether it refuses [`FUTURE`].
 #[derive(Default)]
-pub struct List(Mutex<Vec<Vec<u8>>>, AtomicBool);
+pub(crate) struct List(Mutex<Vec<Vec<u8>>>, AtomicBool);
 
 impl Application for List {
     fn check(&self, payload: &[u8]) -> Result<(), String> {
@@ -76,7 +76,7 @@ impl ApplicationSnapshot for Image {
 }
 
 #[derive(Default)]
-pub struct Lists(Mutex<Option<Arc<List>>>);
+pub(crate) struct Lists(Mutex<Option<Arc<List>>>);
 
 impl ApplicationFactory for Lists {
     fn open(&self, _: &Path) -> std::io::Result<Arc<dyn Application>> {
@@ -124,7 +124,7 @@ impl Entropy for CountingEntropy {
 
 /// Per-test settings of the members' hosts.
 #[derive(Clone)]
-pub struct Host {
+pub(crate) struct Host {
     pub timing: Timing,
     pub disk: Arc<dyn revoada_log::Disk>,
 }
@@ -134,7 +134,7 @@ tokio::task_local! {
     pub static HOST: Host;
 }
 
-pub struct Node {
+pub(crate) struct Node {
     root: std::path::PathBuf,
     pub trust: Arc<MemberTrust>,
     pub member: Member,
@@ -144,7 +144,7 @@ pub struct Node {
     pub name: String,
 }
 
-pub fn key(n: u8) -> SecretKey {
+pub(crate) fn key(n: u8) -> SecretKey {
     SecretKey::from_bytes(&[n; 32])
 }
 
@@ -155,7 +155,7 @@ fn boot() -> u64 {
         .as_nanos() as u64
 }
 
-pub fn genesis(n: u8) -> Genesis {
+pub(crate) fn genesis(n: u8) -> Genesis {
     Genesis {
         founder: key(n).member_id(),
         founder_name: format!("n{n}"),
@@ -164,13 +164,13 @@ pub fn genesis(n: u8) -> Genesis {
     }
 }
 
-pub fn trust(root: &Path, n: u8, membership: MembershipView) -> Arc<MemberTrust> {
+pub(crate) fn trust(root: &Path, n: u8, membership: MembershipView) -> Arc<MemberTrust> {
     let (me, name, disk) = (key(n).member_id(), format!("n{n}"), Arc::new(revoada_log::OsDisk));
     let file = root.join(&name).join("member.bin");
     Arc::new(MemberTrust::new(me, disk, &file, membership, VERSION, &name))
 }
 
-pub fn options(root: &Path, n: u8, addresses: Vec<SocketAddr>) -> MemberOptions {
+pub(crate) fn options(root: &Path, n: u8, addresses: Vec<SocketAddr>) -> MemberOptions {
     let host = HOST.try_with(Host::clone).unwrap_or_else(|_| Host {
         timing: Timing::default(),
         disk: Arc::new(revoada_log::OsDisk),
@@ -198,22 +198,27 @@ pub fn options(root: &Path, n: u8, addresses: Vec<SocketAddr>) -> MemberOptions 
 }
 
 impl Node {
-    pub async fn found(root: &Path, n: u8) -> Self {
+    pub(crate) async fn found(root: &Path, n: u8) -> Self {
         let genesis = genesis(n);
         let membership = MembershipView::founding(&genesis).unwrap();
         Self::start(root, n, membership, Start::Found(genesis), Vec::new(), "127.0.0.1:0").await
     }
 
-    pub async fn join(root: &Path, n: u8, ticket: &Ticket) -> Result<Self, revoada::JoinError> {
+    pub(crate) async fn join(root: &Path, n: u8, ticket: &Ticket) -> Result<Self, revoada::JoinError> {
         Self::join_as(root, n, ticket, VERSION).await
     }
 
-    pub async fn join_as(root: &Path, n: u8, ticket: &Ticket, version: &str) -> Result<Self, revoada::JoinError> {
+    pub(crate) async fn join_as(
+        root: &Path,
+        n: u8,
+        ticket: &Ticket,
+        version: &str,
+    ) -> Result<Self, revoada::JoinError> {
         let joined = Self::admitted(&QuicJoinDialer, n, ticket, version).await?;
         Ok(Self::start_joined(root, n, joined, "127.0.0.1:0").await)
     }
 
-    pub async fn admitted(
+    pub(crate) async fn admitted(
         dialer: &dyn revoada::JoinDialer,
         n: u8,
         ticket: &Ticket,
@@ -231,13 +236,13 @@ impl Node {
         join(dialer, &key(n), &intent, &OsClock).await
     }
 
-    pub async fn start_joined(root: &Path, n: u8, joined: revoada::Joined, listen: &str) -> Self {
+    pub(crate) async fn start_joined(root: &Path, n: u8, joined: revoada::Joined, listen: &str) -> Self {
         let start = Start::Continue(joined.membership.clone());
         Self::start(root, n, joined.membership, start, joined.peers, listen).await
     }
 
     /// Restarts a member from its own files, at another address.
-    pub async fn restart(root: &Path, n: u8, listen: &str, peers: Vec<(MemberId, Vec<SocketAddr>)>) -> Self {
+    pub(crate) async fn restart(root: &Path, n: u8, listen: &str, peers: Vec<(MemberId, Vec<SocketAddr>)>) -> Self {
         let (membership, fenced) = MemberTrust::load(&revoada_log::OsDisk, &root.join(format!("n{n}/member.bin")))
             .unwrap()
             .unwrap();
@@ -301,7 +306,7 @@ impl Node {
         }
     }
 
-    pub async fn put(&self, text: &str) -> Result<String, ProposeError> {
+    pub(crate) async fn put(&self, text: &str) -> Result<String, ProposeError> {
         let applied = self
             .member
             .consensus()
@@ -311,7 +316,7 @@ impl Node {
     }
 
     /// Returns this replica's list after a linearizable read.
-    pub async fn list(&self) -> Vec<String> {
+    pub(crate) async fn list(&self) -> Vec<String> {
         // A handle is bound to the replica that was open when it was created, and a role change may open another.
         let read = async || self.member.consensus().read_index(Duration::from_secs(10)).await;
         let wait = Wait::new(format!("a linearizable read on {}", self.name), Duration::from_secs(20));
@@ -319,7 +324,7 @@ impl Node {
         self.local_list().unwrap()
     }
 
-    pub fn local_list(&self) -> Option<Vec<String>> {
+    pub(crate) fn local_list(&self) -> Option<Vec<String>> {
         let list = self.lists.0.lock().clone()?;
         let list = list.0.lock();
         Some(
@@ -330,43 +335,43 @@ impl Node {
     }
 
     /// Changes this replica's state outside the log.
-    pub fn corrupt(&self) {
+    pub(crate) fn corrupt(&self) {
         self.lists.0.lock().as_ref().unwrap().0.lock().push(b"corrupt".to_vec());
     }
 
-    pub fn forget_future(&self) {
+    pub(crate) fn forget_future(&self) {
         self.lists.0.lock().as_ref().unwrap().1.store(true, Ordering::Relaxed);
     }
 
     /// Writes the member file now.
-    pub fn save(&self) {
+    pub(crate) fn save(&self) {
         self.trust.save().unwrap();
     }
 
-    pub async fn ticket(&self) -> Ticket {
+    pub(crate) async fn ticket(&self) -> Ticket {
         self.member
             .issue_ticket(OsClock.unix_ms() + 60_000, 10, false)
             .await
             .unwrap()
     }
 
-    pub fn dir_of_epoch(&self, epoch: u64) -> std::path::PathBuf {
+    pub(crate) fn dir_of_epoch(&self, epoch: u64) -> std::path::PathBuf {
         self.root.join(&self.name).join(format!("raft/epoch-{epoch}"))
     }
 
-    pub fn address(&self) -> (MemberId, Vec<SocketAddr>) {
+    pub(crate) fn address(&self) -> (MemberId, Vec<SocketAddr>) {
         (self.key.member_id(), self.mesh.own_addresses())
     }
 
     /// Stops the member without notifying its peers.
-    pub async fn kill(self) {
+    pub(crate) async fn kill(self) {
         self.mesh.shutdown().await;
         self.member.shutdown().await;
     }
 }
 
 /// Waits until `done` returns true for the status, or panics with the last status.
-pub async fn wait(node: &Node, what: &str, mut done: impl FnMut(&Status) -> bool) -> Status {
+pub(crate) async fn wait(node: &Node, what: &str, mut done: impl FnMut(&Status) -> bool) -> Status {
     let attempt = async || {
         let status = node.member.status();
         match done(&status) {

@@ -15,7 +15,7 @@ tokio::task_local! {
 }
 
 /// Wraps `mesh` if called in the scope of [`MUTED`].
-pub fn wrap(mesh: Arc<dyn Mesh>) -> Arc<dyn Mesh> {
+pub(crate) fn wrap(mesh: Arc<dyn Mesh>) -> Arc<dyn Mesh> {
     match MUTED.try_with(Arc::clone) {
         Ok(muted) => Arc::new(MutedGossip { mesh, muted }),
         Err(_) => mesh,

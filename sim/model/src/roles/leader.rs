@@ -14,7 +14,7 @@ const LATE_MS: u64 = 1 << 40;
 
 /// The inputs of an iteration that the model leaves open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Circumstances {
+pub(crate) struct Circumstances {
     /// The deadlines of the transition's phase have passed.
     pub is_overdue: bool,
     /// Replicas that are behind lack so little that they count as caught up.
@@ -23,7 +23,7 @@ pub struct Circumstances {
 
 /// What the leader asks of Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Request {
+pub(crate) enum Request {
     Propose(Proposal),
     Transfer(usize),
     AddLearner(usize),
@@ -37,7 +37,7 @@ pub enum Request {
 }
 
 /// Returns the planner's input.
-pub fn view(world: &World, leader: usize, is_lag_small: bool) -> View {
+pub(crate) fn view(world: &World, leader: usize, is_lag_small: bool) -> View {
     let config = world.raft.config();
     let raft = RaftView {
         voters: ids(config.voters),
@@ -67,7 +67,7 @@ pub fn view(world: &World, leader: usize, is_lag_small: bool) -> View {
 }
 
 /// Returns the leader's next request, if it has one.
-pub fn decide(world: &World, leader: usize, circumstances: Circumstances) -> Option<Request> {
+pub(crate) fn decide(world: &World, leader: usize, circumstances: Circumstances) -> Option<Request> {
     let policy = Policy::default();
     let view = view(world, leader, circumstances.is_lag_small);
     let decision = plan(&view, &policy).into_iter().next();

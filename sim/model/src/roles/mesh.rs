@@ -23,25 +23,25 @@ static IDS: LazyLock<[MemberId; MEMBERS_MAX]> = LazyLock::new(|| {
     ids
 });
 
-pub fn id(member: usize) -> MemberId {
+pub(crate) fn id(member: usize) -> MemberId {
     IDS[member]
 }
 
-pub fn index(id: &MemberId) -> usize {
+pub(crate) fn index(id: &MemberId) -> usize {
     IDS.binary_search(id).expect("the planner names only members")
 }
 
-pub fn ids(set: Set) -> BTreeSet<MemberId> {
+pub(crate) fn ids(set: Set) -> BTreeSet<MemberId> {
     members(set).map(id).collect()
 }
 
-pub fn set(ids: &BTreeSet<MemberId>) -> Set {
+pub(crate) fn set(ids: &BTreeSet<MemberId>) -> Set {
     ids.iter().fold(0, |set, id| set | 1 << index(id))
 }
 
 /// A transition's spec, without the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Change {
+pub(crate) struct Change {
     pub member: usize,
     pub from: Role,
     pub to: Role,
@@ -49,7 +49,7 @@ pub struct Change {
 }
 
 impl Change {
-    pub fn of(spec: &TransitionSpec) -> Self {
+    pub(crate) fn of(spec: &TransitionSpec) -> Self {
         Self {
             member: index(&spec.member),
             from: spec.from,
@@ -61,14 +61,14 @@ impl Change {
 
 /// The transition that a command names. Ids grow without bound, and only this distinction matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Target {
+pub(crate) enum Target {
     InFlight,
     Earlier,
 }
 
 /// A command for the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Proposal {
+pub(crate) enum Proposal {
     Begin(Change),
     Advance(Target, Phase),
     Abort(Target),
@@ -78,7 +78,7 @@ pub enum Proposal {
 
 impl Proposal {
     /// Returns this proposal after the transition in flight has ended.
-    pub fn outdated(self) -> Self {
+    pub(crate) fn outdated(self) -> Self {
         match self {
             Self::Advance(_, phase) => Self::Advance(Target::Earlier, phase),
             Self::Abort(_) => Self::Abort(Target::Earlier),
@@ -97,7 +97,7 @@ struct Summary {
 
 /// The replicated state after all committed entries.
 #[derive(Clone)]
-pub struct Mesh {
+pub(crate) struct Mesh {
     pub state: Arc<MeshState>,
     summary: Summary,
 }
@@ -118,7 +118,7 @@ impl Hash for Mesh {
 
 impl Mesh {
     /// Returns the state in which member 0 has admitted the others.
-    pub fn founded(size: usize, witnesses: Set, formation: Formation) -> Self {
+    pub(crate) fn founded(size: usize, witnesses: Set, formation: Formation) -> Self {
         let secret_hash = Hash32([7; 32]);
         let genesis = Genesis {
             founder: id(0),
@@ -164,16 +164,16 @@ impl Mesh {
         }
     }
 
-    pub fn in_flight(&self) -> Option<Change> {
+    pub(crate) fn in_flight(&self) -> Option<Change> {
         self.summary.in_flight.map(|(change, _)| change)
     }
 
-    pub fn role(&self, member: usize) -> Option<Role> {
+    pub(crate) fn role(&self, member: usize) -> Option<Role> {
         self.summary.members[member].map(|(role, _)| role)
     }
 
     /// Applies a committed proposal.
-    pub fn apply(&mut self, proposal: Proposal) -> MeshOutcome {
+    pub(crate) fn apply(&mut self, proposal: Proposal) -> MeshOutcome {
         let number = |target| match target {
             Target::InFlight => self.state.in_flight().map_or(0, |transition| transition.id),
             Target::Earlier => 0,

@@ -8,10 +8,10 @@ use super::raft::{MEMBERS_MAX, has, members};
 use super::world::{Action, World};
 
 /// Number of steps after which a cluster counts as cycling.
-pub const STEPS_MAX: usize = 400;
+pub(crate) const STEPS_MAX: usize = 400;
 
 /// Returns the world without further faults, and with a failure detector that is right.
-pub fn calmed(world: &World) -> World {
+pub(crate) fn calmed(world: &World) -> World {
     World {
         seen: world.up,
         faults_left: 0,
@@ -21,7 +21,7 @@ pub fn calmed(world: &World) -> World {
 }
 
 /// Returns the next state of the fair schedule, or `None` at its end. Deadlines pass only if nothing else can happen.
-pub fn step(world: &World) -> Option<World> {
+pub(crate) fn step(world: &World) -> Option<World> {
     let elections = (0..MEMBERS_MAX).map(Action::Elect);
     let catch_ups = (0..MEMBERS_MAX).map(Action::CatchUp);
     let actions = [Action::Replicate, Action::Deliver].into_iter();
@@ -44,7 +44,7 @@ pub fn step(world: &World) -> Option<World> {
 }
 
 /// Returns whether a cluster at the end of its schedule is as it should be, given the members that are down.
-pub fn is_settled(world: &World) -> bool {
+pub(crate) fn is_settled(world: &World) -> bool {
     let config = world.raft.config();
     let everyone = members(u8::MAX).filter(|member| world.mesh.role(*member).is_some());
     let everyone = Vec::from_iter(everyone);

@@ -4,45 +4,45 @@
 //! Terms are left out: a new leader that lacks that entry removes it from all logs at once.
 
 /// Maximum number of members.
-pub const MEMBERS_MAX: usize = 6;
+pub(crate) const MEMBERS_MAX: usize = 6;
 
 /// A set of members, with one bit for each.
-pub type Set = u8;
+pub(crate) type Set = u8;
 
 /// Returns the members in a set.
-pub fn members(set: Set) -> impl Iterator<Item = usize> {
+pub(crate) fn members(set: Set) -> impl Iterator<Item = usize> {
     (0..MEMBERS_MAX).filter(move |member| has(set, *member))
 }
 
-pub fn has(set: Set, member: usize) -> bool {
+pub(crate) fn has(set: Set, member: usize) -> bool {
     set & (1 << member) != 0
 }
 
 /// A Raft configuration. `outgoing` is empty except during joint consensus.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub struct Config {
+pub(crate) struct Config {
     pub voters: Set,
     pub outgoing: Set,
     pub learners: Set,
 }
 
 impl Config {
-    pub fn voting(self) -> Set {
+    pub(crate) fn voting(self) -> Set {
         self.voters | self.outgoing
     }
 
-    pub fn all(self) -> Set {
+    pub(crate) fn all(self) -> Set {
         self.voting() | self.learners
     }
 
     /// Returns whether `set` is a quorum. It does not use the product's `is_majority`, which is under test.
-    pub fn has_quorum(self, set: Set) -> bool {
+    pub(crate) fn has_quorum(self, set: Set) -> bool {
         let is_majority = |voters: Set| (voters & set).count_ones() * 2 > voters.count_ones();
         is_majority(self.voters) && (self.outgoing == 0 || is_majority(self.outgoing))
     }
 
     /// Returns the next configuration towards `voters`, as openraft does, or `None` if one of them is no member.
-    pub fn towards(self, voters: Set, keeps_learners: bool) -> Option<Self> {
+    pub(crate) fn towards(self, voters: Set, keeps_learners: bool) -> Option<Self> {
         let is_last_step = voters == self.voters || voters == self.outgoing;
         let mut next = Self {
             voters,
@@ -63,7 +63,7 @@ struct Log {
 
 /// The logs of all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Raft {
+pub(crate) struct Raft {
     logs: [Log; MEMBERS_MAX],
     /// The log up to the last acknowledged entry.
     committed: Log,
@@ -72,7 +72,7 @@ pub struct Raft {
 
 impl Raft {
     /// Returns a cluster whose only voter is member 0.
-    pub fn founded() -> Self {
+    pub(crate) fn founded() -> Self {
         let config = Config {
             voters: 1,
             ..Config::default()
@@ -88,7 +88,7 @@ impl Raft {
     }
 
     /// Returns the leader's configuration, or else the committed one.
-    pub fn config(&self) -> Config {
+    pub(crate) fn config(&self) -> Config {
         self.leader.map_or(self.committed, |leader| self.logs[leader]).config
     }
 
@@ -98,17 +98,17 @@ impl Raft {
     }
 
     /// Returns the members that have every acknowledged entry.
-    pub fn current(&self) -> Set {
+    pub(crate) fn current(&self) -> Set {
         self.with_rank(|rank| rank >= self.committed.rank)
     }
 
     /// Returns the members that have never received an entry.
-    pub fn blank(&self) -> Set {
+    pub(crate) fn blank(&self) -> Set {
         self.with_rank(|rank| rank == 0)
     }
 
     /// Appends an entry to the leader's log. Its configuration is in effect there at once.
-    pub fn append(&mut self, leader: usize, config: Config) {
+    pub(crate) fn append(&mut self, leader: usize, config: Config) {
         self.logs[leader] = Log {
             rank: self.committed.rank + 1,
             config,
@@ -116,7 +116,7 @@ impl Raft {
     }
 
     /// Copies the leader's log to `followers`. Returns whether that commits an entry.
-    pub fn replicate(&mut self, leader: usize, followers: Set) -> bool {
+    pub(crate) fn replicate(&mut self, leader: usize, followers: Set) -> bool {
         let log = self.logs[leader];
         members(followers).for_each(|member| self.logs[member] = log);
         let commits = log.rank > self.committed.rank && log.config.has_quorum(self.with_rank(|rank| rank == log.rank));
@@ -155,7 +155,7 @@ impl Raft {
     }
 
     /// Elects `candidate`, if it can win.
-    pub fn elect(&mut self, candidate: usize, up: Set, witnesses: Set) -> Option<Election> {
+    pub(crate) fn elect(&mut self, candidate: usize, up: Set, witnesses: Set) -> Option<Election> {
         let log = self.winning_log(candidate, up, witnesses)?;
         self.logs[candidate] = log;
         self.leader = Some(candidate);
@@ -174,7 +174,7 @@ impl Raft {
 
 /// What an election does to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Election {
+pub(crate) enum Election {
     /// The leader has the uncommitted entry.
     KeepsEntry,
     /// The leader has exactly the committed entries.

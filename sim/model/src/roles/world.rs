@@ -12,7 +12,7 @@ use super::{ACKNOWLEDGED, ONE_TRANSITION, QUORUM, RECORD_FOLLOWS_RAFT};
 
 /// One step of the world.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// The leader executes a decision.
     Lead(Request),
     /// The leader appends a client's write.
@@ -38,7 +38,7 @@ pub enum Action {
 
 /// The content of the uncommitted entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Entry {
+pub(crate) enum Entry {
     /// A write, a configuration, or the first entry of a term.
     Plain,
     Command(Proposal),
@@ -46,7 +46,7 @@ pub enum Entry {
 
 /// A cluster, and what is left of the bounds.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct World {
+pub(crate) struct World {
     pub raft: Raft,
     pub mesh: Mesh,
     pub witnesses: Set,
@@ -67,7 +67,7 @@ pub struct World {
 
 impl World {
     /// Returns a cluster that has only its founder as a voter.
-    pub fn founded(size: usize, witnesses: Set, formation: Formation) -> Self {
+    pub(crate) fn founded(size: usize, witnesses: Set, formation: Formation) -> Self {
         let everyone = (1 << size) - 1;
         Self {
             raft: Raft::founded(),
@@ -85,7 +85,7 @@ impl World {
     }
 
     /// Returns the next state, or `None` if the action is impossible or changes nothing.
-    pub fn after(&self, action: Action) -> Option<Self> {
+    pub(crate) fn after(&self, action: Action) -> Option<Self> {
         let mut next = self.clone();
         next.act(action)?;
         (next != *self).then_some(next)

@@ -19,7 +19,7 @@ const STEPS_MAX: usize = 500;
 
 /// The number of times that each kind of event may still happen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Hash)]
-pub struct Budget {
+pub(crate) struct Budget {
     pub writes: u8,
     pub moves: u8,
     /// Partitions of two nodes, power cuts, reboots, crashes of a data path, and at most one rollback.
@@ -31,14 +31,14 @@ pub struct Budget {
 
 /// The volume at the start.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Start {
+pub(crate) enum Start {
     Healthy,
     /// The copy on `b` has missed a write, and is about to be resynced.
     Stale,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Action {
+pub(crate) enum Action {
     /// The next request from one node to another is executed and answered.
     Deliver(usize, usize),
     /// A node receives the current record.
@@ -61,7 +61,7 @@ pub enum Action {
 }
 
 #[derive(Clone, Debug, PartialEq, Hash)]
-pub struct State {
+pub(crate) struct State {
     machines: Vec<Shared<Machine>>,
     record: Shared<Record>,
     reports: Shared<BTreeMap<String, Report>>,
@@ -76,14 +76,14 @@ pub struct State {
     budget: Budget,
 }
 
-pub struct Data {
+pub(crate) struct Data {
     start: State,
     bug: Option<&'static str>,
 }
 
 impl Data {
     /// Creates the model for 2 or 3 nodes.
-    pub fn new(nodes: usize, volume: Start, budget: Budget, bug: Option<&'static str>) -> Self {
+    pub(crate) fn new(nodes: usize, volume: Start, budget: Budget, bug: Option<&'static str>) -> Self {
         enable(None);
         let mut start = State {
             machines: (0..nodes).map(|index| Shared::new(Machine::new(index))).collect(),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engenho_replication::{Disk, DiskError, Regions, Seed, SnapshotReport};
 
 #[derive(Clone, Default, Hash)]
-pub struct ByteDisk {
+pub(crate) struct ByteDisk {
     metadata: Option<Vec<u8>>,
     is_marked: bool,
     cached: u8,
@@ -12,7 +12,7 @@ pub struct ByteDisk {
 }
 
 impl ByteDisk {
-    pub fn cut_power(&mut self) {
+    pub(crate) fn cut_power(&mut self) {
         self.cached = self.durable;
     }
 }

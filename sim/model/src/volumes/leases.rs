@@ -23,7 +23,7 @@ const KILL_MS: u64 = 2_000;
 
 /// The copies at the start.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Copies {
+pub(crate) enum Copies {
     Two,
     /// The third one may be dropped.
     Three,
@@ -32,7 +32,7 @@ pub enum Copies {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Action {
+pub(crate) enum Action {
     Tick,
     /// The holder asks a copy for the lease.
     Ask(usize),
@@ -67,7 +67,7 @@ struct Node {
 }
 
 #[derive(Clone, Debug, PartialEq, Hash)]
-pub struct State {
+pub(crate) struct State {
     now_ms: u64,
     nodes: Vec<Shared<Node>>,
     lease: Shared<Lease>,
@@ -80,7 +80,7 @@ pub struct State {
     restarts_left: u8,
 }
 
-pub struct Leases {
+pub(crate) struct Leases {
     pub copies: Copies,
     pub tick_ms: u64,
     pub ticks: u64,

@@ -28,7 +28,7 @@ fn tuning() -> Tuning {
 
 /// What the pods have seen. Each write has a higher value than the one before.
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
-pub struct History {
+pub(crate) struct History {
     pub written: u8,
     /// The highest value whose flush was acknowledged.
     pub acknowledged: u8,
@@ -47,7 +47,7 @@ enum Pending {
 }
 
 #[derive(Clone, Hash)]
-pub struct Machine {
+pub(crate) struct Machine {
     index: usize,
     pub replica: Shared<Replica<ByteDisk>>,
     pub primary: Primary,
@@ -66,7 +66,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn new(index: usize) -> Self {
+    pub(crate) fn new(index: usize) -> Self {
         let nonce = (index as u64) << 32;
         let mut machine = Self {
             index,
@@ -87,7 +87,7 @@ impl Machine {
     }
 
     /// Replaces the data path's process. The device and its unanswered I/O outlive it.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.starts += 1;
         let name = NAMES[self.index];
         let nonce = ((self.index as u64) << 32) | (self.starts << 16);
@@ -103,7 +103,7 @@ impl Machine {
         }
     }
 
-    pub fn reboot(&mut self) {
+    pub(crate) fn reboot(&mut self) {
         self.boots += 1;
         self.device = None;
         self.pending = None;
@@ -113,36 +113,36 @@ impl Machine {
 
     /// Boots from the disk of an earlier state of this machine. If that was the only copy, nothing on the disk can
     /// reveal the rollback, so the machine gets the `current` record first.
-    pub fn roll_back(&mut self, earlier: &Self, current: &Shared<Record>) {
+    pub(crate) fn roll_back(&mut self, earlier: &Self, current: &Shared<Record>) {
         *self.replica.disk_mut() = earlier.replica.disk().clone();
         let was_alone = earlier.record.in_sync().count() == 1;
         self.record = if was_alone { current } else { &earlier.record }.clone();
         self.reboot();
     }
 
-    pub fn apply(&mut self, record: Shared<Record>) {
+    pub(crate) fn apply(&mut self, record: Shared<Record>) {
         self.replica.apply(&record);
         self.primary.apply(&record);
         self.record = record;
     }
 
-    pub fn pass_time(&mut self) {
+    pub(crate) fn pass_time(&mut self) {
         self.now_ms += STEP_MS;
         self.attached_in = 0;
     }
 
-    pub fn report(&self) -> Report {
+    pub(crate) fn report(&self) -> Report {
         Report {
             primary: self.primary.report(),
             ..self.replica.report()
         }
     }
 
-    pub fn can_write(&self) -> bool {
+    pub(crate) fn can_write(&self) -> bool {
         self.device.is_some() && self.pending.is_none()
     }
 
-    pub fn write(&mut self, history: &mut History) {
+    pub(crate) fn write(&mut self, history: &mut History) {
         history.written += 1;
         self.submit(Pending::Write {
             value: history.written,
@@ -164,7 +164,7 @@ impl Machine {
     }
 
     /// Does all work that needs no other machine.
-    pub fn run(&mut self, history: &mut History) {
+    pub(crate) fn run(&mut self, history: &mut History) {
         let name = NAMES[self.index];
         loop {
             let outputs = self.primary.poll(self.now_ms);

@@ -7,10 +7,10 @@ use std::sync::{Arc, OnceLock};
 
 /// Copies its value on the first change. Two are equal if their hashes are, as the checker's states are.
 #[derive(Clone)]
-pub struct Shared<T>(Arc<(T, OnceLock<u64>)>);
+pub(crate) struct Shared<T>(Arc<(T, OnceLock<u64>)>);
 
 impl<T: Hash> Shared<T> {
-    pub fn new(value: T) -> Self {
+    pub(crate) fn new(value: T) -> Self {
         Self(Arc::new((value, OnceLock::new())))
     }
 

@@ -56,7 +56,7 @@ fn cluster_keys() -> Vec<(String, String)> {
 
 /// Creates two Nodes, each with a pod and its Secret: one for the Byzantine member and one as a victim. Then lets the
 /// plan start.
-pub async fn create_objects(clients: &Clients, attacker: u16) {
+pub(crate) async fn create_objects(clients: &Clients, attacker: u16) {
     let mut secrets = cluster_keys();
     for text in [password(VICTIM), BASE64.encode(password(VICTIM).as_bytes())] {
         secrets.push(("another pod's Secret".to_owned(), text));

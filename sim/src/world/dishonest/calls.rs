@@ -40,7 +40,7 @@ pub(super) struct Session<'a> {
 
 impl Session<'_> {
     /// Sends a request and records the start of the response, because a watch or gRPC stream would never end.
-    pub async fn send(&mut self, forgery: &str, request: Request<Full<Bytes>>) -> Option<Response<Bytes>> {
+    pub(crate) async fn send(&mut self, forgery: &str, request: Request<Full<Bytes>>) -> Option<Response<Bytes>> {
         let exchange = async {
             let (head, mut body) = self.sender.send_request(request).await.ok()?.into_parts();
             let mut bytes = Vec::new();

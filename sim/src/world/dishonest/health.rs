@@ -17,7 +17,7 @@ use crate::world::mesh::SimMesh;
 const KEY: &str = "announcement";
 
 /// Starts the task that sends the reports once the plan says so. Does nothing on other machines than nodes.
-pub fn lie_about_health(host: &Arc<Host>, member: &Member, mesh: &Arc<SimMesh>) {
+pub(crate) fn lie_about_health(host: &Arc<Host>, member: &Member, mesh: &Arc<SimMesh>) {
     if host.plan.node {
         let (stop, lying) = (member.stop_token(), run(host.clone(), member.clone(), mesh.clone()));
         member.run(task::isolated("false health reports", async move {

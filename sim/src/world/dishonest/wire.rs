@@ -10,23 +10,23 @@ use serde::Serialize;
 use sim_check::record::FORGED;
 
 /// Term and index.
-pub type LogId = (u64, u64);
+pub(crate) type LogId = (u64, u64);
 
 /// Term, candidate, and whether the candidate was elected.
-pub type Vote = (u64, Option<MemberId>, bool);
+pub(crate) type Vote = (u64, Option<MemberId>, bool);
 
 /// An entry with a command, which is variant 1 of the payload.
-pub type Entry = (LogId, u32, Bytes);
+pub(crate) type Entry = (LogId, u32, Bytes);
 
 /// A field of a protobuf message.
-pub enum Field<'a> {
+pub(crate) enum Field<'a> {
     Number(u64),
     Data(&'a [u8]),
 }
 
 /// The first two fields of a message that begins with a number, such as an envelope.
 #[derive(Clone, PartialEq, Message)]
-pub struct Head {
+pub(crate) struct Head {
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(bytes = "vec", tag = "2")]
@@ -35,13 +35,13 @@ pub struct Head {
 
 impl Head {
     /// Decodes the message in a gRPC frame.
-    pub fn of(frame: &[u8]) -> Option<Self> {
+    pub(crate) fn of(frame: &[u8]) -> Option<Self> {
         Self::decode(frame.get(5..)?).ok()
     }
 }
 
 /// Encodes a message whose fields are numbered from 1.
-pub fn message(fields: &[Field<'_>]) -> Vec<u8> {
+pub(crate) fn message(fields: &[Field<'_>]) -> Vec<u8> {
     let mut out = Vec::new();
     for (tag, field) in (1..).zip(fields) {
         match field {
@@ -60,7 +60,7 @@ pub fn message(fields: &[Field<'_>]) -> Vec<u8> {
 }
 
 /// Puts a message into a gRPC frame.
-pub fn frame(message: &[u8]) -> Bytes {
+pub(crate) fn frame(message: &[u8]) -> Bytes {
     [&[0][..], &(message.len() as u32).to_be_bytes(), message]
         .concat()
         .into()
@@ -70,17 +70,17 @@ fn postcard(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).expect("plain data can be encoded")
 }
 
-pub fn envelope(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn envelope(value: &impl Serialize) -> Vec<u8> {
     message(&[Field::Number(1), Field::Data(&postcard(value))])
 }
 
 /// Encodes a value in the versioned storage format.
-pub fn versioned(value: &impl Serialize) -> Bytes {
+pub(crate) fn versioned(value: &impl Serialize) -> Bytes {
     postcard(&(1_u8, value)).into()
 }
 
 /// Returns a command that writes a key to the store.
-pub fn forged_write(request: RequestId) -> Bytes {
+pub(crate) fn forged_write(request: RequestId) -> Bytes {
     let txn = Txn {
         success: vec![Op::put(format!("/sim/{FORGED}"), FORGED)],
         ..Txn::default()
@@ -96,7 +96,7 @@ pub fn forged_write(request: RequestId) -> Bytes {
 }
 
 /// Returns a log entry that contains [`forged_write`].
-pub fn forged_entry(id: LogId) -> Entry {
+pub(crate) fn forged_entry(id: LogId) -> Entry {
     let request = RequestId {
         origin: MemberId([0xf0; 32]),
         boot: 1,

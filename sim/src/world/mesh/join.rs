@@ -14,7 +14,7 @@ use turmoil::net::{TcpListener, TcpStream};
 use super::{HANDSHAKE_DEADLINE, HandshakeRequest, HandshakeResponse, pump, read_frame, write_frame};
 
 /// Passes join streams to `joins` until it is dropped. Returns only if the port cannot be bound.
-pub async fn serve_greetings(me: MemberId, port: u16, joins: mpsc::Sender<IncomingJoin>) -> std::io::Error {
+pub(crate) async fn serve_greetings(me: MemberId, port: u16, joins: mpsc::Sender<IncomingJoin>) -> std::io::Error {
     let listener = match TcpListener::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port)).await {
         Ok(listener) => listener,
         Err(error) => return error,
@@ -36,7 +36,7 @@ pub async fn serve_greetings(me: MemberId, port: u16, joins: mpsc::Sender<Incomi
 }
 
 /// `JoinDialer` over simulated TCP.
-pub struct SimJoinDialer;
+pub(crate) struct SimJoinDialer;
 
 #[async_trait]
 impl JoinDialer for SimJoinDialer {

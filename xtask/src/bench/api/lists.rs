@@ -15,7 +15,7 @@ const LISTED: u32 = 10_000;
 const READS: u32 = 40;
 
 /// Measures list throughput and the RSS with `pods` pods.
-pub async fn measure(binary: &Path, pods: u32) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn measure(binary: &Path, pods: u32) -> anyhow::Result<Vec<Row>> {
     // Run only the API server, because the scheduler would write to every pod. `bench control` measures the memory of
     // all components.
     let mut cluster = Cluster::empty(binary)?;

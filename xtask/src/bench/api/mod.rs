@@ -4,7 +4,7 @@
 //! only.
 
 mod lists;
-pub mod versus;
+pub(crate) mod versus;
 mod watches;
 mod writes;
 
@@ -28,7 +28,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 
 /// A group of API benchmarks.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Part {
+pub(crate) enum Part {
     /// Lists of 10,000 pods, and memory with many pods
     Lists,
     /// Many watchers of one resource
@@ -40,7 +40,7 @@ pub enum Part {
 }
 
 /// Runs the selected benchmarks.
-pub async fn measure(binary: &Path, args: &ApiArgs) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &ApiArgs) -> anyhow::Result<Report> {
     if args.versus.versus {
         return Box::pin(versus::measure(binary, &args.versus)).await;
     }
@@ -63,7 +63,7 @@ pub async fn measure(binary: &Path, args: &ApiArgs) -> anyhow::Result<Report> {
     Ok(Report::new(rows))
 }
 
-pub fn progress(text: &str) {
+pub(crate) fn progress(text: &str) {
     eprintln!("... {text}");
 }
 
@@ -101,7 +101,7 @@ async fn timed(connection: &Connection, method: hyper::Method, path: &str, body:
 }
 
 /// Creates `count` objects, numbered from `first`, with `clients` closed-loop clients.
-pub async fn create_all(
+pub(crate) async fn create_all(
     connections: &[Connection],
     clients: u32,
     first: u32,

@@ -51,7 +51,7 @@ async fn growth_unwatched(binary: &Path, seconds: u64) -> anyhow::Result<u64> {
 }
 
 /// Measures event latency and memory per watcher.
-pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Result<Vec<Row>> {
     let unwatched = growth_unwatched(binary, seconds).await? as f64 / f64::from(watchers) / 1000.0;
     let (cluster, writers, path) = prepare(binary).await?;
     let member = &cluster.members[0];

@@ -17,7 +17,7 @@ const SECRETS: u64 = 5_000;
 const SECRETS_PER_S: u64 = 200;
 
 /// Runs closed-loop loads with 1, 16 and 64 clients on `members` members. Every write is synced before its response.
-pub async fn throughput(binary: &Path, members: usize, seconds: u64) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn throughput(binary: &Path, members: usize, seconds: u64) -> anyhow::Result<Vec<Row>> {
     let cluster = cluster(binary, members).await?;
     let links = connections(&cluster, 4).await?;
     let mut rows = Vec::new();
@@ -76,7 +76,7 @@ fn config_map(name: &str) -> Value {
 }
 
 /// Creates 5,000 Secrets in an open loop at 200 per second, then reads them at the same rate.
-pub async fn secrets(binary: &Path) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn secrets(binary: &Path) -> anyhow::Result<Vec<Row>> {
     let cluster = cluster(binary, 1).await?;
     let links = connections(&cluster, 2).await?;
     let path = format!("/api/v1/namespaces/{NAMESPACE}/secrets");

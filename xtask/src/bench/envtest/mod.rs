@@ -19,7 +19,7 @@ const START_LIMIT: Duration = Duration::from_secs(180);
 
 /// Arguments of `bench envtest`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory with upstream's etcd, kube-apiserver and kubectl
     #[arg(long, value_name = "DIR")]
     reference: PathBuf,
@@ -44,7 +44,7 @@ struct Assets {
 }
 
 /// Times the starts, then runs each program on both sides. A failed comparison is a missed target.
-pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     ensure!(
         args.starts > 0 || !args.programs.is_empty(),
         "nothing to run; name a test program, or raise --starts"

@@ -32,7 +32,7 @@ struct Start {
 }
 
 /// Starts each side `rounds` times at each interval, by turns, so that both meet the same load.
-pub async fn compare(engenho: &Assets, upstream: &Assets, rounds: u8, out: &Path) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn compare(engenho: &Assets, upstream: &Assets, rounds: u8, out: &Path) -> anyhow::Result<Vec<Row>> {
     let mut rows = Vec::new();
     for poll in [ENVTEST_POLL, FAST_POLL] {
         let mut sides = [(engenho, Vec::new()), (upstream, Vec::new())];

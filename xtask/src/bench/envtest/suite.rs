@@ -30,7 +30,7 @@ const RECORDED: [(&str, &str); 2] = [
 
 /// The error of a run that Ctrl-C ended.
 #[derive(Debug)]
-pub struct Interrupted;
+pub(crate) struct Interrupted;
 
 impl std::fmt::Display for Interrupted {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -39,13 +39,13 @@ impl std::fmt::Display for Interrupted {
 }
 
 /// A program from `go test -c`.
-pub struct Program {
+pub(crate) struct Program {
     path: PathBuf,
     has_ginkgo: bool,
 }
 
 /// The results and the cost of a run.
-pub struct Run {
+pub(crate) struct Run {
     /// Ginkgo's specs and the top-level Go tests.
     pub results: Vec<Spec>,
     /// Number of Ginkgo's specs that passed.
@@ -57,7 +57,7 @@ pub struct Run {
 
 impl Program {
     /// Reads the program's flags. Fails unless it is a Go test program.
-    pub async fn inspect(path: &Path) -> anyhow::Result<Self> {
+    pub(crate) async fn inspect(path: &Path) -> anyhow::Result<Self> {
         let path = existing(path)?;
         let mut command = Command::new(&path);
         command.arg("-help").env_clear();
@@ -74,7 +74,7 @@ impl Program {
     }
 
     /// Runs all tests. Fails if the program started no API server, or ended without results.
-    pub async fn run(&self, assets: &Assets, log: &Path, limit: Duration) -> anyhow::Result<Run> {
+    pub(crate) async fn run(&self, assets: &Assets, log: &Path, limit: Duration) -> anyhow::Result<Run> {
         let scratch = tempfile::tempdir()?;
         let home = scratch.path();
         let report = log.with_extension("json");

@@ -10,16 +10,16 @@ use anyhow::{Context, ensure};
 use super::results::Request;
 
 /// A request that takes longer has failed.
-pub const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 /// The application's host name.
-pub const HOST: &str = "web.example.test";
+pub(crate) const HOST: &str = "web.example.test";
 
 /// Sends requests until it is dropped.
-pub struct Client(Arc<Mutex<Vec<(Instant, Instant, Option<String>)>>>);
+pub(crate) struct Client(Arc<Mutex<Vec<(Instant, Instant, Option<String>)>>>);
 
 impl Client {
     /// Calls `send` with each request's number, on a thread of its own.
-    pub fn start(per_s: u32, send: impl Fn(usize) -> anyhow::Result<()> + Send + Sync + 'static) -> Self {
+    pub(crate) fn start(per_s: u32, send: impl Fn(usize) -> anyhow::Result<()> + Send + Sync + 'static) -> Self {
         let (client, send) = (Self(Arc::default()), Arc::new(send));
         let record = Arc::downgrade(&client.0);
         std::thread::spawn(move || {
@@ -43,7 +43,7 @@ impl Client {
     }
 
     /// Returns the ended requests that started after `zero`, with their times from then.
-    pub fn since(&self, zero: Instant) -> Vec<Request> {
+    pub(crate) fn since(&self, zero: Instant) -> Vec<Request> {
         let record = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let later = record.iter().filter(|(started, ..)| *started >= zero);
         Vec::from_iter(later.map(|(started, ended, error)| Request {
@@ -55,13 +55,13 @@ impl Client {
 }
 
 /// Returns a time in seconds, to the millisecond.
-pub fn seconds(time: Duration) -> f64 {
+pub(crate) fn seconds(time: Duration) -> f64 {
     time.as_millis() as f64 / 1000.0
 }
 
 /// Requests a page, and fails unless a pod of the application answers. The cookie needs full-size packets, and the path
 /// lets the gateway pool its connections.
-pub fn get(address: SocketAddr) -> anyhow::Result<()> {
+pub(crate) fn get(address: SocketAddr) -> anyhow::Result<()> {
     let (deadline, cookie) = (Instant::now() + TIMEOUT, "c".repeat(2000));
     let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).context("failed to connect")?;
     stream.write_all(format!("GET /keep-alive HTTP/1.1\r\nHost: {HOST}\r\nCookie: c={cookie}\r\n\r\n").as_bytes())?;

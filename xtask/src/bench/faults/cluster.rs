@@ -15,11 +15,11 @@ use super::results::CLIENTS;
 use crate::chaos::{collection, deployment, ingress, service};
 use crate::machine::{Machine, run};
 
-pub const MACHINES: u8 = 5;
-pub const DEADLINE: Duration = Duration::from_secs(120);
-pub const POLL: Duration = Duration::from_millis(500);
+pub(crate) const MACHINES: u8 = 5;
+pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
+pub(crate) const POLL: Duration = Duration::from_millis(500);
 /// Index of the member of the class node.
-pub const NODE: usize = 4;
+pub(crate) const NODE: usize = 4;
 const API_VIP: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 50);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 /// Every client must succeed for this long before the fault.
@@ -31,14 +31,14 @@ async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> an
 
 /// A pod that is not being deleted.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Pod {
+pub(crate) struct Pod {
     pub name: String,
     pub node: String,
     pub is_ready: bool,
 }
 
 /// The machines, and the indexes of those that have a part in the row.
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub testbed: NetnsTestbed,
     pub machines: Vec<Machine>,
     pub victim: usize,
@@ -50,7 +50,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Creates the machines.
-    pub fn new(testbed: NetnsTestbed, case: Case, root: &Path, binary: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn new(testbed: NetnsTestbed, case: Case, root: &Path, binary: &Path) -> anyhow::Result<Self> {
         let mut machines = Vec::new();
         for (index, host) in testbed.hosts().iter().enumerate() {
             let mut machine = Machine::new(host, root, binary)?;
@@ -73,7 +73,7 @@ impl Cluster {
     }
 
     /// Starts the members, and assigns their parts.
-    pub async fn form(&mut self, case: Case, root: &Path) -> anyhow::Result<()> {
+    pub(crate) async fn form(&mut self, case: Case, root: &Path) -> anyhow::Result<()> {
         let (first, others) = self.machines.split_first_mut().context("no machines")?;
         first.start().await?;
         first
@@ -108,17 +108,17 @@ impl Cluster {
     }
 
     /// Returns the index of a machine.
-    pub fn index(&self, name: Option<&str>) -> anyhow::Result<usize> {
+    pub(crate) fn index(&self, name: Option<&str>) -> anyhow::Result<usize> {
         let found = self.machines.iter().position(|machine| Some(machine.name()) == name);
         found.context("no member has that role")
     }
 
-    pub fn observer(&self) -> &MemberProcess {
+    pub(crate) fn observer(&self) -> &MemberProcess {
         &self.machines[self.observer].member
     }
 
     /// Waits until all members have their roles.
-    pub async fn settled(&self) -> anyhow::Result<StatusReport> {
+    pub(crate) async fn settled(&self) -> anyhow::Result<StatusReport> {
         let check = |status: &StatusReport| match status.unsettled() {
             None if status.members.len() == self.machines.len() => Ok(()),
             reason => Err(reason.unwrap_or("a member is missing".to_owned())),
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     /// Lists the pods.
-    pub async fn pods(&self) -> anyhow::Result<Vec<Pod>> {
+    pub(crate) async fn pods(&self) -> anyhow::Result<Vec<Pod>> {
         let (list, text) = (self.get(PODS).await?, |it: &Value| {
             it.as_str().unwrap_or_default().to_owned()
         });
@@ -177,7 +177,7 @@ impl Cluster {
     }
 
     /// Deploys `web` on the victim and its peer, and `other` on every machine. Nothing binds a pod to its machine.
-    pub async fn deploy(&self, case: Case) -> anyhow::Result<()> {
+    pub(crate) async fn deploy(&self, case: Case) -> anyhow::Result<()> {
         let node = |index: usize| format!("/api/v1/nodes/{}", self.machines[index].name());
         let spread = |app: &str, replicas: usize| {
             let term = json!({"labelSelector": {"matchLabels": {"app": app}}, "topologyKey": "kubernetes.io/hostname"});
@@ -262,7 +262,11 @@ impl Cluster {
     }
 
     /// Moves the virtual IPs to the victim, starts the clients, and waits until they all succeed.
-    pub async fn start_clients(&self, case: Case, root: &Path) -> anyhow::Result<BTreeMap<&'static str, Client>> {
+    pub(crate) async fn start_clients(
+        &self,
+        case: Case,
+        root: &Path,
+    ) -> anyhow::Result<BTreeMap<&'static str, Client>> {
         let [api, service, ingress, balancer] = CLIENTS;
         let (victim, is_control) = (&self.machines[self.victim], self.victim != NODE);
         let (is_alone, path) = (
@@ -344,7 +348,7 @@ impl Cluster {
     }
 
     /// Removes the machines.
-    pub fn remove(mut self) -> anyhow::Result<()> {
+    pub(crate) fn remove(mut self) -> anyhow::Result<()> {
         self.machines
             .iter_mut()
             .try_for_each(|machine| machine.remove(&self.testbed))

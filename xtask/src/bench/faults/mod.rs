@@ -28,7 +28,7 @@ const ROW_FILE: &str = "row.json";
 
 /// Arguments of `bench faults`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Faults to inject [default: all]
     #[arg(long, value_name = "FAULT", value_delimiter = ',')]
     faults: Vec<Fault>,

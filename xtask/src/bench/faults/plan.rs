@@ -8,11 +8,11 @@ use clap::builder::PossibleValue;
 use crate::machine::Impairment;
 
 /// Aim for the time until the cause is named, and until a pod or a voter is replaced.
-pub const REACTION_S: f64 = 30.0;
+pub(crate) const REACTION_S: f64 = 30.0;
 
 /// A fault of the victim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     Restart,
     Death,
     RebootWithoutQuorum,
@@ -62,7 +62,7 @@ impl ValueEnum for Fault {
 
 /// The role of the member that has the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Victim {
+pub(crate) enum Victim {
     /// The leader
     Leader,
     /// Another voter
@@ -73,20 +73,20 @@ pub enum Victim {
 
 /// The value of `--pod-encryption`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Encryption {
+pub(crate) enum Encryption {
     Off,
     On,
 }
 
 /// Returns a value as it is written on the command line.
-pub fn name(value: &impl ValueEnum) -> String {
+pub(crate) fn name(value: &impl ValueEnum) -> String {
     let value = value.to_possible_value();
     value.map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
 /// One row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Case {
+pub(crate) struct Case {
     pub fault: Fault,
     pub victim: Victim,
     pub encryption: Encryption,
@@ -101,7 +101,7 @@ impl fmt::Display for Case {
 
 /// The aim for a reaction of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expect {
+pub(crate) enum Expect {
     /// It happens within [`REACTION_S`].
     Soon,
     Never,
@@ -109,7 +109,7 @@ pub enum Expect {
 }
 
 /// The aims of a row.
-pub struct Aims {
+pub(crate) struct Aims {
     /// The time after which no request may fail.
     pub outage_s: Option<f64>,
     /// The alarms and states that name the cause. If there are none, nothing needs to be named.
@@ -120,7 +120,7 @@ pub struct Aims {
 
 impl Case {
     /// Returns the row's aims.
-    pub fn aims(self) -> Aims {
+    pub(crate) fn aims(self) -> Aims {
         use Expect::*;
         use Impairment::*;
         let (causes, pod, voter): (&[&str], _, _) = match self.fault {

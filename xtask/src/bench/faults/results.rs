@@ -11,11 +11,11 @@ use super::plan::{Aims, Expect, REACTION_S};
 const STEADY_S: f64 = 5.0;
 const BURST_GAP_S: f64 = 2.0;
 /// The clients, in the order of the table.
-pub const CLIENTS: [&str; 4] = ["api", "service", "ingress", "loadBalancer"];
+pub(crate) const CLIENTS: [&str; 4] = ["api", "service", "ingress", "loadBalancer"];
 
 /// One request, with its times in seconds after the fault.
 #[derive(Debug, Clone)]
-pub struct Request {
+pub(crate) struct Request {
     pub started_s: f64,
     pub ended_s: f64,
     pub error: Option<String>,
@@ -24,7 +24,7 @@ pub struct Request {
 /// The requests of one client since the fault.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Outage {
+pub(crate) struct Outage {
     /// Time from the fault to the first answer after the last failure; 0 without a failure, `None` if they go on.
     pub seconds: Option<f64>,
     pub requests: usize,
@@ -36,7 +36,7 @@ pub struct Outage {
 
 impl Outage {
     /// Sums up the requests that started between the fault and `until_s`, all of which have ended.
-    pub fn of(requests: &[Request], until_s: f64) -> Self {
+    pub(crate) fn of(requests: &[Request], until_s: f64) -> Self {
         let all = || requests.iter().filter(|it| (0.0..until_s).contains(&it.started_s));
         let failed = || all().filter(|it| it.error.is_some());
         let last = failed().max_by(|a, b| a.started_s.total_cmp(&b.started_s));
@@ -66,7 +66,7 @@ impl Outage {
 /// The results of one row. Times are in seconds after the fault.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Row {
+pub(crate) struct Row {
     pub fault: String,
     pub victim: String,
     pub encryption: String,
@@ -105,7 +105,7 @@ impl Row {
     }
 
     /// Returns true once every expected reaction has happened, and the clients have been served since.
-    pub fn is_complete(&self, aims: &Aims) -> bool {
+    pub(crate) fn is_complete(&self, aims: &Aims) -> bool {
         // A control is watched until a wrong reaction would have come, and any other row beyond the clients' aim.
         let least_s = if aims.pod == Expect::Never {
             Some(REACTION_S)
@@ -120,7 +120,7 @@ impl Row {
     }
 
     /// Fills in [`Self::missed`].
-    pub fn compare(&mut self, aims: &Aims) {
+    pub(crate) fn compare(&mut self, aims: &Aims) {
         let exceeds = |at_s: Option<f64>, aim_s: f64| at_s.is_none_or(|at_s| at_s > aim_s);
         let is_late = |outage: &Outage| aims.outage_s.is_some_and(|aim_s| exceeds(outage.seconds, aim_s));
         let clients = self.clients.iter().map(|(name, it)| (name.as_str(), is_late(it)));
@@ -135,12 +135,12 @@ impl Row {
     }
 
     /// Returns true if the row was measured, and met all aims.
-    pub fn is_kept(&self) -> bool {
+    pub(crate) fn is_kept(&self) -> bool {
         self.error.is_none() && self.missed.is_empty()
     }
 
     /// Returns the row's cells in the table.
-    pub fn cells(&self) -> Vec<String> {
+    pub(crate) fn cells(&self) -> Vec<String> {
         let never = format!(">{:.0}", self.watched_s);
         let client = |name: &str| match self.clients.get(name) {
             None => "-".to_owned(),
@@ -176,7 +176,7 @@ impl Row {
 
 /// All rows.
 #[derive(Serialize)]
-pub struct Matrix {
+pub(crate) struct Matrix {
     pub cpus: usize,
     pub jobs: u8,
     pub rows: Vec<Row>,

@@ -21,7 +21,7 @@ const WATCH_MAX_S: f64 = 45.0;
 const OVERLAYFS_MAGIC: u64 = 0x794c_7630;
 
 /// Measures a row on new machines. `busy` is the duration of [`Fault::Busy`].
-pub async fn measure(cluster: &mut Cluster, case: Case, busy: Duration, root: &Path) -> anyhow::Result<Row> {
+pub(crate) async fn measure(cluster: &mut Cluster, case: Case, busy: Duration, root: &Path) -> anyhow::Result<Row> {
     let started = Instant::now();
     cluster.form(case, root).await.context("failed to form the cluster")?;
     cluster.deploy(case).await.context("failed to deploy the application")?;

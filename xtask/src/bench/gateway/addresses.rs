@@ -12,7 +12,7 @@ use super::{Args, BACKEND_PORT, DEADLINE, SITE, configure};
 use crate::bench::api::progress;
 use crate::bench::report::Row;
 
-pub const HOSTS: u8 = 3;
+pub(crate) const HOSTS: u8 = 3;
 const WEB: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 100);
 const API: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 99);
 const TARGET: Duration = Duration::from_secs(3);
@@ -21,7 +21,7 @@ const ATTEMPT: Duration = Duration::from_millis(200);
 /// Time for which the clients are watched after a fault. The outage may begin late.
 const WATCH: Duration = Duration::from_secs(4);
 
-pub async fn measure(args: &Args, ground: &NetnsTestbed, cluster: &mut Cluster) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn measure(args: &Args, ground: &NetnsTestbed, cluster: &mut Cluster) -> anyhow::Result<Vec<Row>> {
     ground
         .grow(
             cluster,

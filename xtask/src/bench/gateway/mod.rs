@@ -19,12 +19,12 @@ use super::report::{Report, Row};
 
 const SITE: &str = "site.example";
 const BACKEND_PORT: u16 = 9000;
-pub const GATEWAY_API: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/default";
+pub(crate) const GATEWAY_API: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/default";
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Arguments of `bench gateway`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The Traefik binary. nginx and h2load must be in PATH
     #[arg(long, value_name = "FILE", default_value = "traefik")]
     traefik: PathBuf,
@@ -37,7 +37,7 @@ pub struct Args {
 }
 
 /// Runs all loads.
-pub fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+pub(crate) fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot create hosts on this machine: {reason}");
     }
@@ -105,7 +105,7 @@ fn data_plane(host: &Host) -> anyhow::Result<u32> {
         .context("the data plane is not running")
 }
 
-pub fn route(name: &str, host: &str) -> Value {
+pub(crate) fn route(name: &str, host: &str) -> Value {
     json!({
         "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": {"name": name},
         "spec": {"parentRefs": [{"name": "site"}], "hostnames": [host], "rules": [{"backendRefs": [{"name": "site", "port": 80}]}]},

@@ -17,14 +17,14 @@ use super::SITE;
 const BODY_BYTES: usize = 1_024;
 
 /// The site's certificate and key, in PEM.
-pub struct Certificate {
+pub(crate) struct Certificate {
     pub chain: String,
     pub key: String,
 }
 
 impl Certificate {
     /// Generates them, and writes them to `site.crt` and `site.key`.
-    pub fn write(root: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn write(root: &Path) -> anyhow::Result<Self> {
         let made = rcgen::generate_simple_self_signed([SITE.to_owned()])?;
         let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
         fs::write(root.join("site.crt"), &chain)?;
@@ -34,7 +34,7 @@ impl Certificate {
 }
 
 /// A server. Dropping this kills it and its workers.
-pub struct Program(Child);
+pub(crate) struct Program(Child);
 
 impl Program {
     fn start(mut command: Command, root: &Path) -> anyhow::Result<Self> {
@@ -63,7 +63,7 @@ impl Program {
         Self::start(command, root)
     }
 
-    pub fn backend(root: &Path, address: SocketAddr) -> anyhow::Result<Self> {
+    pub(crate) fn backend(root: &Path, address: SocketAddr) -> anyhow::Result<Self> {
         let server = format!(
             "server {{ listen {address} backlog=4096; return 200 {}; }}",
             "x".repeat(BODY_BYTES)
@@ -71,7 +71,12 @@ impl Program {
         Self::run_nginx(Command::new("nginx"), root, "backend", "1", &server)
     }
 
-    pub fn nginx(root: &Path, host: &Host, backend: SocketAddr, [http, https]: [u16; 2]) -> anyhow::Result<Self> {
+    pub(crate) fn nginx(
+        root: &Path,
+        host: &Host,
+        backend: SocketAddr,
+        [http, https]: [u16; 2],
+    ) -> anyhow::Result<Self> {
         let server = format!(
             "upstream site {{ server {backend}; keepalive 512; keepalive_requests 1000000000; }}
             server {{
@@ -88,7 +93,7 @@ impl Program {
         Self::run_nginx(host.netns.command("nginx"), root, "nginx", "auto", &server)
     }
 
-    pub fn traefik(
+    pub(crate) fn traefik(
         binary: &Path,
         root: &Path,
         host: &Host,
@@ -124,7 +129,7 @@ impl Program {
     }
 
     /// Returns the process and its children.
-    pub fn pids(&self) -> anyhow::Result<Vec<u32>> {
+    pub(crate) fn pids(&self) -> anyhow::Result<Vec<u32>> {
         let group = Pid::from_child(&self.0);
         let all = fs::read_dir("/proc")?
             .flatten()

@@ -18,7 +18,7 @@ const LOADS: [(&str, &str, &[&str]); 2] = [
 /// The least rate of engenho, relative to each peer's.
 const TARGETS: [f64; 2] = [0.8, 2.0];
 
-pub struct Proxy {
+pub(crate) struct Proxy {
     pub name: &'static str,
     /// The port of each load.
     pub ports: [u16; 2],
@@ -32,7 +32,12 @@ struct Round {
 }
 
 /// Compares the first proxy with the others.
-pub async fn compare(args: &Args, root: &Path, host: Ipv4Addr, proxies: &[Proxy; 3]) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn compare(
+    args: &Args,
+    root: &Path,
+    host: Ipv4Addr,
+    proxies: &[Proxy; 3],
+) -> anyhow::Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (load, (name, ..)) in LOADS.iter().enumerate() {
         let mut rounds: [Vec<Round>; 3] = Default::default();

@@ -19,7 +19,7 @@ const WRITERS: usize = 16;
 const CHANGE_TARGET: Duration = Duration::from_millis(100);
 const MEMORY_TARGET_MB: f64 = 100.0;
 
-pub async fn measure(member: &MemberProcess, gateway: SocketAddr, data_plane: u32) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn measure(member: &MemberProcess, gateway: SocketAddr, data_plane: u32) -> anyhow::Result<Vec<Row>> {
     progress(&format!("creating {ROUTES} routes"));
     let (api, routes, member_before) = (member.api()?, format!("{GATEWAY_API}/httproutes"), member.rss_bytes()?);
     let visitors = Visitors::start(gateway, SITE);

@@ -18,7 +18,7 @@ const IDLE_WINDOW: Duration = Duration::from_secs(2);
 const DEADLINE: Duration = Duration::from_secs(600);
 
 /// A member under callgrind, and the counts so far.
-pub struct Counter {
+pub(crate) struct Counter {
     pid: u32,
     folder: PathBuf,
     dumps: u32,
@@ -29,7 +29,7 @@ pub struct Counter {
 
 impl Counter {
     /// Returns the command that runs a member with its profiles in `folder`. Nothing is counted before [`Self::start`].
-    pub async fn wrapper(folder: &Path) -> anyhow::Result<Vec<OsString>> {
+    pub(crate) async fn wrapper(folder: &Path) -> anyhow::Result<Vec<OsString>> {
         let mut valgrind = Command::new("valgrind");
         valgrind.arg("--version");
         let version = engenho_harness::run(valgrind, DEADLINE).await;
@@ -41,7 +41,7 @@ impl Counter {
         Ok(words.split(' ').map(OsString::from).chain([profile]).collect())
     }
 
-    pub fn new(member: &MemberProcess, folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn new(member: &MemberProcess, folder: &Path) -> anyhow::Result<Self> {
         Ok(Self {
             pid: member.pid().context("the member is not running")?,
             folder: folder.to_owned(),
@@ -52,7 +52,7 @@ impl Counter {
     }
 
     /// Starts to count, and measures the idle member.
-    pub async fn start(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn start(&mut self) -> anyhow::Result<()> {
         self.tell("instrumentation on").await?;
         let mut rates = Vec::new();
         for _ in 0..ROUNDS {
@@ -68,7 +68,7 @@ impl Counter {
     }
 
     /// Records the instructions per operation of `path`. A round has `operations`, one at a time, each with a new number.
-    pub async fn count(
+    pub(crate) async fn count(
         &mut self,
         path: &str,
         operations: usize,
@@ -92,7 +92,7 @@ impl Counter {
         Ok(())
     }
 
-    pub fn into_counts(self) -> Figures {
+    pub(crate) fn into_counts(self) -> Figures {
         self.counts
     }
 

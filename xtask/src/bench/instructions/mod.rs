@@ -24,7 +24,7 @@ const GROWTH_PERCENT_MAX: u64 = 5;
 
 /// Arguments of `bench instructions`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Replace the record with the measured counts
     #[arg(long)]
     record: bool,
@@ -34,7 +34,7 @@ pub struct Args {
 }
 
 /// Counts each path. Its target is its record, and the growth that is allowed.
-pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     let (before, counts) = match &args.baseline {
         Some(baseline) => tokio::try_join!(Box::pin(count(baseline)), Box::pin(count(binary)))?,
         None if args.record => {

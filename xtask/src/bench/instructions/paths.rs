@@ -14,7 +14,7 @@ use crate::bench::control::deployment;
 use crate::bench::gateway::{GATEWAY_API, route};
 
 /// The member's flags.
-pub const FLAGS: [&str; 3] = ["--no-discovery", "--fake-nodes=5", "--fake-ready-after-ms=0"];
+pub(crate) const FLAGS: [&str; 3] = ["--no-discovery", "--fake-nodes=5", "--fake-ready-after-ms=0"];
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/rollout/deployments";
 const ROUTES: usize = 200;
@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(300);
 
 /// Counts all paths.
-pub async fn run(counter: &mut Counter, api: &ApiClient) -> anyhow::Result<()> {
+pub(crate) async fn run(counter: &mut Counter, api: &ApiClient) -> anyhow::Result<()> {
     // The member is several times faster until the count starts.
     set_up(api).await?;
     counter.start().await?;

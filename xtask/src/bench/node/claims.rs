@@ -11,26 +11,26 @@ use super::{NAMESPACE, Testbed};
 use crate::chaos::collection;
 use crate::host_programs::Programs;
 
-pub const DEADLINE: Duration = Duration::from_secs(900);
-pub const PLAIN: &str = "local-path";
+pub(crate) const DEADLINE: Duration = Duration::from_secs(900);
+pub(crate) const PLAIN: &str = "local-path";
 
-pub async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub(crate) async fn until<T>(what: &str, ask: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     eventually_every(what, DEADLINE, Duration::from_millis(250), ask).await
 }
 
-pub fn pod_path(name: &str) -> String {
+pub(crate) fn pod_path(name: &str) -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods/{name}")
 }
 
 /// A testbed whose pods run this machine's programs.
-pub struct Bench<'a> {
+pub(crate) struct Bench<'a> {
     pub testbed: &'a mut Testbed,
     pub programs: &'a Programs,
 }
 
 impl<'a> Bench<'a> {
     /// Makes the cluster erase deleted claims at once, so that no measurement runs beside the volumes of the last.
-    pub async fn new(testbed: &'a mut Testbed, programs: &'a Programs) -> anyhow::Result<Self> {
+    pub(crate) async fn new(testbed: &'a mut Testbed, programs: &'a Programs) -> anyhow::Result<Self> {
         let patch =
             serde_json::json!({"metadata": {"annotations": {"storage.engenho.io/keep-deleted-claims": "false"}}});
         testbed
@@ -42,11 +42,11 @@ impl<'a> Bench<'a> {
     }
 
     /// Returns a client of a running member, which is never the witness.
-    pub fn api(&self) -> anyhow::Result<engenho_harness::ApiClient> {
+    pub(crate) fn api(&self) -> anyhow::Result<engenho_harness::ApiClient> {
         self.testbed.cluster.running()?.api()
     }
 
-    pub async fn create(&self, object: &Value) -> anyhow::Result<()> {
+    pub(crate) async fn create(&self, object: &Value) -> anyhow::Result<()> {
         self.api()?
             .post(&collection(NAMESPACE, object), object)
             .await?
@@ -54,13 +54,13 @@ impl<'a> Bench<'a> {
             .map(drop)
     }
 
-    pub async fn delete_all(&self, resource: &str) -> anyhow::Result<()> {
+    pub(crate) async fn delete_all(&self, resource: &str) -> anyhow::Result<()> {
         let path = format!("/api/v1/namespaces/{NAMESPACE}/{resource}");
         self.api()?.delete(&path).await?.want(200)?;
         self.until_empty(&path).await
     }
 
-    pub async fn until_empty(&self, path: &str) -> anyhow::Result<()> {
+    pub(crate) async fn until_empty(&self, path: &str) -> anyhow::Result<()> {
         until(&format!("{path} is empty"), async || {
             let first = &self.api()?.get(path).await?.want(200)?.json()?["items"][0];
             ensure!(first.is_null(), "{first}");
@@ -69,13 +69,13 @@ impl<'a> Bench<'a> {
         .await
     }
 
-    pub async fn clean_up(&self) -> anyhow::Result<()> {
+    pub(crate) async fn clean_up(&self) -> anyhow::Result<()> {
         self.delete_all("pods").await?;
         self.delete_all("persistentvolumeclaims").await?;
         self.until_empty("/api/v1/persistentvolumes").await
     }
 
-    pub async fn healthy(&self, claim: &str) -> anyhow::Result<VolumeState> {
+    pub(crate) async fn healthy(&self, claim: &str) -> anyhow::Result<VolumeState> {
         until("the volume is healthy", async || {
             VolumeState::of(&self.api()?, NAMESPACE, claim).await?.healthy()
         })
@@ -83,7 +83,7 @@ impl<'a> Bench<'a> {
     }
 
     /// Waits until a pod has printed the line `word`, and returns its earlier output.
-    pub async fn printed(&self, pod: &str, word: &str) -> anyhow::Result<String> {
+    pub(crate) async fn printed(&self, pod: &str, word: &str) -> anyhow::Result<String> {
         let api = self.api()?;
         until(&format!("{pod} prints {word}"), async || {
             let status = api.get(&pod_path(pod)).await?.want(200)?.json()?["status"].take();
@@ -102,7 +102,7 @@ impl<'a> Bench<'a> {
     }
 
     /// Runs a script on n1 with a claim at `/data`, and returns its output. The pod keeps the volume attached.
-    pub async fn run(&self, name: &str, claim: &str, script: &str) -> anyhow::Result<String> {
+    pub(crate) async fn run(&self, name: &str, claim: &str, script: &str) -> anyhow::Result<String> {
         let mut spec = self
             .programs
             .pod_spec(&[("main", &format!("{script}\necho FINISHED; sleep 1d"))]);

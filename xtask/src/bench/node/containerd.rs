@@ -18,14 +18,14 @@ const START: Duration = Duration::from_secs(20);
 const PLUGINS: [&str; 3] = ["/etc/cni/net.d", "/opt/cni/bin", "/usr/lib/cni"];
 
 /// A containerd process that is killed on drop.
-pub struct Containerd {
+pub(crate) struct Containerd {
     process: Child,
     socket: PathBuf,
     before: BTreeSet<PathBuf>,
 }
 
 impl Containerd {
-    pub fn is_installed() -> bool {
+    pub(crate) fn is_installed() -> bool {
         let path = std::env::var_os("PATH").unwrap_or_default();
         ["containerd", "ctr", "runc"]
             .iter()
@@ -33,7 +33,7 @@ impl Containerd {
     }
 
     /// Starts containerd on `host` and imports the test images.
-    pub fn start(host: &Host, images: &Images) -> anyhow::Result<Self> {
+    pub(crate) fn start(host: &Host, images: &Images) -> anyhow::Result<Self> {
         let folder = host.data_dir.join("containerd");
         fs::create_dir_all(&folder)?;
         let (config, socket) = (folder.join("config.toml"), folder.join("sock"));
@@ -67,7 +67,7 @@ impl Containerd {
     }
 
     /// Returns the path of the CRI socket.
-    pub fn socket(&self) -> &Path {
+    pub(crate) fn socket(&self) -> &Path {
         &self.socket
     }
 

@@ -14,7 +14,7 @@ const ROUNDS: usize = 5;
 const RUNNING_POD_MAX: Duration = Duration::from_secs(2);
 
 /// Creates and deletes clusters of one member on a host of their own.
-pub fn measure(binary: &Path) -> anyhow::Result<Vec<Row>> {
+pub(crate) fn measure(binary: &Path) -> anyhow::Result<Vec<Row>> {
     progress("creating development clusters");
     let dir = tempfile::tempdir()?;
     let archive = images::make(&dir.path().join("images"))?.archive;

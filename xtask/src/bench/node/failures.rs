@@ -19,7 +19,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 const REQUESTS: usize = 30;
 
 /// Runs the measurements, and leaves the second host down.
-pub async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
+pub(crate) async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
     progress("deleting abusive pods");
     deletions(testbed, rows).await?;
     progress("killing a host behind a Service");

@@ -28,7 +28,7 @@ const SHIM_MIB_MAX: f64 = 3.0;
 const IDLE_PERCENT_MAX: f64 = 2.0;
 
 /// Results for one container runtime.
-pub struct PodStats {
+pub(crate) struct PodStats {
     /// Time from pod creation until the API reports the pod as running.
     created: Samples,
     /// Time from binding until the API reports the pod as running.
@@ -42,7 +42,7 @@ pub struct PodStats {
 }
 
 /// Starts 50 pods and leaves them running.
-pub async fn measure(testbed: &Testbed) -> anyhow::Result<PodStats> {
+pub(crate) async fn measure(testbed: &Testbed) -> anyhow::Result<PodStats> {
     let api = testbed.api()?;
     progress("starting pods one by one");
     let (mut created, mut bound) = (Vec::new(), Vec::new());
@@ -75,7 +75,7 @@ pub async fn measure(testbed: &Testbed) -> anyhow::Result<PodStats> {
     })
 }
 
-pub fn pod(name: &str) -> Value {
+pub(crate) fn pod(name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "server"}},
         "spec": {"containers": [{"name": "main", "image": SERVER}], "terminationGracePeriodSeconds": 1},
@@ -83,7 +83,7 @@ pub fn pod(name: &str) -> Value {
 }
 
 /// Creates a pod and watches it until it runs. Returns the times since its creation and since its binding.
-pub async fn start(api: &ApiClient, name: &str, pod: Value) -> anyhow::Result<(Duration, Duration)> {
+pub(crate) async fn start(api: &ApiClient, name: &str, pod: Value) -> anyhow::Result<(Duration, Duration)> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/pods");
     let mut events = api
         .lines(&format!("{path}?watch=true&fieldSelector=metadata.name={name}"))
@@ -121,7 +121,7 @@ fn shims(testbed: &Testbed, bytes: fn(u32) -> anyhow::Result<u64>) -> anyhow::Re
 
 impl PodStats {
     /// Appends one row per result, with `prefix` before its name and with targets if `has_targets`.
-    pub fn report(&self, prefix: &str, has_targets: bool, rows: &mut Vec<Row>) {
+    pub(crate) fn report(&self, prefix: &str, has_targets: bool, rows: &mut Vec<Row>) {
         let bound = |most| has_targets.then_some(most);
         let row = |what: &str, value, unit, most| Row::single(&format!("{prefix}{what}"), value, unit, most);
         rows.extend([
@@ -151,7 +151,7 @@ impl PodStats {
     }
 
     /// Returns the ratios of these results to those of another runtime.
-    pub fn ratios_to(&self, other: &Self) -> Vec<Row> {
+    pub(crate) fn ratios_to(&self, other: &Self) -> Vec<Row> {
         let ratio = |what: &str, own: f64, others: f64| {
             Row::single(&format!("ratio to containerd: {what}"), own / others, "x", None)
         };

@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const CONNECT: Duration = Duration::from_millis(100);
 
 /// Creates `count` Services backed by existing pods, and runs the measurements.
-pub async fn measure(testbed: &mut Testbed, count: u32, rows: &mut Vec<Row>) -> anyhow::Result<()> {
+pub(crate) async fn measure(testbed: &mut Testbed, count: u32, rows: &mut Vec<Row>) -> anyhow::Result<()> {
     let api = testbed.api()?;
     let pods = api
         .get(&format!("/api/v1/namespaces/{NAMESPACE}/pods"))
@@ -139,7 +139,7 @@ fn wait_until_reachable(host: &NetNamespace, targets: &[SocketAddr]) -> anyhow::
 }
 
 /// Sends an HTTP request and returns the name of the pod that responds.
-pub fn probe(target: &SocketAddr) -> std::io::Result<String> {
+pub(crate) fn probe(target: &SocketAddr) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(target, CONNECT)?;
     stream.set_read_timeout(Some(CONNECT))?;
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n")?;

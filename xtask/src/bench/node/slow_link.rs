@@ -16,7 +16,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 const WINDOW_CHUNKS: usize = 96;
 
 /// Forwards connections to `server` until the future is dropped. Each waits one round trip for its handshake.
-pub async fn serve(listener: TcpListener, server: SocketAddr, round_trip: Duration) -> io::Result<()> {
+pub(crate) async fn serve(listener: TcpListener, server: SocketAddr, round_trip: Duration) -> io::Result<()> {
     let mut connections = JoinSet::new();
     loop {
         let (client, _) = listener.accept().await?;

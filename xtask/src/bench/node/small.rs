@@ -75,7 +75,7 @@ fn counter(file: &Path, name: &str) -> Result<f64> {
 }
 
 /// Runs the benchmark. One failed request through the gateway is an error.
-pub async fn measure(testbed: &mut Testbed, args: &SmallArgs, rows: &mut Vec<Row>) -> Result<()> {
+pub(crate) async fn measure(testbed: &mut Testbed, args: &SmallArgs, rows: &mut Vec<Row>) -> Result<()> {
     let mut dirs = testbed.ground.hosts()[0].cgroups().into_iter();
     let dir = dirs
         .find(|dir| dir.join("memory.stat").exists())

@@ -17,7 +17,7 @@ const PROGRAM: &str =
 const PODS: usize = 20;
 const IDLE_MB_MAX: f64 = 10.0;
 
-pub async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
+pub(crate) async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
     let (dir, member, api) = (testbed.cluster.root(), testbed.member(), testbed.api()?);
     if !member.cli(&["version", "-o", "json"]).await?.ok()?.contains("\"wasi\"") {
         progress("the binary lacks the feature wasi; skipping WebAssembly");

@@ -23,7 +23,7 @@ const WATCHES: usize = 100;
 
 /// The operation that a client repeats.
 #[derive(Debug, Clone, Copy)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// Put of a value with this many bytes.
     Put(usize),
     /// Linearizable read of one key.
@@ -49,7 +49,7 @@ impl fmt::Display for Operation {
 }
 
 /// Throughput, latency and CPU cost of one load.
-pub struct LoadStats {
+pub(crate) struct LoadStats {
     pub per_s: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -72,7 +72,7 @@ impl fmt::Display for LoadStats {
     }
 }
 
-pub struct Client {
+pub(crate) struct Client {
     pub kv: pb::kv_client::KvClient<Channel>,
     channel: Channel,
     number: usize,
@@ -85,7 +85,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(channel: Channel, number: usize) -> Self {
+    pub(crate) fn new(channel: Channel, number: usize) -> Self {
         let noise = blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof();
         Self {
             kv: pb::kv_client::KvClient::new(channel.clone()),
@@ -103,7 +103,7 @@ impl Client {
     }
 
     /// Returns a put request for the client's key number `index`.
-    pub fn put(&mut self, index: usize, bytes: usize) -> pb::PutRequest {
+    pub(crate) fn put(&mut self, index: usize, bytes: usize) -> pb::PutRequest {
         let mut value = vec![0; bytes];
         self.noise.fill(&mut value);
         pb::PutRequest {
@@ -113,7 +113,7 @@ impl Client {
         }
     }
 
-    pub async fn call(&mut self, operation: Operation) -> anyhow::Result<()> {
+    pub(crate) async fn call(&mut self, operation: Operation) -> anyhow::Result<()> {
         match operation {
             Operation::Put(bytes) => {
                 let put = self.put(self.puts % KEYS, bytes);
@@ -205,7 +205,7 @@ impl Client {
 }
 
 /// Creates `count` clients.
-pub fn clients(servers: &Servers, count: usize) -> anyhow::Result<Vec<Client>> {
+pub(crate) fn clients(servers: &Servers, count: usize) -> anyhow::Result<Vec<Client>> {
     let channels: Vec<Channel> = servers
         .urls
         .iter()
@@ -219,7 +219,12 @@ pub fn clients(servers: &Servers, count: usize) -> anyhow::Result<Vec<Client>> {
 }
 
 /// Runs the load for `time`, after one warm-up call per client.
-pub async fn run(servers: &Servers, operation: Operation, count: usize, time: Duration) -> anyhow::Result<LoadStats> {
+pub(crate) async fn run(
+    servers: &Servers,
+    operation: Operation,
+    count: usize,
+    time: Duration,
+) -> anyhow::Result<LoadStats> {
     let (mut clients, mut tasks) = (clients(servers, count)?, JoinSet::new());
     futures_util::future::try_join_all(clients.iter_mut().map(|client| client.call(operation))).await?;
     let (started, cpu) = (Instant::now(), servers.cpu_time()?);

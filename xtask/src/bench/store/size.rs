@@ -29,7 +29,7 @@ fn disk_mib(dir: &Path) -> f64 {
 }
 
 /// Fills a member with 1 KiB keys, kills it and measures its restart.
-pub async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
     const CLIENTS: usize = 500;
     let (mut cluster, servers) = Servers::engenho(binary, 1, &[]).await?;
     let (each, started, mut tasks) = (keys.div_ceil(CLIENTS), Instant::now(), JoinSet::new());
@@ -100,7 +100,7 @@ pub async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
 
 /// Runs 400 mixed operations per second on a fixed set of keys, with one minute of history. Prints memory and disk
 /// usage every minute.
-pub async fn long_load(binary: &Path, minutes: u64) -> anyhow::Result<Vec<Row>> {
+pub(crate) async fn long_load(binary: &Path, minutes: u64) -> anyhow::Result<Vec<Row>> {
     const MIX: [Operation; 4] = [
         Operation::Put(256),
         Operation::Put(1024),

@@ -33,7 +33,7 @@ const STARTED: [(&str, &str); 3] = [
 const HOT_MIB_MIN: u64 = 256;
 
 /// Makes and checks `count` backups in each class. Then doubles a changing file, up to `hot_mib_max`, until its backup fails.
-pub async fn play(world: &mut World, programs: &Programs, count: u32, hot_mib_max: u64) -> anyhow::Result<()> {
+pub(crate) async fn play(world: &mut World, programs: &Programs, count: u32, hot_mib_max: u64) -> anyhow::Result<()> {
     ensure!(Path::new(SQLITE).exists(), "{SQLITE} not found; install it");
     world.writer.stop();
     world.form().await.context("failed to set up the cluster")?;

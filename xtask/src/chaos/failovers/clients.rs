@@ -30,7 +30,7 @@ const SUMMARY: &str = "select (select count(*) from mismatches), (select count(*
 
 /// PostgreSQL's port on one machine.
 #[derive(Clone)]
-pub struct Server {
+pub(crate) struct Server {
     pub programs: PathBuf,
     pub address: Ipv4Addr,
 }
@@ -62,20 +62,20 @@ impl Server {
     }
 
     /// Returns the numbers in a query's result.
-    pub async fn query(&self, sql: &str) -> anyhow::Result<Vec<i64>> {
+    pub(crate) async fn query(&self, sql: &str) -> anyhow::Result<Vec<i64>> {
         let output = self.run("psql", &["-XqAt", "-F", " ", "-c", sql]).await?;
         output.split_whitespace().map(|word| Ok(word.parse()?)).collect()
     }
 
     /// Creates the tables.
-    pub async fn initialize(&self) -> anyhow::Result<()> {
+    pub(crate) async fn initialize(&self) -> anyhow::Result<()> {
         // The server generates the rows: sending them to a slow server would exceed the TCP timeout.
         self.run("pgbench", &["-iq", "-IdtGvp"]).await?;
         self.query(TABLES).await.map(drop)
     }
 
     /// Checks every table and index.
-    pub async fn amcheck(&self) -> anyhow::Result<()> {
+    pub(crate) async fn amcheck(&self) -> anyhow::Result<()> {
         self.run(
             "pg_amcheck",
             &["--install-missing", "--heapallindexed", "--parent-check"],
@@ -93,13 +93,13 @@ struct Committed {
 }
 
 /// Runs pgbench, and inserts numbered rows.
-pub struct Clients {
+pub(crate) struct Clients {
     committed: Arc<Committed>,
     tasks: JoinSet<()>,
 }
 
 impl Clients {
-    pub fn start(servers: &[Server]) -> Self {
+    pub(crate) fn start(servers: &[Server]) -> Self {
         let (committed, mut tasks) = (Arc::<Committed>::default(), JoinSet::new());
         for (server, is_pgbench) in servers
             .iter()
@@ -121,12 +121,12 @@ impl Clients {
         Self { committed, tasks }
     }
 
-    pub async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         self.tasks.shutdown().await;
     }
 
     /// Fails if the server lacks a committed transaction, or fio read wrong data. Returns the number of commits.
-    pub async fn verify(&self, server: &Server) -> anyhow::Result<u64> {
+    pub(crate) async fn verify(&self, server: &Server) -> anyhow::Result<u64> {
         let ids = self.committed.ids.lock().await.clone();
         let transactions = self.committed.pgbench_transactions.load(Ordering::SeqCst);
         let query = async |sql| until("the database answers", async || server.query(sql).await).await;

@@ -69,7 +69,7 @@ impl Fault {
 }
 
 /// Runs the failovers of a seed. After a failure, it prints the logs of the pod.
-pub async fn play(world: &mut World, programs: &Programs, seed: u64, count: u32) -> anyhow::Result<()> {
+pub(crate) async fn play(world: &mut World, programs: &Programs, seed: u64, count: u32) -> anyhow::Result<()> {
     world.writer.stop();
     world.form().await.context("failed to set up the cluster")?;
     let mut spec = programs.pod_spec(&CONTAINERS);

@@ -89,7 +89,7 @@ pub(super) struct Requirement {
 
 impl Requirement {
     /// Compiles an expression. Returns `None` if the operator is unknown, or is `Gt` or `Lt` without exactly one integer.
-    pub fn new(expression: Expression<'_>) -> Option<Self> {
+    pub(crate) fn new(expression: Expression<'_>) -> Option<Self> {
         let Expression { key, operator, values } = expression;
         let number = || match values {
             [only] => only.parse::<i64>().ok(),
@@ -111,7 +111,7 @@ impl Requirement {
     }
 
     /// Returns the requirement `key=value`.
-    pub fn equal(key: &str, value: &str) -> Self {
+    pub(crate) fn equal(key: &str, value: &str) -> Self {
         Self {
             key: key.to_owned(),
             condition: Condition::Set(Operator::In, BTreeSet::from([value.to_owned()])),
@@ -119,7 +119,7 @@ impl Requirement {
     }
 
     /// Returns the only values that can match, if the operator is `In`.
-    pub fn allowed_values(&self) -> Option<&BTreeSet<String>> {
+    pub(crate) fn allowed_values(&self) -> Option<&BTreeSet<String>> {
         match &self.condition {
             Condition::Set(Operator::In, values) => Some(values),
             _ => None,
@@ -128,7 +128,7 @@ impl Requirement {
 
     /// Evaluates the requirement for a label's value, which is `None` if the label is missing.
     #[inline]
-    pub fn matches(&self, label: Option<&str>) -> bool {
+    pub(crate) fn matches(&self, label: Option<&str>) -> bool {
         let number = || label.and_then(|value| value.parse::<i64>().ok());
         match &self.condition {
             Condition::Set(operator, values) => operator.matches(label, |value| values.contains(value)),

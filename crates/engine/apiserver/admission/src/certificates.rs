@@ -112,7 +112,7 @@ pub(crate) struct Subject {
 
 impl Subject {
     /// Parses the subject from a CSR's `spec.request`.
-    pub fn read(object: &Value) -> Result<Self, &'static str> {
+    pub(crate) fn read(object: &Value) -> Result<Self, &'static str> {
         const MALFORMED: &str = "asn1: structure error: malformed request";
         const NO_PEM: &str = "PEM block type must be CERTIFICATE REQUEST";
         let bytes = BASE64

@@ -18,7 +18,7 @@ use crate::jws::Jws;
 use crate::key_files::{self, Key};
 
 /// Maximum number of verification keys.
-pub const KEYS_MAX: usize = 16;
+pub(crate) const KEYS_MAX: usize = 16;
 
 /// Length of an uncompressed point: a tag byte and two coordinates.
 const POINT_BYTES: usize = 65;

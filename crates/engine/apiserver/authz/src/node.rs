@@ -24,7 +24,7 @@ const GROUP: &str = "system:nodes";
 const LEASES: &str = "kube-node-lease";
 
 /// Returns true if the object of the given kind, namespace and name has a path to the requesting node.
-pub type Related<'a> = &'a dyn Fn(Vertex, &str, &str) -> bool;
+pub(crate) type Related<'a> = &'a dyn Fn(Vertex, &str, &str) -> bool;
 
 /// The evaluation error that marks a node's SelfSubjectRulesReview as incomplete.
 pub const NODE_RULES_UNKNOWN: &str = "node authorizer does not support user rule resolution";

@@ -7,10 +7,10 @@ use crate::fields::{Fields, items, object, object_or_insert, set_if_missing};
 /// Default webhook timeout.
 const TIMEOUT_SECONDS: i64 = 10;
 /// Default port of a Service reference.
-pub const SERVICE_PORT: i64 = 443;
+pub(crate) const SERVICE_PORT: i64 = 443;
 
 /// Applies the defaults of a MutatingWebhookConfiguration.
-pub fn mutating_webhooks(configuration: &mut Fields) {
+pub(crate) fn mutating_webhooks(configuration: &mut Fields) {
     for hook in items(configuration, "webhooks") {
         webhook(hook);
         set_if_missing(hook, "reinvocationPolicy", "Never");
@@ -18,7 +18,7 @@ pub fn mutating_webhooks(configuration: &mut Fields) {
 }
 
 /// Applies the defaults of a ValidatingWebhookConfiguration.
-pub fn validating_webhooks(configuration: &mut Fields) {
+pub(crate) fn validating_webhooks(configuration: &mut Fields) {
     items(configuration, "webhooks").for_each(webhook);
 }
 
@@ -46,7 +46,7 @@ fn rules(owner: &mut Fields, list: &str) {
 }
 
 /// Applies the defaults of a mutating or validating admission policy.
-pub fn policy(policy: &mut Fields) {
+pub(crate) fn policy(policy: &mut Fields) {
     if let Some(spec) = object_or_insert(policy, "spec") {
         set_if_missing(spec, "failurePolicy", "Fail");
         match_resources(spec, "matchConstraints");
@@ -54,7 +54,7 @@ pub fn policy(policy: &mut Fields) {
 }
 
 /// Applies the defaults of an admission policy's binding.
-pub fn policy_binding(binding: &mut Fields) {
+pub(crate) fn policy_binding(binding: &mut Fields) {
     if let Some(spec) = object(binding, "spec") {
         match_resources(spec, "matchResources");
     }

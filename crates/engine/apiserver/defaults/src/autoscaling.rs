@@ -10,7 +10,7 @@ const CPU_UTILIZATION: i64 = 80;
 const METRICS_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/metrics";
 
 /// Applies the v1 defaults. The target is CPU utilization unless the annotation lists other metrics.
-pub fn v1(autoscaler: &mut Fields) {
+pub(crate) fn v1(autoscaler: &mut Fields) {
     let annotated = object(autoscaler, "metadata")
         .and_then(|meta| object(meta, "annotations"))
         .is_some_and(|annotations| is_list(text(annotations, METRICS_ANNOTATION)));
@@ -28,7 +28,7 @@ fn is_list(text: &str) -> bool {
 }
 
 /// Applies the v2 defaults.
-pub fn v2(autoscaler: &mut Fields) {
+pub(crate) fn v2(autoscaler: &mut Fields) {
     let Some(spec) = object_or_insert(autoscaler, "spec") else {
         return;
     };

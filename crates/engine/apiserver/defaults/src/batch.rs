@@ -8,7 +8,7 @@ use crate::workloads::{default_labels, template_labels};
 const BACKOFF_LIMIT: i32 = 6;
 
 /// Applies the defaults of a Job.
-pub fn job(job: &mut Fields) {
+pub(crate) fn job(job: &mut Fields) {
     let labels = template_labels(job);
     if let Some(spec) = object_or_insert(job, "spec") {
         // If only `parallelism` is set, `completions` stays unset and any successful pod completes the Job.
@@ -38,7 +38,7 @@ pub fn job(job: &mut Fields) {
 }
 
 /// Applies the defaults of a CronJob. Its Jobs get the Job defaults when they are created.
-pub fn cron_job(cron: &mut Fields) {
+pub(crate) fn cron_job(cron: &mut Fields) {
     let Some(spec) = object_or_insert(cron, "spec") else {
         return;
     };

@@ -16,7 +16,7 @@ const NAMESPACE_LABEL: &str = "kubernetes.io/metadata.name";
 const TOKEN_SECONDS: i64 = 3600;
 
 /// Applies the defaults of a Namespace. The name label is set once the Namespace has a name.
-pub fn namespace(namespace: &mut Fields) {
+pub(crate) fn namespace(namespace: &mut Fields) {
     if let Some(meta) = object(namespace, "metadata") {
         let name = text(meta, "name").to_owned();
         if !name.is_empty()
@@ -31,7 +31,7 @@ pub fn namespace(namespace: &mut Fields) {
 }
 
 /// Applies the defaults of a Node. `allocatable` defaults to `capacity`.
-pub fn node(node: &mut Fields) {
+pub(crate) fn node(node: &mut Fields) {
     if let Some(spec) = object(node, "spec") {
         sync_singular_and_plural(spec, "podCIDR", "podCIDRs", |range| range.into(), Value::as_str);
     }
@@ -48,7 +48,7 @@ pub fn node(node: &mut Fields) {
 
 /// Applies the defaults of a LimitRange. For containers, `default` defaults to `max`, and `defaultRequest` to `default`
 /// or else `min`.
-pub fn limit_range(range: &mut Fields) {
+pub(crate) fn limit_range(range: &mut Fields) {
     const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
     for limit in object(range, "spec").into_iter().flat_map(|spec| items(spec, "limits")) {
         if text(limit, "type") == "Container" {
@@ -66,7 +66,7 @@ pub fn limit_range(range: &mut Fields) {
 }
 
 /// Applies the defaults of a ResourceQuota.
-pub fn resource_quota(quota: &mut Fields) {
+pub(crate) fn resource_quota(quota: &mut Fields) {
     if let Some(spec) = object(quota, "spec") {
         resources::round(spec, &["hard"]);
     }
@@ -76,7 +76,7 @@ pub fn resource_quota(quota: &mut Fields) {
 }
 
 /// Applies the defaults of a Secret, and merges the write-only `stringData` into `data`.
-pub fn secret(secret: &mut Fields) {
+pub(crate) fn secret(secret: &mut Fields) {
     set_if_empty(secret, "type", "Opaque");
     let Some(Value::Object(texts)) = secret.get("stringData") else {
         return;
@@ -102,19 +102,19 @@ pub fn secret(secret: &mut Fields) {
 }
 
 /// Applies the defaults of a PriorityClass.
-pub fn priority_class(class: &mut Fields) {
+pub(crate) fn priority_class(class: &mut Fields) {
     set_if_missing(class, "preemptionPolicy", "PreemptLowerPriority");
 }
 
 /// Applies the defaults of a RuntimeClass.
-pub fn runtime_class(class: &mut Fields) {
+pub(crate) fn runtime_class(class: &mut Fields) {
     if let Some(overhead) = object(class, "overhead") {
         resources::round(overhead, &["podFixed"]);
     }
 }
 
 /// Applies the defaults of a TokenRequest.
-pub fn token_request(request: &mut Fields) {
+pub(crate) fn token_request(request: &mut Fields) {
     if let Some(spec) = object_or_insert(request, "spec") {
         set_if_missing(spec, "expirationSeconds", TOKEN_SECONDS);
     }

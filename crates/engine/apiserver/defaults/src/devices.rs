@@ -3,7 +3,7 @@
 use crate::fields::{Fields, items, object, set_if_empty, set_if_zero, text};
 
 /// Applies the defaults of a ResourceClaim.
-pub fn claim(claim: &mut Fields) {
+pub(crate) fn claim(claim: &mut Fields) {
     claim_spec(claim);
     let results = object(claim, "status")
         .and_then(|status| object(status, "allocation"))
@@ -14,7 +14,7 @@ pub fn claim(claim: &mut Fields) {
 }
 
 /// Applies the defaults of a ResourceClaimTemplate.
-pub fn claim_template(template: &mut Fields) {
+pub(crate) fn claim_template(template: &mut Fields) {
     if let Some(claim) = object(template, "spec") {
         claim_spec(claim);
     }

@@ -6,7 +6,7 @@ use crate::admission::SERVICE_PORT;
 use crate::fields::{Fields, is_empty_or_missing, object, object_or_insert, set_if_empty, set_if_missing, text};
 
 /// Applies the defaults of an APIService.
-pub fn api_service(service: &mut Fields) {
+pub(crate) fn api_service(service: &mut Fields) {
     if let Some(service) = object(service, "spec").and_then(|spec| object(spec, "service")) {
         set_if_missing(service, "port", SERVICE_PORT);
     }
@@ -14,7 +14,7 @@ pub fn api_service(service: &mut Fields) {
 
 /// Applies the defaults of a CRD: the names derived from the kind, the conversion strategy and the initial
 /// `storedVersions`.
-pub fn resource_definition(definition: &mut Fields) {
+pub(crate) fn resource_definition(definition: &mut Fields) {
     let Some(spec) = object_or_insert(definition, "spec") else {
         return;
     };

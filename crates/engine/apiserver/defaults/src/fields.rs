@@ -3,29 +3,29 @@
 use serde_json::{Map, Value};
 
 /// The fields of a JSON object.
-pub type Fields = Map<String, Value>;
+pub(crate) type Fields = Map<String, Value>;
 
 /// Returns true if a field is absent or null.
-pub fn is_missing(map: &Fields, field: &str) -> bool {
+pub(crate) fn is_missing(map: &Fields, field: &str) -> bool {
     map.get(field).is_none_or(Value::is_null)
 }
 
 /// Sets a field that is absent or null. An explicit zero value is kept.
-pub fn set_if_missing(map: &mut Fields, field: &str, value: impl Into<Value>) {
+pub(crate) fn set_if_missing(map: &mut Fields, field: &str, value: impl Into<Value>) {
     if is_missing(map, field) {
         map.insert(field.to_owned(), value.into());
     }
 }
 
 /// Sets a string field that is missing or empty.
-pub fn set_if_empty(map: &mut Fields, field: &str, value: &str) {
+pub(crate) fn set_if_empty(map: &mut Fields, field: &str, value: &str) {
     if map.get(field).is_none_or(|have| have.is_null() || have == "") {
         map.insert(field.to_owned(), value.into());
     }
 }
 
 /// Sets a numeric field that is missing or zero.
-pub fn set_if_zero(map: &mut Fields, field: &str, value: impl Into<Value>) {
+pub(crate) fn set_if_zero(map: &mut Fields, field: &str, value: impl Into<Value>) {
     if map
         .get(field)
         .is_none_or(|have| have.is_null() || have.as_f64() == Some(0.0))
@@ -35,7 +35,7 @@ pub fn set_if_zero(map: &mut Fields, field: &str, value: impl Into<Value>) {
 }
 
 /// Returns true if a list or map is missing or empty.
-pub fn is_empty_or_missing(map: &Fields, field: &str) -> bool {
+pub(crate) fn is_empty_or_missing(map: &Fields, field: &str) -> bool {
     match map.get(field) {
         None | Some(Value::Null) => true,
         Some(Value::Array(list)) => list.is_empty(),
@@ -45,26 +45,26 @@ pub fn is_empty_or_missing(map: &Fields, field: &str) -> bool {
 }
 
 /// Sets a list that is missing or empty.
-pub fn set_if_empty_or_missing(map: &mut Fields, field: &str, value: impl Into<Value>) {
+pub(crate) fn set_if_empty_or_missing(map: &mut Fields, field: &str, value: impl Into<Value>) {
     if is_empty_or_missing(map, field) {
         map.insert(field.to_owned(), value.into());
     }
 }
 
 /// Returns the object in a field, if there is one.
-pub fn object<'a>(map: &'a mut Fields, field: &str) -> Option<&'a mut Fields> {
+pub(crate) fn object<'a>(map: &'a mut Fields, field: &str) -> Option<&'a mut Fields> {
     map.get_mut(field).and_then(Value::as_object_mut)
 }
 
 /// Returns the object in a field, inserting an empty one if it is missing, like a non-pointer Go struct. Returns `None`
 /// for a value of another type.
-pub fn object_or_insert<'a>(map: &'a mut Fields, field: &str) -> Option<&'a mut Fields> {
+pub(crate) fn object_or_insert<'a>(map: &'a mut Fields, field: &str) -> Option<&'a mut Fields> {
     set_if_missing(map, field, Map::new());
     object(map, field)
 }
 
 /// Iterates over the objects in a list field.
-pub fn items<'a>(map: &'a mut Fields, field: &str) -> impl Iterator<Item = &'a mut Fields> {
+pub(crate) fn items<'a>(map: &'a mut Fields, field: &str) -> impl Iterator<Item = &'a mut Fields> {
     map.get_mut(field)
         .and_then(Value::as_array_mut)
         .into_iter()
@@ -73,12 +73,12 @@ pub fn items<'a>(map: &'a mut Fields, field: &str) -> impl Iterator<Item = &'a m
 }
 
 /// Returns a string field, or an empty string.
-pub fn text<'a>(map: &'a Fields, field: &str) -> &'a str {
+pub(crate) fn text<'a>(map: &'a Fields, field: &str) -> &'a str {
     map.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Copies the entries of `source` into the object at `map[field]`, without overwriting.
-pub fn add_missing(map: &mut Fields, field: &str, source: Option<&Fields>) {
+pub(crate) fn add_missing(map: &mut Fields, field: &str, source: Option<&Fields>) {
     let Some(source) = source.filter(|source| !source.is_empty()) else {
         return;
     };
@@ -94,7 +94,7 @@ pub fn add_missing(map: &mut Fields, field: &str, source: Option<&Fields>) {
 /// Keeps a singular field equal to the first item of its plural field, such as `podCIDR` and `podCIDRs`. The singular
 /// field wins, and `item` converts it to a list item. If the singular field is empty, `first` reads it from the first
 /// item.
-pub fn sync_singular_and_plural(
+pub(crate) fn sync_singular_and_plural(
     map: &mut Fields,
     single: &str,
     list: &str,

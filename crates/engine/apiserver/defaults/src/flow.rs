@@ -9,14 +9,14 @@ const SHARES: i64 = 30;
 const QUEUING: [(&str, i64); 3] = [("handSize", 8), ("queues", 64), ("queueLengthLimit", 50)];
 
 /// Applies the defaults of a FlowSchema.
-pub fn flow_schema(schema: &mut Fields) {
+pub(crate) fn flow_schema(schema: &mut Fields) {
     if let Some(spec) = object_or_insert(schema, "spec") {
         set_if_zero(spec, "matchingPrecedence", PRECEDENCE);
     }
 }
 
 /// Applies the defaults of a PriorityLevelConfiguration.
-pub fn priority_level(level: &mut Fields) {
+pub(crate) fn priority_level(level: &mut Fields) {
     let Some(spec) = object(level, "spec") else {
         return;
     };

@@ -7,7 +7,7 @@ const MAX_TAG: usize = 128;
 
 /// Returns the default pull policy: `Always` for the tag `latest`, otherwise `IfNotPresent`. An invalid reference does
 /// not count as `latest`.
-pub fn pull_policy(reference: &str) -> &'static str {
+pub(crate) fn pull_policy(reference: &str) -> &'static str {
     if is_latest(reference) { "Always" } else { "IfNotPresent" }
 }
 

@@ -3,7 +3,7 @@
 use crate::fields::{Fields, is_empty_or_missing, items, object, object_or_insert, set_if_missing};
 
 /// Applies the defaults of a NetworkPolicy. `policyTypes` defaults to Ingress, plus Egress if there are egress rules.
-pub fn network_policy(policy: &mut Fields) {
+pub(crate) fn network_policy(policy: &mut Fields) {
     let Some(spec) = object_or_insert(policy, "spec") else {
         return;
     };
@@ -24,14 +24,14 @@ pub fn network_policy(policy: &mut Fields) {
 }
 
 /// Applies the defaults of an IngressClass.
-pub fn ingress_class(class: &mut Fields) {
+pub(crate) fn ingress_class(class: &mut Fields) {
     if let Some(parameters) = object(class, "spec").and_then(|spec| object(spec, "parameters")) {
         set_if_missing(parameters, "scope", "Cluster");
     }
 }
 
 /// Applies the defaults of an EndpointSlice.
-pub fn endpoint_slice(slice: &mut Fields) {
+pub(crate) fn endpoint_slice(slice: &mut Fields) {
     for port in items(slice, "ports") {
         set_if_missing(port, "name", "");
         set_if_missing(port, "protocol", "TCP");

@@ -32,7 +32,7 @@ const PROBE_NUMBERS: [(&str, i64); 4] = [
 ];
 
 /// Applies the defaults of a Pod.
-pub fn pod(object: &mut Fields) {
+pub(crate) fn pod(object: &mut Fields) {
     drop_init_container_annotations(object);
     if let Some(spec) = object_or_insert(object, "spec") {
         if let Some(seconds) = spec.get_mut("terminationGracePeriodSeconds")
@@ -71,12 +71,12 @@ pub fn pod(object: &mut Fields) {
 }
 
 /// Applies the defaults of a PodTemplate.
-pub fn pod_template(object: &mut Fields) {
+pub(crate) fn pod_template(object: &mut Fields) {
     template(object);
 }
 
 /// Applies the defaults of a workload's `template`.
-pub fn template(owner: &mut Fields) {
+pub(crate) fn template(owner: &mut Fields) {
     let Some(template) = object(owner, "template") else {
         return;
     };
@@ -174,7 +174,7 @@ fn container(container: &mut Fields) {
 }
 
 /// Applies the defaults of `fieldRef` and `resourceFieldRef`.
-pub fn field_references(source: &mut Fields) {
+pub(crate) fn field_references(source: &mut Fields) {
     if let Some(reference) = object(source, "fieldRef") {
         set_if_empty(reference, "apiVersion", "v1");
     }

@@ -5,7 +5,7 @@ use crate::fields::{Fields, items, object, set_if_empty, text};
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// Defaults the `apiGroup` of the `roleRef` and of User and Group subjects to the RBAC group.
-pub fn binding(binding: &mut Fields) {
+pub(crate) fn binding(binding: &mut Fields) {
     if let Some(role) = object(binding, "roleRef") {
         set_if_empty(role, "apiGroup", GROUP);
     }

@@ -12,7 +12,7 @@ const REQUIREMENTS: [&str; 2] = ["limits", "requests"];
 const HUGE_PAGES: &str = "hugepages-";
 
 /// Rounds the quantities in each of `lists` up to milli-units. Invalid quantities are left for validation.
-pub fn round(map: &mut Fields, lists: &[&str]) {
+pub(crate) fn round(map: &mut Fields, lists: &[&str]) {
     for list in lists {
         for value in object(map, list).into_iter().flat_map(Fields::values_mut) {
             let amount = match &*value {
@@ -32,14 +32,14 @@ pub fn round(map: &mut Fields, lists: &[&str]) {
 }
 
 /// Rounds the limits and requests in `resources`.
-pub fn round_requirements(map: &mut Fields) {
+pub(crate) fn round_requirements(map: &mut Fields) {
     if let Some(resources) = object(map, "resources") {
         round(resources, &REQUIREMENTS);
     }
 }
 
 /// Defaults a container's missing requests to its limits.
-pub fn requests_from_limits(container: &mut Fields) {
+pub(crate) fn requests_from_limits(container: &mut Fields) {
     if let Some(resources) = object(container, "resources") {
         let limits = resources.get("limits").and_then(Value::as_object).cloned();
         add_missing(resources, "requests", limits.as_ref());
@@ -49,7 +49,7 @@ pub fn requests_from_limits(container: &mut Fields) {
 /// Defaults pod-level limits and requests from each other and from the containers.
 ///
 /// Must run after [`requests_from_limits`] for every container.
-pub fn pod_level(spec: &mut Fields) {
+pub(crate) fn pod_level(spec: &mut Fields) {
     let partly_set =
         object(spec, "resources").is_some_and(|r| REQUIREMENTS.iter().any(|list| !is_empty_or_missing(r, list)));
     if !partly_set {

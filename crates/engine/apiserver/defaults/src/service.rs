@@ -10,7 +10,7 @@ use crate::fields::{
 const AFFINITY_SECONDS: i64 = 10_800;
 
 /// Applies the defaults of a Service.
-pub fn service(service: &mut Fields) {
+pub(crate) fn service(service: &mut Fields) {
     let Some(spec) = object_or_insert(service, "spec") else {
         return;
     };
@@ -81,7 +81,7 @@ fn port(port: &mut Fields) {
 }
 
 /// Applies the defaults of Endpoints.
-pub fn endpoints(endpoints: &mut Fields) {
+pub(crate) fn endpoints(endpoints: &mut Fields) {
     for subset in items(endpoints, "subsets") {
         for port in items(subset, "ports") {
             set_if_empty(port, "protocol", "TCP");

@@ -9,7 +9,7 @@ use crate::resources;
 use crate::volumes;
 
 /// Applies the defaults of a PersistentVolume.
-pub fn persistent_volume(volume: &mut Fields) {
+pub(crate) fn persistent_volume(volume: &mut Fields) {
     if let Some(status) = object_or_insert(volume, "status") {
         set_if_empty(status, "phase", "Pending");
     }
@@ -26,7 +26,7 @@ fn volume_sources(spec: &mut Fields) {
 }
 
 /// Applies the defaults of a PersistentVolumeClaim or claim template.
-pub fn claim(claim: &mut Fields) {
+pub(crate) fn claim(claim: &mut Fields) {
     if let Some(status) = object_or_insert(claim, "status") {
         set_if_empty(status, "phase", "Pending");
         resources::round(status, &["capacity", "allocatedResources"]);
@@ -38,7 +38,7 @@ pub fn claim(claim: &mut Fields) {
 
 /// Copies `dataSource` to `dataSourceRef` or the reverse, whichever is missing. A `dataSourceRef` with a namespace is
 /// not copied.
-pub fn data_sources(claim: &mut Fields) {
+pub(crate) fn data_sources(claim: &mut Fields) {
     let Some(spec) = object(claim, "spec") else { return };
     const FIELDS: [&str; 3] = ["apiGroup", "kind", "name"];
     let copied = |source: &Fields| -> Fields {
@@ -60,13 +60,13 @@ pub fn data_sources(claim: &mut Fields) {
 }
 
 /// Applies the defaults of a StorageClass.
-pub fn storage_class(class: &mut Fields) {
+pub(crate) fn storage_class(class: &mut Fields) {
     set_if_missing(class, "reclaimPolicy", "Delete");
     set_if_missing(class, "volumeBindingMode", "Immediate");
 }
 
 /// Applies the defaults of a CSIDriver.
-pub fn csi_driver(driver: &mut Fields) {
+pub(crate) fn csi_driver(driver: &mut Fields) {
     const SWITCHES: [(&str, bool); 5] = [
         ("attachRequired", true),
         ("podInfoOnMount", false),
@@ -84,7 +84,7 @@ pub fn csi_driver(driver: &mut Fields) {
 }
 
 /// Applies the volume source defaults to the `inlineVolumeSpec` of a VolumeAttachment.
-pub fn volume_attachment(attachment: &mut Fields) {
+pub(crate) fn volume_attachment(attachment: &mut Fields) {
     if let Some(spec) = object(attachment, "spec")
         .and_then(|spec| object(spec, "source"))
         .and_then(|source| object(source, "inlineVolumeSpec"))

@@ -66,7 +66,7 @@ const OPTIONAL_TEXTS: [(&str, &str, &str); 4] = [
 ];
 
 /// Applies the defaults of a pod volume.
-pub fn volume(volume: &mut Fields) {
+pub(crate) fn volume(volume: &mut Fields) {
     if SOURCES.iter().all(|source| is_missing(volume, source)) {
         volume.insert("emptyDir".to_owned(), Map::new().into());
     }
@@ -102,7 +102,7 @@ pub fn volume(volume: &mut Fields) {
 }
 
 /// Applies the defaults of the sources that pods and PersistentVolumes share.
-pub fn shared_sources(owner: &mut Fields) {
+pub(crate) fn shared_sources(owner: &mut Fields) {
     for (source, field, value) in TEXTS {
         if let Some(source) = object(owner, source) {
             set_if_empty(source, field, value);
@@ -119,7 +119,7 @@ pub fn shared_sources(owner: &mut Fields) {
 }
 
 /// Applies the defaults of a PersistentVolumeClaim spec.
-pub fn claim_spec(spec: &mut Fields) {
+pub(crate) fn claim_spec(spec: &mut Fields) {
     set_if_missing(spec, "volumeMode", "Filesystem");
     resources::round_requirements(spec);
 }

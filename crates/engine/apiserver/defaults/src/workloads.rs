@@ -13,7 +13,7 @@ const PROGRESS_SECONDS: i64 = 600;
 const ROLLING: &str = "RollingUpdate";
 
 /// Applies the defaults of a ReplicationController. Its selector and labels default to the template's labels.
-pub fn replication_controller(controller: &mut Fields) {
+pub(crate) fn replication_controller(controller: &mut Fields) {
     let labels = template_labels(controller);
     if let Some(spec) = object_or_insert(controller, "spec") {
         set_if_missing(spec, "replicas", 1);
@@ -32,14 +32,14 @@ pub fn replication_controller(controller: &mut Fields) {
 }
 
 /// Returns the labels of a workload's pod template, unless they are empty.
-pub fn template_labels(workload: &Fields) -> Option<Value> {
+pub(crate) fn template_labels(workload: &Fields) -> Option<Value> {
     let labels = workload.get("spec")?.get("template")?.get("metadata")?.get("labels")?;
     labels.as_object().filter(|labels| !labels.is_empty())?;
     Some(labels.clone())
 }
 
 /// Defaults a workload's labels to those of its pod template.
-pub fn default_labels(workload: &mut Fields, labels: Option<Value>) {
+pub(crate) fn default_labels(workload: &mut Fields, labels: Option<Value>) {
     if let Some(labels) = labels
         && let Some(meta) = object_or_insert(workload, "metadata")
         && is_empty_or_missing(meta, "labels")
@@ -49,7 +49,7 @@ pub fn default_labels(workload: &mut Fields, labels: Option<Value>) {
 }
 
 /// Applies the defaults of a ReplicaSet.
-pub fn replica_set(set: &mut Fields) {
+pub(crate) fn replica_set(set: &mut Fields) {
     if let Some(spec) = object_or_insert(set, "spec") {
         set_if_missing(spec, "replicas", 1);
         pod::template(spec);
@@ -57,7 +57,7 @@ pub fn replica_set(set: &mut Fields) {
 }
 
 /// Applies the defaults of a Deployment.
-pub fn deployment(deployment: &mut Fields) {
+pub(crate) fn deployment(deployment: &mut Fields) {
     let Some(spec) = object_or_insert(deployment, "spec") else {
         return;
     };
@@ -72,7 +72,7 @@ pub fn deployment(deployment: &mut Fields) {
 }
 
 /// Applies the defaults of a DaemonSet.
-pub fn daemon_set(set: &mut Fields) {
+pub(crate) fn daemon_set(set: &mut Fields) {
     let Some(spec) = object_or_insert(set, "spec") else {
         return;
     };
@@ -95,7 +95,7 @@ fn rolling_update(strategy: &mut Fields) -> Option<&mut Fields> {
 }
 
 /// Applies the defaults of a StatefulSet.
-pub fn stateful_set(set: &mut Fields) {
+pub(crate) fn stateful_set(set: &mut Fields) {
     let Some(spec) = object_or_insert(set, "spec") else {
         return;
     };

@@ -23,7 +23,7 @@ pub(crate) struct IntegratorResults {
 }
 
 impl Integrator {
-    pub fn new(now_ns: u64) -> Self {
+    pub(crate) fn new(now_ns: u64) -> Self {
         Self {
             now_ns,
             value: 0.0,
@@ -43,14 +43,14 @@ impl Integrator {
     }
 
     /// Sets the value from `now_ns` on.
-    pub fn set(&mut self, now_ns: u64, value: f64) {
+    pub(crate) fn set(&mut self, now_ns: u64, value: f64) {
         self.pass(now_ns);
         self.value = value;
         self.max = self.max.max(value);
     }
 
     /// Returns the results since the last call, and resets them.
-    pub fn take(&mut self, now_ns: u64) -> IntegratorResults {
+    pub(crate) fn take(&mut self, now_ns: u64) -> IntegratorResults {
         self.pass(now_ns);
         let mut seen = IntegratorResults {
             max: self.max,

@@ -181,7 +181,7 @@ pub(crate) struct QueueSet {
 }
 
 impl QueueSet {
-    pub fn new(now_ns: u64, discipline: Discipline) -> Self {
+    pub(crate) fn new(now_ns: u64, discipline: Discipline) -> Self {
         let mut set = Self {
             discipline,
             limit: 0,
@@ -214,7 +214,7 @@ impl QueueSet {
     }
 
     /// Sets the handling of requests over the limit. Queues beyond the new count drain over time.
-    pub fn configure(&mut self, now_ns: u64, discipline: Discipline) {
+    pub(crate) fn configure(&mut self, now_ns: u64, discipline: Discipline) {
         self.advance(now_ns);
         self.discipline = discipline;
         let room = match discipline {
@@ -226,7 +226,7 @@ impl QueueSet {
     }
 
     /// Sets the concurrency limit. The histograms report fractions of `denominator`.
-    pub fn set_limit(&mut self, now_ns: u64, limit: u64, denominator: u64) {
+    pub(crate) fn set_limit(&mut self, now_ns: u64, limit: u64, denominator: u64) {
         self.advance(now_ns);
         self.limit = limit;
         self.timed_executing.set_denominator(now_ns, denominator as f64);
@@ -235,22 +235,22 @@ impl QueueSet {
         self.dispatch(now_ns);
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.requests.is_empty()
     }
 
     /// Returns the next time at which lingering seats are released.
-    pub fn next_release_ns(&self) -> Option<u64> {
+    pub(crate) fn next_release_ns(&self) -> Option<u64> {
         self.lingering.keys().next().map(|(at, _)| *at)
     }
 
     /// Returns the IDs of the queued requests dispatched since the last call.
-    pub fn take_ready(&mut self) -> Vec<u64> {
+    pub(crate) fn take_ready(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.ready)
     }
 
     /// Dispatches, queues or rejects a new request.
-    pub fn start(&mut self, now_ns: u64, arrival: Arrival) -> Admission {
+    pub(crate) fn start(&mut self, now_ns: u64, arrival: Arrival) -> Admission {
         self.advance(now_ns);
         let id = arrival.id;
         let queuing = match self.discipline {
@@ -444,7 +444,7 @@ impl QueueSet {
     }
 
     /// Removes a request from its queue. Returns true if it was waiting.
-    pub fn cancel(&mut self, now_ns: u64, id: u64) -> bool {
+    pub(crate) fn cancel(&mut self, now_ns: u64, id: u64) -> bool {
         self.advance(now_ns);
         let Some(request) = self.requests.get(&id).filter(|r| r.started_ns.is_none()) else {
             return false;
@@ -463,7 +463,7 @@ impl QueueSet {
     }
 
     /// Finishes a request. Returns `None` if it was not executing.
-    pub fn finish(&mut self, now_ns: u64, id: u64) -> Option<Finished> {
+    pub(crate) fn finish(&mut self, now_ns: u64, id: u64) -> Option<Finished> {
         self.advance(now_ns);
         let started_ns = self.requests.get(&id)?.started_ns?;
         let request = self.requests.remove(&id)?;
@@ -512,7 +512,7 @@ impl QueueSet {
     }
 
     /// Advances virtual time, and releases the lingering seats that are due.
-    pub fn advance(&mut self, now_ns: u64) {
+    pub(crate) fn advance(&mut self, now_ns: u64) {
         while let Some((&(at, id), _)) = self.lingering.first_key_value() {
             if at > now_ns {
                 break;
@@ -567,7 +567,7 @@ impl QueueSet {
     }
 
     /// Drops the gauges of deleted FlowSchemas.
-    pub fn retain_schemas(&mut self, keep: impl Fn(&str) -> bool) {
+    pub(crate) fn retain_schemas(&mut self, keep: impl Fn(&str) -> bool) {
         self.schemas
             .retain(|name, gauges| keep(name) || *gauges != SchemaGauges::default());
         self.gauges.no_accommodation.retain(|name, _| keep(name));

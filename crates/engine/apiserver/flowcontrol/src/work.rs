@@ -26,18 +26,18 @@ impl SeatSeconds {
     const SCALE: i128 = 100_000_000;
 
     /// Returns the work of `seats` seats for `ns` nanoseconds, which may be negative.
-    pub fn of(seats: f64, ns: f64) -> Self {
+    pub(crate) fn of(seats: f64, ns: f64) -> Self {
         let scaled = seats * ns * (Self::SCALE as f64) / SECOND_NS as f64;
         Self(if scaled.is_finite() { scaled.round() as i128 } else { 0 })
     }
 
     /// Converts to seat-seconds.
-    pub fn to_f64(self) -> f64 {
+    pub(crate) fn to_f64(self) -> f64 {
         self.0 as f64 / Self::SCALE as f64
     }
 
     /// Returns the nanoseconds that this work takes on `seats` seats.
-    pub fn per_seat_ns(self, seats: u64) -> u64 {
+    pub(crate) fn per_seat_ns(self, seats: u64) -> u64 {
         let ns = self.0 as f64 / seats.max(1) as f64 * (SECOND_NS as f64 / Self::SCALE as f64);
         if ns > 0.0 { ns as u64 } else { 0 }
     }

@@ -144,22 +144,22 @@ fn subresource_version(context: &Context, subresource: &Subresource) -> String {
 
 impl<'a> Admission<'a> {
     /// Admission of a CREATE. `name` may be empty.
-    pub fn create(context: &'a Context, name: &'a str, dry_run: bool) -> Self {
+    pub(crate) fn create(context: &'a Context, name: &'a str, dry_run: bool) -> Self {
         Self::of(context, Operation::Create, "", name, dry_run)
     }
 
     /// Admission of an UPDATE of an object or one of its subresources.
-    pub fn update(context: &'a Context, subresource: &'a str, name: &'a str, dry_run: bool) -> Self {
+    pub(crate) fn update(context: &'a Context, subresource: &'a str, name: &'a str, dry_run: bool) -> Self {
         Self::of(context, Operation::Update, subresource, name, dry_run)
     }
 
     /// Admission of a CREATE on a subresource.
-    pub fn post(context: &'a Context, subresource: &'a str, name: &'a str, dry_run: bool) -> Self {
+    pub(crate) fn post(context: &'a Context, subresource: &'a str, name: &'a str, dry_run: bool) -> Self {
         Self::of(context, Operation::Create, subresource, name, dry_run)
     }
 
     /// Admission of a DELETE.
-    pub fn delete(context: &'a Context, name: &'a str, dry_run: bool) -> Self {
+    pub(crate) fn delete(context: &'a Context, name: &'a str, dry_run: bool) -> Self {
         Self::of(context, Operation::Delete, "", name, dry_run)
     }
 
@@ -175,7 +175,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Sets whether the server generated the name.
-    pub fn generated(self, generated: bool) -> Self {
+    pub(crate) fn generated(self, generated: bool) -> Self {
         Self { generated, ..self }
     }
 
@@ -253,7 +253,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Runs mutating admission: built-in plugins, then policies, then webhooks.
-    pub async fn mutate(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
+    pub(crate) async fn mutate(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         let begun = Instant::now();
         let mutated = self.mutate_all(object, old).await;
         let metrics = &self.context.server.metrics;
@@ -361,7 +361,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Runs validating admission on the final object. Returns the ResourceQuota updates to commit with it.
-    pub async fn validate(&self, object: &Value, old: Option<&Value>) -> Result<TxnExtras, Status> {
+    pub(crate) async fn validate(&self, object: &Value, old: Option<&Value>) -> Result<TxnExtras, Status> {
         let begun = Instant::now();
         let validated = self.validate_all(object, old).await;
         let metrics = &self.context.server.metrics;
@@ -425,7 +425,7 @@ impl<'a> Admission<'a> {
 
     /// NodeRestriction check of a TokenRequest: authorizes the audiences that a kubelet requests. `object` is the
     /// request as the client sent it.
-    pub async fn token(&self, object: &Value) -> Result<(), Status> {
+    pub(crate) async fn token(&self, object: &Value) -> Result<(), Status> {
         if !self.enabled().has(Plugin::NodeRestriction) {
             return Ok(());
         }
@@ -479,7 +479,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Runs only webhooks and policies. Built-in plugins do not apply to virtual objects such as a Scale.
-    pub async fn review(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
+    pub(crate) async fn review(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         let options = self.options();
         if policies::may_mutate(self.context)? || webhooks::may_call_webhooks(self.context)? {
             Box::pin(self.mutate_dynamic(object, old, &options, false)).await?;
@@ -488,7 +488,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Like [`Self::review`] for a new object, which the extensions then validate too.
-    pub async fn review_with_extensions(&self, object: &mut Value) -> Result<(), Status> {
+    pub(crate) async fn review_with_extensions(&self, object: &mut Value) -> Result<(), Status> {
         self.review(object, None).await?;
         for admitter in self.admitters() {
             admitter.validate(&self.write(None), object).await?;
@@ -498,7 +498,7 @@ impl<'a> Admission<'a> {
 
     /// Admits a deletion, and returns the writes to commit with it. Policies, webhooks and extensions run only if
     /// `with_dynamic`.
-    pub async fn deletion(&self, old: &Value, options: &Value, with_dynamic: bool) -> Result<TxnExtras, Status> {
+    pub(crate) async fn deletion(&self, old: &Value, options: &Value, with_dynamic: bool) -> Result<TxnExtras, Status> {
         let mut nothing = Value::Null;
         let mut extras = tenants::remember_tenants(self.context)?;
         self.plugins(&mut nothing, Some(old))?;

@@ -19,33 +19,33 @@ pub(super) struct Reinvocation {
 
 impl Reinvocation {
     /// Returns the round, from 0.
-    pub fn round(&self) -> usize {
+    pub(crate) fn round(&self) -> usize {
         self.round
     }
 
     /// Returns whether the object was changed, which requires a second round.
-    pub fn is_changed(&self) -> bool {
+    pub(crate) fn is_changed(&self) -> bool {
         self.changed
     }
 
     /// Returns whether a webhook or policy runs in this round.
-    pub fn is_due(&self, key: &str) -> bool {
+    pub(crate) fn is_due(&self, key: &str) -> bool {
         self.round == 0 || self.wanted.contains(key)
     }
 
     /// Records an invocation that is repeated if the object changes afterwards.
-    pub fn record_call(&mut self, key: String) {
+    pub(crate) fn record_call(&mut self, key: String) {
         self.called.insert(key);
     }
 
     /// Records a change of the object.
-    pub fn record_change(&mut self) {
+    pub(crate) fn record_change(&mut self) {
         self.changed = true;
         self.wanted.append(&mut self.called);
     }
 
     /// Starts a round with the current object.
-    pub fn begin(&mut self, round: usize, object: &Value) {
+    pub(crate) fn begin(&mut self, round: usize, object: &Value) {
         self.round = round;
         if self.left != *object {
             self.wanted.append(&mut self.called);
@@ -53,7 +53,7 @@ impl Reinvocation {
     }
 
     /// Ends a round with its result.
-    pub fn end(&mut self, object: &Value) {
+    pub(crate) fn end(&mut self, object: &Value) {
         if !self.called.is_empty() {
             self.left = object.clone();
         }

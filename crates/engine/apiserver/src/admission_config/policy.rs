@@ -16,7 +16,7 @@ pub(crate) struct Expression {
 
 impl Expression {
     /// Compiles an expression. A compile error is reported when the expression is evaluated.
-    pub fn new(source: &str, environment: &Environment, wanted: &[Type]) -> Self {
+    pub(crate) fn new(source: &str, environment: &Environment, wanted: &[Type]) -> Self {
         let program = compile(source, environment).and_then(|program| program.expecting(wanted));
         Self {
             source: source.to_owned(),
@@ -76,7 +76,7 @@ pub(crate) struct Policy {
 
 impl Policy {
     /// Returns whether the policy may match a resource of this name, in any group.
-    pub fn concerns(&self, plural: &str) -> bool {
+    pub(crate) fn concerns(&self, plural: &str) -> bool {
         let rules = items(&self.constraints["resourceRules"]);
         let mut resources = rules.iter().flat_map(|rule| items(&rule["resources"]));
         rules.is_empty()
@@ -84,7 +84,7 @@ impl Policy {
     }
 
     /// Compiles a stored policy. Compile errors are reported when the policy is evaluated.
-    pub fn new(object: &Value) -> Self {
+    pub(crate) fn new(object: &Value) -> Self {
         let spec = &object["spec"];
         let param_kind = spec["paramKind"].is_object().then(|| {
             let api_version = text(&spec["paramKind"]["apiVersion"]);
@@ -168,7 +168,7 @@ pub(crate) struct Binding {
 
 impl Binding {
     /// Parses a stored binding.
-    pub fn new(object: &Value) -> Self {
+    pub(crate) fn new(object: &Value) -> Self {
         let spec = &object["spec"];
         let given = |key: &str| Some(&spec[key]).filter(|value| value.is_object()).cloned();
         Self {

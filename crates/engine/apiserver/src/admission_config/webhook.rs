@@ -47,7 +47,7 @@ pub(crate) struct Webhook {
 
 impl Webhook {
     /// Parses all webhooks of a configuration object.
-    pub fn all(object: &Value) -> Vec<Self> {
+    pub(crate) fn all(object: &Value) -> Vec<Self> {
         let configuration = text(&object["metadata"]["name"]);
         let mut all: Vec<Self> = Vec::new();
         for webhook in items(&object["webhooks"]) {
@@ -84,7 +84,7 @@ impl Webhook {
     }
 
     /// Returns whether a rule may match the resource, for any operation.
-    pub fn concerns(&self, group: &str, plural: &str) -> bool {
+    pub(crate) fn concerns(&self, group: &str, plural: &str) -> bool {
         self.rules.iter().any(|rule| {
             let grouped = texts(&rule["apiGroups"]).any(|item| item == "*" || item == group || self.equivalent);
             grouped

@@ -68,7 +68,7 @@ fn io(path: &Path, what: &'static str) -> impl FnOnce(std::io::Error) -> AuditLo
 
 impl Files {
     /// Opens or creates the directory and finds the head of the hash chain.
-    pub fn open(dir: &Path, rotation: Rotation) -> Result<Self, AuditLogError> {
+    pub(crate) fn open(dir: &Path, rotation: Rotation) -> Result<Self, AuditLogError> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
         made.map_err(io(dir, "create"))?;
         let mut files = Self {
@@ -103,7 +103,7 @@ impl Files {
     }
 
     /// Appends events, one per line.
-    pub fn append(&mut self, events: &[Vec<u8>]) -> Result<(), AuditLogError> {
+    pub(crate) fn append(&mut self, events: &[Vec<u8>]) -> Result<(), AuditLogError> {
         let mut at = 0;
         while at < events.len() {
             let (path, mut file, length) = self.writable()?;

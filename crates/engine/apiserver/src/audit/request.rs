@@ -35,7 +35,7 @@ pub(crate) struct AuditContext {
 
 impl AuditContext {
     /// Evaluates the audit policy. Unless the level is `None`, creates the event and logs the `RequestReceived` stage.
-    pub fn begin(
+    pub(crate) fn begin(
         log: &Arc<AuditLog>,
         clock: &Arc<dyn Clock>,
         attributes: &Attributes,
@@ -113,7 +113,7 @@ impl AuditContext {
     }
 
     /// Adds an audit annotation. The first value of a key wins.
-    pub fn annotate(&self, key: &str, value: &str) {
+    pub(crate) fn annotate(&self, key: &str, value: &str) {
         let mut event = self.event.lock();
         event
             .annotations
@@ -122,7 +122,7 @@ impl AuditContext {
     }
 
     /// Records the impersonated user, and the verb that allowed a constrained impersonation.
-    pub fn impersonated(&self, user: &Identity, constraint: Option<String>) {
+    pub(crate) fn impersonated(&self, user: &Identity, constraint: Option<String>) {
         let mut event = self.event.lock();
         event.impersonated_user = Some(UserInfo::from(user));
         event.authentication_metadata = constraint.map(|verb| AuthenticationMetadata {
@@ -131,7 +131,7 @@ impl AuditContext {
     }
 
     /// Records the request object.
-    pub fn object(&self, value: &Value) {
+    pub(crate) fn object(&self, value: &Value) {
         let mut event = self.event.lock();
         let reference = event.object_ref.get_or_insert_default();
         let text = |name: &str| value["metadata"][name].as_str().unwrap_or_default();
@@ -155,24 +155,24 @@ impl AuditContext {
     }
 
     /// Records the request's patch, if the audit level includes request bodies.
-    pub fn patch(&self, patch: impl FnOnce() -> Option<Value>) {
+    pub(crate) fn patch(&self, patch: impl FnOnce() -> Option<Value>) {
         if self.records_requests() {
             self.event.lock().request_object = patch();
         }
     }
 
     /// Returns whether the audit level includes request bodies.
-    pub fn records_requests(&self) -> bool {
+    pub(crate) fn records_requests(&self) -> bool {
         self.config.level >= Level::Request
     }
 
     /// Returns whether the audit level includes response bodies.
-    pub fn records_responses(&self) -> bool {
+    pub(crate) fn records_responses(&self) -> bool {
         self.config.level >= Level::RequestResponse
     }
 
     /// Records the response status. `body` is the response object, if there is one.
-    pub fn outcome(&self, code: u16, body: Option<Value>) {
+    pub(crate) fn outcome(&self, code: u16, body: Option<Value>) {
         let mut event = self.event.lock();
         let found = body.as_ref().and_then(|body| ResponseStatus::of(body, code));
         event.response_status = Some(found.unwrap_or_else(|| ResponseStatus::code(code)));
@@ -195,17 +195,17 @@ impl AuditContext {
     }
 
     /// Logs the `ResponseStarted` stage of a long-running request.
-    pub fn started(&self) {
+    pub(crate) fn started(&self) {
         self.stage(Stage::ResponseStarted);
     }
 
     /// Logs the `ResponseComplete` stage.
-    pub fn complete(&self) {
+    pub(crate) fn complete(&self) {
         self.stage(Stage::ResponseComplete);
     }
 
     /// Logs the `Panic` stage.
-    pub fn panicked(&self, text: &str) {
+    pub(crate) fn panicked(&self, text: &str) {
         let mut status = ResponseStatus::code(500);
         status.status = "Failure".into();
         status.reason = "InternalError".into();
@@ -242,12 +242,12 @@ pub(crate) struct CompletionGuard(Option<Arc<AuditContext>>);
 
 impl CompletionGuard {
     /// Creates the guard of a request.
-    pub fn of(audited: Arc<AuditContext>) -> Self {
+    pub(crate) fn of(audited: Arc<AuditContext>) -> Self {
         Self(Some(audited))
     }
 
     /// Disables the guard, because the final stage is logged elsewhere.
-    pub fn disarm(&mut self) {
+    pub(crate) fn disarm(&mut self) {
         self.0 = None;
     }
 }

@@ -28,7 +28,7 @@ impl std::fmt::Display for Refused {
 impl Refused {
     /// Returns `status.error` of a TokenReview. It always starts with "invalid bearer token", because upstream tries
     /// its loopback token authenticator first.
-    pub fn review(&self) -> String {
+    pub(crate) fn review(&self) -> String {
         let mut texts = vec!["invalid bearer token"];
         for reason in &self.reasons {
             if !texts.contains(&reason.as_str()) {

@@ -13,7 +13,7 @@ pub(super) struct StoredObjects<'a> {
 }
 
 impl<'a> StoredObjects<'a> {
-    pub fn new(server: &'a ServerState) -> Self {
+    pub(crate) fn new(server: &'a ServerState) -> Self {
         Self { server }
     }
 }

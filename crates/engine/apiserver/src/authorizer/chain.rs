@@ -27,7 +27,7 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Returns the value of the metric label `type`.
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Node => "Node",
             Self::Rbac => "RBAC",

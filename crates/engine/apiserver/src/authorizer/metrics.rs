@@ -94,23 +94,23 @@ impl Default for AuthorizerMetrics {
 
 impl AuthorizerMetrics {
     /// Counts an allow or deny decision.
-    pub fn decided(&self, kind: &str, name: &str, decision: &str) {
+    pub(crate) fn decided(&self, kind: &str, name: &str, decision: &str) {
         self.decisions.with_label_values(&[decision, name, kind]).inc();
     }
 
     /// Records a webhook call and its latency.
-    pub fn called(&self, name: &str, result: &str, seconds: f64) {
+    pub(crate) fn called(&self, name: &str, result: &str, seconds: f64) {
         self.evaluations.with_label_values(&[name, result]).inc();
         self.durations.with_label_values(&[name, result]).observe(seconds);
     }
 
     /// Counts a webhook failure that falls through to the next authorizer.
-    pub fn failed_open(&self, name: &str, result: &str) {
+    pub(crate) fn failed_open(&self, name: &str, result: &str) {
         self.fail_open.with_label_values(&[name, result]).inc();
     }
 
     /// Records the result and latency of evaluating a webhook's match conditions.
-    pub fn matched(&self, name: &str, holds: Result<bool, ()>, seconds: f64) {
+    pub(crate) fn matched(&self, name: &str, holds: Result<bool, ()>, seconds: f64) {
         let labels = [name, WEBHOOK];
         self.condition_durations.with_label_values(&labels).observe(seconds);
         match holds {
@@ -121,7 +121,7 @@ impl AuthorizerMetrics {
     }
 
     /// Records a reload. `configuration` is the new configuration, or `None` if the reload failed.
-    pub fn reloaded(&self, server: &str, configuration: Option<&str>, unix_ms: u64) {
+    pub(crate) fn reloaded(&self, server: &str, configuration: Option<&str>, unix_ms: u64) {
         let status = if configuration.is_some() { "success" } else { "failure" };
         let mut loaded = self.loaded.lock();
         loaded.server = hash(server);
@@ -133,7 +133,7 @@ impl AuthorizerMetrics {
     }
 
     /// Returns all metric families that have samples.
-    pub fn gather(&self) -> Vec<MetricFamily> {
+    pub(crate) fn gather(&self) -> Vec<MetricFamily> {
         let loaded = self.loaded.lock();
         let mut last = Family::new(
             Kind::Gauge,

@@ -33,7 +33,7 @@ struct State {
 
 impl NodeGraphCache {
     /// Returns whether the graph has a path from an object to a node.
-    pub fn leads(&self, store: &Arc<Store>, node: &str, from: Vertex, namespace: &str, name: &str) -> bool {
+    pub(crate) fn leads(&self, store: &Arc<Store>, node: &str, from: Vertex, namespace: &str, name: &str) -> bool {
         let mut state = self.state.lock();
         let followed = state.as_mut().is_some_and(|state| state.follow(store));
         if !followed {

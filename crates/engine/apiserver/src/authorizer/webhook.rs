@@ -87,7 +87,7 @@ struct Failure {
 
 impl WebhookAuthorizer {
     /// Creates the authorizer. Fails if the endpoint is invalid.
-    pub fn new(
+    pub(crate) fn new(
         name: String,
         config: WebhookConfig,
         endpoint: &Endpoint,
@@ -118,7 +118,7 @@ impl WebhookAuthorizer {
     }
 
     /// Evaluates the match conditions and looks the request up in the cache.
-    pub fn lookup(&self, attributes: &Attributes) -> Lookup {
+    pub(crate) fn lookup(&self, attributes: &Attributes) -> Lookup {
         let spec = super::spec(attributes);
         if !self.config.conditions.is_empty() {
             let begun = Instant::now();
@@ -144,7 +144,7 @@ impl WebhookAuthorizer {
     }
 
     /// Calls the webhook, retrying transient failures, and caches the response.
-    pub async fn send_review(&self, question: PendingReview) -> Decision {
+    pub(crate) async fn send_review(&self, question: PendingReview) -> Decision {
         let attempted = tokio::time::timeout(WAIT_MAX, self.attempts(&question.spec)).await;
         let (result, outcome) = match attempted {
             Ok(Ok(response)) => ("success", Ok(response)),

@@ -11,22 +11,22 @@ const RAW_URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, NO_PAD.
 const RAW_STD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
 /// Encodes with the URL-safe alphabet and no padding.
-pub fn encode_url(bytes: &[u8]) -> String {
+pub(crate) fn encode_url(bytes: &[u8]) -> String {
     RAW_URL.encode(bytes)
 }
 
 /// Encodes with the standard alphabet and padding.
-pub fn encode_standard(bytes: &[u8]) -> String {
+pub(crate) fn encode_standard(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
 /// Decodes the URL-safe alphabet, with or without padding. The error is the offset of the first invalid byte.
-pub fn decode_url(text: &str) -> Result<Vec<u8>, usize> {
+pub(crate) fn decode_url(text: &str) -> Result<Vec<u8>, usize> {
     decode(&RAW_URL, b"-_", text)
 }
 
 /// Decodes the standard alphabet, with padding. The error is the offset of the first invalid byte.
-pub fn decode_standard(text: &str) -> Result<Vec<u8>, usize> {
+pub(crate) fn decode_standard(text: &str) -> Result<Vec<u8>, usize> {
     if let Some(at) = text.find(['-', '_']) {
         return Err(at);
     }

@@ -10,7 +10,7 @@ pub(crate) struct Projection(Vec<(String, Projection)>);
 
 impl Projection {
     /// Returns the projection onto these dotted paths. A path through a list applies to each of its items.
-    pub fn of<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
+    pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
         let mut root = Self::default();
         paths.into_iter().for_each(|path| root.add(path));
         root
@@ -28,7 +28,7 @@ impl Projection {
     }
 
     /// Decodes at least the wanted fields. The text after the last of them is not read.
-    pub fn decode(&self, json: &[u8]) -> serde_json::Result<Value> {
+    pub(crate) fn decode(&self, json: &[u8]) -> serde_json::Result<Value> {
         let projected = (!self.0.is_empty()).then(|| self.read_item(&mut Cursor::new(json), true));
         // A path through a scalar fails.
         projected.flatten().map_or_else(|| serde_json::from_slice(json), Ok)

@@ -9,7 +9,7 @@ const SUFFIX_LEN: usize = 5;
 const PREFIX_LEN_MAX: usize = 58;
 
 /// Returns a random UUID (RFC 9562, version 4).
-pub fn uuid(entropy: &dyn Entropy) -> String {
+pub(crate) fn uuid(entropy: &dyn Entropy) -> String {
     let mut b = [0_u8; 16];
     entropy.fill(&mut b);
     b[6] = (b[6] & 0x0f) | 0x40;
@@ -19,14 +19,14 @@ pub fn uuid(entropy: &dyn Entropy) -> String {
 }
 
 /// Returns a random number below `bound`, which must not be zero.
-pub fn below(entropy: &dyn Entropy, bound: usize) -> usize {
+pub(crate) fn below(entropy: &dyn Entropy, bound: usize) -> usize {
     let mut bytes = [0_u8; 8];
     entropy.fill(&mut bytes);
     (u64::from_le_bytes(bytes) % bound.max(1) as u64) as usize
 }
 
 /// Returns `prefix` followed by five random characters.
-pub fn name(entropy: &dyn Entropy, prefix: &str) -> String {
+pub(crate) fn name(entropy: &dyn Entropy, prefix: &str) -> String {
     let cut = prefix
         .char_indices()
         .map(|(i, c)| i + c.len_utf8())

@@ -1,6 +1,6 @@
 //! The label selector and field selector of a list or watch request.
 
-pub use engenho_apimachinery::selector::{FieldSelector, Selector as LabelSelector, field_requirements};
+pub(crate) use engenho_apimachinery::selector::{FieldSelector, Selector as LabelSelector, field_requirements};
 use engenho_strategy::field_value;
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ const NAME_FIELDS: [&str; 3] = ["metadata.name", "spec.nodeName", "involvedObjec
 
 /// The label selector and field selector of a request.
 #[derive(Debug, Clone, Default)]
-pub struct Selector {
+pub(crate) struct Selector {
     /// `labelSelector`.
     pub labels: LabelSelector,
     /// `fieldSelector`.
@@ -23,7 +23,7 @@ pub struct Selector {
 
 impl Selector {
     /// Combines the two selectors.
-    pub fn new(labels: LabelSelector, fields: FieldSelector) -> Self {
+    pub(crate) fn new(labels: LabelSelector, fields: FieldSelector) -> Self {
         // Other selectable fields may be derived from several stored ones.
         let is_path =
             |field: &str| field.starts_with("metadata.") || field.starts_with("spec.") || field == "status.phase";
@@ -44,7 +44,7 @@ impl Selector {
     }
 
     /// Returns whether both selectors are empty.
-    pub fn is_everything(&self) -> bool {
+    pub(crate) fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
@@ -61,7 +61,7 @@ impl Selector {
     }
 
     /// Returns whether an object matches both selectors.
-    pub fn matches(&self, object: &Value) -> bool {
+    pub(crate) fn matches(&self, object: &Value) -> bool {
         self.labels.matches_with(|key| object::label(object, key))
             && self.fields.matches_with(|field| field_value(object, field))
     }

@@ -22,7 +22,7 @@ struct Entry<V> {
 
 impl<V: Clone> TtlCache<V> {
     /// Creates a cache of at most `max` entries.
-    pub fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self {
             max,
             entries: BTreeMap::new(),
@@ -32,7 +32,7 @@ impl<V: Clone> TtlCache<V> {
     }
 
     /// Returns the value unless it has expired.
-    pub fn get(&mut self, key: &[u8; 32], now_ms: u64) -> Option<V> {
+    pub(crate) fn get(&mut self, key: &[u8; 32], now_ms: u64) -> Option<V> {
         let entry = self.entries.get_mut(key)?;
         self.order.remove(&entry.used);
         if now_ms >= entry.until_ms {
@@ -46,7 +46,7 @@ impl<V: Clone> TtlCache<V> {
     }
 
     /// Inserts a value that expires at `until_ms`.
-    pub fn put(&mut self, key: [u8; 32], value: V, until_ms: u64) {
+    pub(crate) fn put(&mut self, key: [u8; 32], value: V, until_ms: u64) {
         self.uses += 1;
         let used = self.uses;
         if let Some(old) = self.entries.insert(key, Entry { value, until_ms, used }) {
@@ -62,7 +62,7 @@ impl<V: Clone> TtlCache<V> {
 
     /// Returns the number of entries.
     #[cfg(test)]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 }

@@ -84,13 +84,13 @@ impl<V: AsRef<[u8]> + Clone> VersionCache<V> {
         ))
     }
 
-    pub fn get(&self, version: &ObjectVersion) -> Option<V> {
+    pub(crate) fn get(&self, version: &ObjectVersion) -> Option<V> {
         let (revision, value) = self.0.get(&*version.key)?;
         (revision == version.revision).then_some(value)
     }
 
     /// Stores a value, unless that of a newer version is stored.
-    pub fn insert(&self, version: &ObjectVersion, value: V) {
+    pub(crate) fn insert(&self, version: &ObjectVersion, value: V) {
         if self
             .0
             .peek(&*version.key)

@@ -95,7 +95,7 @@ pub(crate) struct Query(Vec<Vec<Term>>);
 
 impl Query {
     /// Returns `None` if there are no such requirements. `by_node` tells whether `spec.nodeName` is served as stored.
-    pub fn of(selector: &Selector, by_node: bool) -> Option<Self> {
+    pub(crate) fn of(selector: &Selector, by_node: bool) -> Option<Self> {
         let labels = selector.labels.required_sets();
         let labels = labels.map(|(key, values)| values.iter().map(|value| term(key, value)).collect());
         let node = selector
@@ -116,7 +116,7 @@ pub(crate) struct Indexes(Mutex<Vec<(String, SharedIndex)>>);
 impl Indexes {
     /// Returns the objects in `range` that can match, at the latest revision. `prefix` is that of the whole resource.
     /// Returns `None` if the caller should scan the range instead.
-    pub async fn read(
+    pub(crate) async fn read(
         &self,
         storage: &Storage,
         prefix: &str,

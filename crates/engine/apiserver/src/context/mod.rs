@@ -87,43 +87,43 @@ pub(crate) struct Context {
 
 impl Context {
     /// Returns the Kubernetes version and the feature gates.
-    pub fn features(&self) -> Features {
+    pub(crate) fn features(&self) -> Features {
         self.server.features()
     }
 
     /// Returns the CRD and the requested version, if the resource is a custom resource.
-    pub fn custom_version(&self) -> Option<(&CrdVersion, &Version)> {
+    pub(crate) fn custom_version(&self) -> Option<(&CrdVersion, &Version)> {
         let custom = self.served.custom(&self.resource)?;
         Some((custom, custom.version()?))
     }
 
     /// Returns whether an admission plugin is enabled.
-    pub fn admits_with(&self, plugin: engenho_admission::Plugin) -> bool {
+    pub(crate) fn admits_with(&self, plugin: engenho_admission::Plugin) -> bool {
         self.server.flags.admission.has(plugin)
     }
 
     /// Returns the strategy of the requested resource, or of one of its subresources.
-    pub fn strategy(&self, subresource: &str) -> Strategy<'_> {
+    pub(crate) fn strategy(&self, subresource: &str) -> Strategy<'_> {
         Strategy::new(&self.resource, subresource, self.features())
     }
 
     /// Returns the current time as an RFC 3339 timestamp in whole seconds.
-    pub fn now(&self) -> String {
+    pub(crate) fn now(&self) -> String {
         times::seconds(self.server.deps.clock.unix_ms())
     }
 
     /// Returns the time until the request's deadline.
-    pub fn time_left(&self) -> std::time::Duration {
+    pub(crate) fn time_left(&self) -> std::time::Duration {
         self.deadline.saturating_duration_since(tokio::time::Instant::now())
     }
 
     /// Returns the storage for this request.
-    pub fn storage(&self) -> &Storage {
+    pub(crate) fn storage(&self) -> &Storage {
         self.storage_override.as_deref().unwrap_or(&self.server.storage)
     }
 
     /// Returns the resource's list kind.
-    pub fn list_kind(&self) -> String {
+    pub(crate) fn list_kind(&self) -> String {
         match self.served.custom(&self.resource) {
             Some(custom) => custom.definition.accepted.list_kind.clone(),
             None => format!("{}List", self.resource.kind),
@@ -131,7 +131,7 @@ impl Context {
     }
 
     /// Returns the GroupResource, for error messages.
-    pub fn gr(&self) -> GroupResource<'_> {
+    pub(crate) fn gr(&self) -> GroupResource<'_> {
         GroupResource {
             group: &self.resource.group,
             resource: &self.resource.plural,
@@ -139,12 +139,12 @@ impl Context {
     }
 
     /// Returns a 404 NotFound for an object of the requested resource.
-    pub fn not_found(&self, name: &str) -> Status {
+    pub(crate) fn not_found(&self, name: &str) -> Status {
         Status::not_found(self.gr(), name)
     }
 
     /// Returns a 422 Invalid for an object of the requested kind.
-    pub fn invalid(&self, name: &str, errors: &[crate::protocol::status::FieldError]) -> Status {
+    pub(crate) fn invalid(&self, name: &str, errors: &[crate::protocol::status::FieldError]) -> Status {
         // Errors about Events name the core group, also when they come through `events.k8s.io`.
         let group = match &*self.resource.group {
             "events.k8s.io" => "",
@@ -154,7 +154,12 @@ impl Context {
     }
 
     /// Like `invalid`, but names the object's own `kind` for a custom resource, where that may be the error.
-    pub fn invalid_object(&self, name: &str, object: &Value, errors: &[crate::protocol::status::FieldError]) -> Status {
+    pub(crate) fn invalid_object(
+        &self,
+        name: &str,
+        object: &Value,
+        errors: &[crate::protocol::status::FieldError],
+    ) -> Status {
         match object["kind"].as_str().filter(|_| self.resource.is_custom()) {
             Some(kind) => Status::invalid(&self.resource.group, kind, name, errors),
             None => self.invalid(name, errors),
@@ -162,17 +167,17 @@ impl Context {
     }
 
     /// Returns the storage key of an object in the request's namespace.
-    pub fn key(&self, name: &str) -> String {
+    pub(crate) fn key(&self, name: &str) -> String {
         self.resource.storage_key(&self.info.namespace, name)
     }
 
     /// Adds a warning to the response.
-    pub fn warn(&self, text: impl Into<String>) {
+    pub(crate) fn warn(&self, text: impl Into<String>) {
         self.warn_all([text.into()]);
     }
 
     /// Adds warnings to the response, up to the size limit.
-    pub fn warn_all(&self, texts: impl IntoIterator<Item = String>) {
+    pub(crate) fn warn_all(&self, texts: impl IntoIterator<Item = String>) {
         let mut warnings = self.warnings.lock();
         let mut bytes: usize = warnings.iter().map(String::len).sum();
         for text in texts {
@@ -188,7 +193,7 @@ impl Context {
     }
 
     /// Adds an audit annotation. The first value of a key wins.
-    pub fn annotate(&self, key: String, value: String) {
+    pub(crate) fn annotate(&self, key: String, value: String) {
         if let Some(audited) = &self.audited {
             audited.annotate(&key, &value);
         }
@@ -196,26 +201,26 @@ impl Context {
     }
 
     /// Returns whether the audit event may have the content of the request's object.
-    pub fn audits_requests(&self) -> bool {
+    pub(crate) fn audits_requests(&self) -> bool {
         self.audited.as_ref().is_some_and(|audited| audited.records_requests())
     }
 
     /// Records the request object in the audit event.
-    pub fn audit_object(&self, object: &Value) {
+    pub(crate) fn audit_object(&self, object: &Value) {
         if let Some(audited) = &self.audited {
             audited.object(object);
         }
     }
 
     /// Records the request's patch in the audit event.
-    pub fn audit_patch(&self, patch: impl FnOnce() -> Option<Value>) {
+    pub(crate) fn audit_patch(&self, patch: impl FnOnce() -> Option<Value>) {
         if let Some(audited) = &self.audited {
             audited.patch(patch);
         }
     }
 
     /// Reads the request body. Later calls return an empty body.
-    pub async fn read_body(&self) -> Result<Bytes, Status> {
+    pub(crate) async fn read_body(&self) -> Result<Bytes, Status> {
         let taken = self.body.lock().take();
         let Some(taken) = taken else { return Ok(Bytes::new()) };
         match tokio::time::timeout(BODY_TIMEOUT, body::read(taken, BODY_BYTES_MAX)).await {
@@ -235,7 +240,7 @@ impl Context {
     }
 
     /// Rebuilds the original request for proxying. Only the first call gets the body and the upgrade handle.
-    pub fn take_request(&self) -> Request<Body> {
+    pub(crate) fn take_request(&self) -> Request<Body> {
         let mut request = Request::new(self.body.lock().take().unwrap_or_default());
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = self.uri.clone();
@@ -247,14 +252,14 @@ impl Context {
     }
 
     /// Waits until the local replica has applied all writes that were committed before the call.
-    pub async fn linearize(&self) -> Result<(), Status> {
+    pub(crate) async fn linearize(&self) -> Result<(), Status> {
         let linearized = self.storage().linearize().await;
         linearized.map_err(|error| self.storage().read_status(&error))
     }
 
     /// Waits until the local replica is fresh enough for a read at `revision` (`None`: linearizable; 0: any). A
     /// linearizable read that fails here is tried on the other replicas.
-    pub async fn prepare_read(&self, revision: Option<u64>) -> Result<(), Status> {
+    pub(crate) async fn prepare_read(&self, revision: Option<u64>) -> Result<(), Status> {
         let storage = self.storage();
         match revision {
             Some(0) => *self.stale.lock() = storage.stale_warning(),
@@ -277,7 +282,7 @@ impl Context {
     }
 
     /// Clones the parts of the context that a stream needs after its handler has returned.
-    pub fn for_stream(&self) -> Self {
+    pub(crate) fn for_stream(&self) -> Self {
         Self {
             server: self.server.clone(),
             catalog: self.catalog.clone(),
@@ -304,7 +309,7 @@ impl Context {
     }
 
     /// Clones the context for another resource.
-    pub fn for_resource(&self, group: &str, version: &str, plural: &str) -> Option<Self> {
+    pub(crate) fn for_resource(&self, group: &str, version: &str, plural: &str) -> Option<Self> {
         let resource = self.catalog.resource(group, version, plural)?.clone();
         Some(Self {
             resource,
@@ -313,7 +318,7 @@ impl Context {
     }
 
     /// Adds the warnings and the stale-read markers to the response headers.
-    pub fn finish(&self, response: &mut Response<Body>) {
+    pub(crate) fn finish(&self, response: &mut Response<Body>) {
         respond::add_warnings(response.headers_mut(), &self.warnings.lock());
         if let Some(text) = &*self.stale.lock() {
             respond::add_warning(response.headers_mut(), "engenho", text);

@@ -22,7 +22,7 @@ pub(crate) struct RecentHeartbeats {
 impl RecentHeartbeats {
     /// Records the heartbeats at a store revision. After a time without requests all entries have expired, which also
     /// accounts for members that joined and left unseen.
-    pub fn record(&mut self, beats: &[Heartbeat], revision: u64, now: Instant) {
+    pub(crate) fn record(&mut self, beats: &[Heartbeat], revision: u64, now: Instant) {
         let count = self.seen.len();
         self.seen.retain(|_, (_, at)| now.duration_since(*at) < RETENTION);
         if self.seen.len() < count || (count == 0 && !beats.is_empty()) {
@@ -34,12 +34,12 @@ impl RecentHeartbeats {
     }
 
     /// Returns the oldest revision at which a watch can resume.
-    pub fn complete_from(&self) -> u64 {
+    pub(crate) fn complete_from(&self) -> u64 {
         self.complete_from
     }
 
     /// Returns one heartbeat for each node, with `serves` set if any of its heartbeats had it.
-    pub fn all(&self) -> Vec<Heartbeat> {
+    pub(crate) fn all(&self) -> Vec<Heartbeat> {
         let mut beats: Vec<_> = self.seen.values().rev().map(|(beat, _)| beat.clone()).collect();
         beats.dedup_by(|a, b| a.node == b.node);
         beats

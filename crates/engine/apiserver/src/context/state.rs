@@ -91,7 +91,7 @@ pub(crate) struct ServerState {
 
 impl ServerState {
     /// Creates the state with empty caches.
-    pub fn new(ServerSetup { mut deps, flags }: ServerSetup, loopback: Loopback) -> Self {
+    pub(crate) fn new(ServerSetup { mut deps, flags }: ServerSetup, loopback: Loopback) -> Self {
         let version = deps.options.features.version();
         if deps.version.minor.parse::<u32>() != Ok(version.minor()) {
             deps.version = deps.version.for_version(version);
@@ -146,22 +146,22 @@ impl ServerState {
     }
 
     /// Returns the Kubernetes version and the feature gates.
-    pub fn features(&self) -> Features {
+    pub(crate) fn features(&self) -> Features {
         self.deps.options.features
     }
 
     /// Returns the built-in resources of the served Kubernetes version.
-    pub fn builtin(&self) -> &'static Catalog {
+    pub(crate) fn builtin(&self) -> &'static Catalog {
         Catalog::for_version(self.features().version())
     }
 
     /// Returns the protobuf codec of the served Kubernetes version.
-    pub fn protobuf(&self) -> Codec {
+    pub(crate) fn protobuf(&self) -> Codec {
         Codec::for_version(self.features().version())
     }
 
     /// Returns the state needed for outgoing requests.
-    pub fn egress(&self) -> Egress<'_> {
+    pub(crate) fn egress(&self) -> Egress<'_> {
         Egress {
             outbound: self.deps.outbound.as_deref(),
             storage: &self.storage,
@@ -173,27 +173,27 @@ impl ServerState {
     }
 
     /// Returns the currently served resources, with the CRDs of the custom ones.
-    pub fn served(&self) -> Arc<ServedApis> {
+    pub(crate) fn served(&self) -> Arc<ServedApis> {
         self.customs.served(&self.deps.store.store)
     }
 
     /// Returns the number of open watches.
-    pub fn open_watches(&self) -> usize {
+    pub(crate) fn open_watches(&self) -> usize {
         self.watches.used()
     }
 
     /// Counts a watch of `user`, or returns a 429.
-    pub fn open_watch(&self, user: &Identity) -> Result<Share, Status> {
+    pub(crate) fn open_watch(&self, user: &Identity) -> Result<Share, Status> {
         take_one(&self.watches, user)
     }
 
     /// Counts an exec, log or proxy stream of `user`, or returns a 429.
-    pub fn open_stream(&self, user: &Identity) -> Result<Share, Status> {
+    pub(crate) fn open_stream(&self, user: &Identity) -> Result<Share, Status> {
         take_one(&self.streams, user)
     }
 
     /// Returns the currently served resources.
-    pub fn catalog(&self) -> Arc<Catalog> {
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.served().catalog.clone()
     }
 }

@@ -44,7 +44,7 @@ impl Default for UsageCache {
 
 impl UsageCache {
     /// Returns the usage of the nodes and their pods, by node name. Nodes that do not respond in time are omitted.
-    pub async fn of(&self, nodes: BTreeSet<String>, fetch: &Fetch) -> BTreeMap<String, Arc<Usage>> {
+    pub(crate) async fn of(&self, nodes: BTreeSet<String>, fetch: &Fetch) -> BTreeMap<String, Arc<Usage>> {
         let deadline = Instant::now() + ALL_TIMEOUT;
         self.entries.lock().retain(|_, entry| entry.created.elapsed() < AGE_MAX);
         let fetches = nodes.into_iter().map(|node| async move {

@@ -35,7 +35,7 @@ pub(crate) struct RemoteApiService {
 
 impl RemoteApiService {
     /// Parses an APIService; `None` for a local one.
-    pub fn read(object: &Value) -> Option<Self> {
+    pub(crate) fn read(object: &Value) -> Option<Self> {
         let spec = &object["spec"];
         let service = Some(&spec["service"]).filter(|service| service.is_object())?;
         let roots = match text(&spec["caBundle"]) {
@@ -62,7 +62,7 @@ impl RemoteApiService {
     }
 
     /// Returns the Service of the aggregated API server.
-    pub fn service(&self) -> ServiceRef<'_> {
+    pub(crate) fn service(&self) -> ServiceRef<'_> {
         ServiceRef {
             namespace: &self.namespace,
             name: &self.service,
@@ -71,7 +71,7 @@ impl RemoteApiService {
     }
 
     /// Returns `group/version`.
-    pub fn api_version(&self) -> String {
+    pub(crate) fn api_version(&self) -> String {
         format!("{}/{}", self.group, self.version)
     }
 }
@@ -96,7 +96,7 @@ impl fmt::Debug for Aggregator {
 
 impl Aggregator {
     /// Creates an empty cache.
-    pub fn new(builtin: &'static Catalog) -> Self {
+    pub(crate) fn new(builtin: &'static Catalog) -> Self {
         Self {
             builtin,
             state: Mutex::default(),
@@ -104,7 +104,7 @@ impl Aggregator {
     }
 
     /// Returns the APIService that serves a path, if it is a remote one.
-    pub fn remote(&self, storage: &Storage, path: &str) -> Result<Option<Arc<RemoteApiService>>, Status> {
+    pub(crate) fn remote(&self, storage: &Storage, path: &str) -> Result<Option<Arc<RemoteApiService>>, Status> {
         if !path.starts_with("/apis/") && !path.starts_with("/openapi/v3/apis/") {
             return Ok(None);
         }
@@ -113,7 +113,7 @@ impl Aggregator {
     }
 
     /// Returns the remote APIServices as of the local replica's latest revision. Those of built-in groups are ignored.
-    pub fn current(&self, storage: &Storage) -> Result<Arc<RemoteApiServices>, Status> {
+    pub(crate) fn current(&self, storage: &Storage) -> Result<Arc<RemoteApiServices>, Status> {
         let mut state = self.state.lock();
         let unchanged = state.change_detector.is_unchanged();
         if !unchanged {
@@ -155,17 +155,17 @@ pub(crate) struct RemoteApiServices {
 
 impl RemoteApiServices {
     /// Creates the set with empty document caches.
-    pub fn new(all: BTreeMap<Key, Arc<RemoteApiService>>) -> Self {
+    pub(crate) fn new(all: BTreeMap<Key, Arc<RemoteApiService>>) -> Self {
         Self { all, ..Self::default() }
     }
 
     /// Returns whether there are no remote APIServices.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
     /// Returns the remote APIService for a path `/apis/GROUP/VERSION/…`.
-    pub fn of_path(&self, path: &str) -> Option<Arc<RemoteApiService>> {
+    pub(crate) fn of_path(&self, path: &str) -> Option<Arc<RemoteApiService>> {
         if self.all.is_empty() {
             return None;
         }
@@ -177,12 +177,12 @@ impl RemoteApiServices {
     }
 
     /// Returns the remote APIService for a path below `/openapi/v3/`.
-    pub fn of_schema(&self, path: &str) -> Option<Arc<RemoteApiService>> {
+    pub(crate) fn of_schema(&self, path: &str) -> Option<Arc<RemoteApiService>> {
         self.of_path(path.strip_prefix("/openapi/v3")?)
     }
 
     /// Returns the versions of a group, preferred version first.
-    pub fn versions(&self, group: &str) -> Vec<&Arc<RemoteApiService>> {
+    pub(crate) fn versions(&self, group: &str) -> Vec<&Arc<RemoteApiService>> {
         let mut versions: Vec<_> = self.all.values().filter(|remote| remote.group == group).collect();
         versions.sort_by(|a, b| {
             let by_priority = b.version_priority.cmp(&a.version_priority);
@@ -192,7 +192,7 @@ impl RemoteApiServices {
     }
 
     /// Returns the groups and their priorities, highest priority first.
-    pub fn groups(&self) -> Vec<(i64, &str)> {
+    pub(crate) fn groups(&self) -> Vec<(i64, &str)> {
         let mut groups: BTreeMap<&str, i64> = BTreeMap::new();
         for remote in self.all.values() {
             let priority = groups.entry(&remote.group).or_default();

@@ -64,7 +64,12 @@ impl Converter {
     }
 
     /// Converts objects to the version `desired`, keeping their order. Objects that already have it are not sent.
-    pub async fn convert(&self, egress: &Egress<'_>, desired: &str, objects: Vec<Value>) -> Result<Vec<Value>, String> {
+    pub(crate) async fn convert(
+        &self,
+        egress: &Egress<'_>,
+        desired: &str,
+        objects: Vec<Value>,
+    ) -> Result<Vec<Value>, String> {
         let versions = self.versions.iter().map(String::as_str);
         let version = ReviewVersion::choose(versions)?;
         let mut converted = Vec::with_capacity(objects.len());
@@ -97,7 +102,7 @@ impl Converter {
 
 impl CrdVersion {
     /// Returns this version's entry in the CRD.
-    pub fn version(&self) -> Option<&Version> {
+    pub(crate) fn version(&self) -> Option<&Version> {
         self.definition.versions.get(self.version)
     }
 }
@@ -198,13 +203,13 @@ impl ServedApis {
 
     /// Returns whether a custom resource has the same CRD spec and names in both snapshots, so that its watches can
     /// continue.
-    pub fn same_form(&self, other: &ServedApis, resource: &Resource) -> bool {
+    pub(crate) fn same_form(&self, other: &ServedApis, resource: &Resource) -> bool {
         let form = |served: &ServedApis| Some(served.custom(resource)?.form);
         form(self) == form(other)
     }
 
     /// Returns the CRD version of a custom resource.
-    pub fn custom(&self, resource: &Resource) -> Option<&CrdVersion> {
+    pub(crate) fn custom(&self, resource: &Resource) -> Option<&CrdVersion> {
         if !resource.is_custom() {
             return None;
         }
@@ -272,7 +277,7 @@ impl Compiled {
 
 impl CustomResources {
     /// Creates an empty cache. `has_usage` enables the built-in `metrics.k8s.io`.
-    pub fn new(kubernetes: KubernetesVersion, has_usage: bool, kinds: &[&str]) -> Self {
+    pub(crate) fn new(kubernetes: KubernetesVersion, has_usage: bool, kinds: &[&str]) -> Self {
         let bundled = kinds
             .iter()
             .flat_map(|yaml| bundled::compile(yaml, kubernetes))
@@ -289,7 +294,7 @@ impl CustomResources {
     }
 
     /// Returns the served APIs as of the local replica's latest revision.
-    pub fn served(&self, store: &Arc<Store>) -> Arc<ServedApis> {
+    pub(crate) fn served(&self, store: &Arc<Store>) -> Arc<ServedApis> {
         let mut state = self.state.lock();
         let unchanged = state.change_detector.is_unchanged();
         match state.served.as_ref().filter(|_| unchanged) {

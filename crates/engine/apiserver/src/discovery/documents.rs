@@ -16,7 +16,7 @@ const PROTOBUF: &str = " protobuf";
 
 /// A rendered document and its hash.
 #[derive(Debug, Clone)]
-pub struct Document {
+pub(crate) struct Document {
     /// The encoded document.
     pub bytes: Bytes,
     /// Hash, used as the ETag.
@@ -25,7 +25,7 @@ pub struct Document {
 
 /// The rendered documents of one catalog.
 #[derive(Debug, Default)]
-pub struct Documents {
+pub(crate) struct Documents {
     cache: Mutex<Cache>,
 }
 
@@ -39,7 +39,7 @@ struct Cache {
 
 impl Documents {
     /// Returns a copy of the cache without the documents that depend on a changed path.
-    pub fn without(&self, changed: impl Fn(&str) -> bool) -> Self {
+    pub(crate) fn without(&self, changed: impl Fn(&str) -> bool) -> Self {
         let mut cache = self.cache.lock().clone();
         cache.rendered.retain(|key, _| {
             let path = key.strip_suffix(PROTOBUF).unwrap_or(key);
@@ -53,7 +53,7 @@ impl Documents {
     }
 
     /// Returns the OpenAPI v3 index.
-    pub fn index(&self, catalog: &Catalog) -> Document {
+    pub(crate) fn index(&self, catalog: &Catalog) -> Document {
         if let Some(index) = &self.cache.lock().index {
             return index.clone();
         }
@@ -80,22 +80,22 @@ impl Documents {
     }
 
     /// Returns the OpenAPI v3 document of a path.
-    pub fn v3(&self, catalog: &Catalog, path: &str) -> Option<Document> {
+    pub(crate) fn v3(&self, catalog: &Catalog, path: &str) -> Option<Document> {
         self.cached(path, || openapi::document(catalog, path, &engenho_descriptions::all()))
     }
 
     /// Returns the OpenAPI v2 document.
-    pub fn v2(&self, catalog: &Catalog) -> Option<Document> {
+    pub(crate) fn v2(&self, catalog: &Catalog) -> Option<Document> {
         self.cached(V2, || Some(openapi::swagger(catalog, &engenho_descriptions::all())))
     }
 
     /// Returns the OpenAPI v2 document in protobuf.
-    pub fn v2_protobuf(&self, catalog: &Catalog) -> Option<Document> {
+    pub(crate) fn v2_protobuf(&self, catalog: &Catalog) -> Option<Document> {
         self.encoded(V2, || self.v2(catalog), engenho_protobuf::openapi_v2)
     }
 
     /// Returns the OpenAPI v3 document of a path in protobuf.
-    pub fn v3_protobuf(&self, catalog: &Catalog, path: &str) -> Option<Document> {
+    pub(crate) fn v3_protobuf(&self, catalog: &Catalog, path: &str) -> Option<Document> {
         self.encoded(path, || self.v3(catalog, path), engenho_protobuf::openapi_v3)
     }
 

@@ -27,7 +27,7 @@ pub(super) struct Audit {
 
 impl Audit {
     /// Opens the event if the policy audits this request. A failed authentication is logged at once.
-    pub fn begin(scope: &Scope<'_>, user: &Result<Identity, Status>, request: &Request<Body>) -> Option<Self> {
+    pub(crate) fn begin(scope: &Scope<'_>, user: &Result<Identity, Status>, request: &Request<Body>) -> Option<Self> {
         let server = scope.server;
         let log = server.deps.observers.audit.as_ref()?;
         let user = match user {
@@ -51,7 +51,7 @@ impl Audit {
     }
 
     /// Records the response. The event of a long-running request is completed when its body ends.
-    pub async fn finish(mut self, scope: &Scope<'_>, response: &mut Response<Body>) {
+    pub(crate) async fn finish(mut self, scope: &Scope<'_>, response: &mut Response<Body>) {
         record_outcome(scope, &self.event, response).await;
         if scope.is_long_running {
             self.event.started();

@@ -40,7 +40,7 @@ impl Clients {
     /// Waits until `user` may ask for `seats` more of the level's `level_seats`. A user gets half of those, and the
     /// ServiceAccounts of a namespace three quarters, so that a controller cannot block its own webhook. Returns `None`
     /// if too many requests wait.
-    pub async fn enter(
+    pub(crate) async fn enter(
         self: &Arc<Self>,
         level: &Arc<str>,
         level_seats: u64,

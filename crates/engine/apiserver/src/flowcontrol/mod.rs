@@ -154,7 +154,7 @@ pub(crate) struct RequestClass(Arc<Classification>);
 
 impl RequestClass {
     /// Sets the `X-Kubernetes-PF-*` response headers. They carry UIDs, so that names are not disclosed.
-    pub fn mark(&self, headers: &mut HeaderMap) {
+    pub(crate) fn mark(&self, headers: &mut HeaderMap) {
         for (name, uid) in [(LEVEL_UID, &self.0.level_uid), (SCHEMA_UID, &self.0.schema_uid)] {
             if let Ok(value) = HeaderValue::from_str(uid) {
                 headers.insert(name, value);
@@ -184,7 +184,7 @@ pub(crate) enum Limits {
 
 impl FlowController {
     /// Creates a controller with `total` seats.
-    pub fn new(
+    pub(crate) fn new(
         total: usize,
         metrics: FlowMetrics,
         store: Arc<Store>,
@@ -215,7 +215,7 @@ impl FlowController {
     }
 
     /// Classifies a request under the current configuration.
-    pub fn classify(&self, info: &RequestInfo, user: &Identity, limits: Limits) -> RequestClass {
+    pub(crate) fn classify(&self, info: &RequestInfo, user: &Identity, limits: Limits) -> RequestClass {
         let digest = digest(info, user);
         let mut state = self.state.lock();
         self.refresh(&mut state, &self.store);
@@ -227,7 +227,7 @@ impl FlowController {
     }
 
     /// Acquires seats for a request, waiting in a queue for at most `max_wait`.
-    pub async fn enter(
+    pub(crate) async fn enter(
         self: &Arc<Self>,
         info: &RequestInfo,
         user: &Identity,
@@ -378,12 +378,12 @@ impl FlowController {
     }
 
     /// Returns a recent object count and average object size of a resource.
-    pub fn list_stats(&self, resource: &engenho_catalog::Resource) -> Option<engenho_flowcontrol::ListStats> {
+    pub(crate) fn list_stats(&self, resource: &engenho_catalog::Resource) -> Option<engenho_flowcontrol::ListStats> {
         self.stats.get(&self.store, resource, self.now_ns())
     }
 
     /// Registers a watch until the result is dropped.
-    pub fn watch(self: &Arc<Self>, info: &RequestInfo, user: &Identity, fields: &FieldSelector) -> OpenWatch {
+    pub(crate) fn watch(self: &Arc<Self>, info: &RequestInfo, user: &Identity, fields: &FieldSelector) -> OpenWatch {
         let node_name = (info.resource == "pods")
             .then(|| fields.exact("spec.nodeName"))
             .flatten();
@@ -453,13 +453,13 @@ impl FlowController {
     }
 
     /// Returns the current APF gauges.
-    pub fn families(&self) -> Vec<MetricFamily> {
+    pub(crate) fn families(&self) -> Vec<MetricFamily> {
         let now_ns = self.now_ns();
         flow_families(&self.state.lock().levels, now_ns)
     }
 
     /// Returns a table of `/debug/api_priority_and_fairness/`; `None` for an unknown name.
-    pub fn dump(&self, name: &str, details: bool) -> Option<String> {
+    pub(crate) fn dump(&self, name: &str, details: bool) -> Option<String> {
         let (now_ns, unix_ms) = (self.now_ns(), self.clock.unix_ms());
         let time = |at_ns: u64| {
             let unix_ns = i128::from(unix_ms) * 1_000_000 - i128::from(now_ns) + i128::from(at_ns);

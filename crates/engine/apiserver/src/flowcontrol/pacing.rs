@@ -29,7 +29,7 @@ impl Queue {
     }
 
     /// Returns `None` for an anonymous user. As in APF, `system:masters` waits in no queue.
-    pub fn of_user(user: &Identity) -> Option<Self> {
+    pub(crate) fn of_user(user: &Identity) -> Option<Self> {
         let index = (!user.in_group(GROUP_MASTERS)).then(|| QUEUES + hash(client_of(user)));
         (!user.in_group(UNAUTHENTICATED)).then_some(Self(index))
     }
@@ -45,7 +45,7 @@ pub(crate) struct Queues(Vec<Semaphore>);
 
 impl Queues {
     /// Creates queues that each admit half of the current runtime's worker threads.
-    pub fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         let workers = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         let queues = (0..2 * QUEUES).map(|_| Semaphore::new(workers.div_ceil(2)));
         Arc::new(Self(queues.collect()))
@@ -59,19 +59,19 @@ pub(crate) struct Pacer {
 }
 
 impl Pacer {
-    pub fn new(queues: &Arc<Queues>, address: IpAddr) -> Arc<Self> {
+    pub(crate) fn new(queues: &Arc<Queues>, address: IpAddr) -> Arc<Self> {
         Arc::new(Self {
             queues: Arc::clone(queues),
             queue: Mutex::new(Queue::of_address(address)),
         })
     }
 
-    pub fn move_to(&self, queue: Queue) {
+    pub(crate) fn move_to(&self, queue: Queue) {
         *self.queue.lock() = queue;
     }
 
     /// Runs a task's outermost future. A nested call would wait for the permit that its own task holds.
-    pub async fn run<F: Future + Unpin>(&self, mut future: F) -> F::Output {
+    pub(crate) async fn run<F: Future + Unpin>(&self, mut future: F) -> F::Output {
         loop {
             let Queue(index) = *self.queue.lock();
             let permit = match index {

@@ -20,7 +20,7 @@ const RESOURCES_MAX: usize = 2_000;
 pub(super) struct Cache(Mutex<BTreeMap<String, (u64, ListStats)>>);
 
 impl Cache {
-    pub fn get(&self, store: &Arc<Store>, resource: &Resource, now_ns: u64) -> Option<ListStats> {
+    pub(crate) fn get(&self, store: &Arc<Store>, resource: &Resource, now_ns: u64) -> Option<ListStats> {
         let prefix = resource.storage_prefix();
         if let Some((at_ns, stats)) = self.0.lock().get(&prefix)
             && now_ns.saturating_sub(*at_ns) < FRESH_NS

@@ -28,7 +28,7 @@ pub(crate) async fn body(context: &Context, options: &WriteOptions) -> Result<(V
 
 impl Sent {
     /// Returns the object of [`body`] again.
-    pub fn decode(&self, context: &Context, options: &WriteOptions) -> Result<Value, Status> {
+    pub(crate) fn decode(&self, context: &Context, options: &WriteOptions) -> Result<Value, Status> {
         Ok(self.with_reset(context, self.defaulted(context, options)?))
     }
 

@@ -33,7 +33,7 @@ pub(super) enum Endpoint {
 
 impl Endpoint {
     /// Returns the endpoint; `None` if the resource has no such subresource.
-    pub fn of(resource: &Resource, subresource: &str) -> Option<Self> {
+    pub(crate) fn of(resource: &Resource, subresource: &str) -> Option<Self> {
         if subresource.is_empty() {
             return Self::of_resource(resource);
         }
@@ -68,7 +68,7 @@ impl Endpoint {
     }
 
     /// Returns whether a client may ask for a Table. Streams ignore the shape.
-    pub fn allows_table(self) -> bool {
+    pub(crate) fn allows_table(self) -> bool {
         match self {
             Self::Part { has_table } => has_table,
             Self::Objects

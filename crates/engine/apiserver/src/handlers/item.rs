@@ -24,7 +24,7 @@ pub(crate) struct Item {
 
 impl Item {
     /// Opens a stored value. Objects that are encrypted at rest are not cached, so no plaintext outlives a request.
-    pub fn open(context: &Context, key: &Bytes, value: &Bytes, revision: u64) -> Result<Self, Status> {
+    pub(crate) fn open(context: &Context, key: &Bytes, value: &Bytes, revision: u64) -> Result<Self, Status> {
         Ok(Self {
             bytes: context.storage().open_value(key, value, revision)?,
             value: None,
@@ -35,12 +35,12 @@ impl Item {
         })
     }
 
-    pub fn of(context: &Context, kv: &KeyValue) -> Result<Self, Status> {
+    pub(crate) fn of(context: &Context, kv: &KeyValue) -> Result<Self, Status> {
         Self::open(context, &kv.key, &kv.value, kv.mod_revision)
     }
 
     /// Returns the object in the requested version.
-    pub fn value(self, context: &Context) -> Result<Value, Status> {
+    pub(crate) fn value(self, context: &Context) -> Result<Value, Status> {
         match self.value {
             Some(value) => Ok(value),
             None => Ok(custom::from_storage(context, parse_stored(&self.bytes)?)),
@@ -48,7 +48,7 @@ impl Item {
     }
 
     /// Returns the object if it matches the selector. With a conversion webhook, `value` must be set.
-    pub fn select(mut self, context: &Context, selector: &Selector) -> Result<Option<Self>, Status> {
+    pub(crate) fn select(mut self, context: &Context, selector: &Selector) -> Result<Option<Self>, Status> {
         if selector.is_everything() {
             return Ok(Some(self));
         }
@@ -64,7 +64,7 @@ impl Item {
     }
 
     /// Returns the protobuf message of an object that is served as stored, or `None` if it has none.
-    pub fn protobuf(&self, context: &Context) -> Option<Bytes> {
+    pub(crate) fn protobuf(&self, context: &Context) -> Option<Bytes> {
         let (cache, resource) = (&context.server.encodings.protobuf, &context.resource);
         if let Some(cached) = self.version.as_ref().and_then(|version| cache.get(version)) {
             return Some(cached);

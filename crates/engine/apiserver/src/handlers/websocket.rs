@@ -51,7 +51,7 @@ pub(super) struct Handshake {
 
 impl Handshake {
     /// Takes the handshake out of a log request; `None` if it is not a WebSocket request.
-    pub fn for_log(request: &mut Request<Body>) -> Result<Option<Self>, Status> {
+    pub(crate) fn for_log(request: &mut Request<Body>) -> Result<Option<Self>, Status> {
         Self::read(request, |offered| {
             match offered.iter().copied().find(|name| [BINARY, BASE64].contains(name)) {
                 Some(BASE64) => Ok((Some(BASE64), Framing::Base64Log)),
@@ -65,7 +65,7 @@ impl Handshake {
     }
 
     /// Like [`Self::for_log`], for a watch. Its subprotocol has no meaning, but browsers need it echoed.
-    pub fn for_watch(request: &mut Request<Body>, media: Media) -> Result<Option<Self>, Status> {
+    pub(crate) fn for_watch(request: &mut Request<Body>, media: Media) -> Result<Option<Self>, Status> {
         Self::read(request, |offered| {
             Ok((offered.first().copied(), Framing::Events(media)))
         })
@@ -110,7 +110,7 @@ impl Handshake {
     }
 
     /// Returns the 101 response, and sends `source` until it ends, the client leaves or the server drains.
-    pub fn accept(self, source: Body, drain: CancellationToken) -> Response<Body> {
+    pub(crate) fn accept(self, source: Body, drain: CancellationToken) -> Response<Body> {
         let mut response = Response::new(body::empty());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         let headers = response.headers_mut();

@@ -46,7 +46,7 @@ pub(super) enum Requester {
 
 impl Requester {
     /// Stores the requester in the request's extensions, for the local API server.
-    pub fn to_extensions(&self, request: &mut Request<Body>) {
+    pub(crate) fn to_extensions(&self, request: &mut Request<Body>) {
         match self {
             Self::User(identity) => drop(request.extensions_mut().insert(identity.clone())),
             Self::Token(token) => drop(request.extensions_mut().insert(token.clone())),
@@ -54,7 +54,7 @@ impl Requester {
     }
 
     /// Writes the requester into the headers of a forwarded request. A token is sent without a user.
-    pub fn to_headers(&self, request: &mut Request<Body>) {
+    pub(crate) fn to_headers(&self, request: &mut Request<Body>) {
         match self {
             Self::User(identity) => identity::identity_to_headers(identity, request.headers_mut()),
             Self::Token(token) => token.put(request.headers_mut()),

@@ -59,7 +59,7 @@ pub(super) struct Permit {
 }
 
 impl Connections {
-    pub fn new(total_max: usize, per_source_max: usize) -> Arc<Self> {
+    pub(crate) fn new(total_max: usize, per_source_max: usize) -> Arc<Self> {
         Arc::new(Self {
             total_max,
             per_source_max,
@@ -69,7 +69,7 @@ impl Connections {
 
     /// Returns `None` if the source has reached its limit, or the total is reached and no other source has more. The
     /// total limit does not apply to loopback, so a local administrator can always connect.
-    pub fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Permit> {
+    pub(crate) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Permit> {
         let source = match address.to_canonical() {
             address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
             address => address,

@@ -18,7 +18,7 @@ pub(super) struct Http2Guard {
 }
 
 impl Http2Guard {
-    pub fn new(stop: &CancellationToken, streams_max: u32) -> Self {
+    pub(crate) fn new(stop: &CancellationToken, streams_max: u32) -> Self {
         Self {
             go_away: CancellationToken::new(),
             stop: stop.child_token(),
@@ -28,7 +28,7 @@ impl Http2Guard {
     }
 
     /// Reports an anonymous request or a failed authentication. Only a local API server can switch the gate off.
-    pub fn unauthenticated(&self, router: &dyn Router) {
+    pub(crate) fn unauthenticated(&self, router: &dyn Router) {
         if let Target::Local(api) = router.target()
             && !api
                 .options()

@@ -21,7 +21,7 @@ pub(crate) struct Family(MetricFamily);
 
 impl Family {
     /// Creates a family without samples.
-    pub fn new(kind: Kind, name: &str, help: &str) -> Self {
+    pub(crate) fn new(kind: Kind, name: &str, help: &str) -> Self {
         let mut family = MetricFamily::default();
         family.set_name(name.to_owned());
         family.set_help(help.to_owned());
@@ -49,7 +49,7 @@ impl Family {
     }
 
     /// Adds a gauge or counter sample.
-    pub fn value(&mut self, labels: &[(&str, &str)], value: f64) -> &mut Self {
+    pub(crate) fn value(&mut self, labels: &[(&str, &str)], value: f64) -> &mut Self {
         let is_counter = self.0.get_field_type() == MetricType::COUNTER;
         let metric = self.labelled(labels);
         if is_counter {
@@ -65,7 +65,11 @@ impl Family {
     }
 
     /// Adds an APF utilisation histogram.
-    pub fn ratio(&mut self, labels: &[(&str, &str)], ratio: &engenho_flowcontrol::HistogramSnapshot) -> &mut Self {
+    pub(crate) fn ratio(
+        &mut self,
+        labels: &[(&str, &str)],
+        ratio: &engenho_flowcontrol::HistogramSnapshot,
+    ) -> &mut Self {
         let buckets = ratio.bounds.iter().zip(&ratio.cumulative).map(|(bound, count)| {
             let mut bucket = Bucket::default();
             bucket.set_upper_bound(*bound);
@@ -81,7 +85,7 @@ impl Family {
     }
 
     /// Returns the family; `None` if it has no samples, which the text encoder would reject.
-    pub fn done(self) -> Option<MetricFamily> {
+    pub(crate) fn done(self) -> Option<MetricFamily> {
         (!self.0.get_metric().is_empty()).then_some(self.0)
     }
 }

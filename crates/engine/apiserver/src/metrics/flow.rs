@@ -23,7 +23,7 @@ pub(crate) struct FlowMetrics {
 }
 
 impl FlowMetrics {
-    pub fn new(builder: &RegistryBuilder) -> Self {
+    pub(crate) fn new(builder: &RegistryBuilder) -> Self {
         let labels = ["priority_level", "flow_schema"];
         let with = |label| [labels[0], labels[1], label];
         Self {
@@ -70,35 +70,35 @@ impl FlowMetrics {
         }
     }
 
-    pub fn rejected(&self, at: &Classification, why: Rejection) {
+    pub(crate) fn rejected(&self, at: &Classification, why: Rejection) {
         self.rejected
             .with_label_values(&[&*at.level, &*at.schema, why.as_str()])
             .inc();
     }
 
-    pub fn dispatched(&self, at: &Classification) {
+    pub(crate) fn dispatched(&self, at: &Classification) {
         self.dispatched.with_label_values(&[&*at.level, &*at.schema]).inc();
     }
 
-    pub fn waited(&self, at: &Classification, executed: bool, took: Duration) {
+    pub(crate) fn waited(&self, at: &Classification, executed: bool, took: Duration) {
         let executed = if executed { "true" } else { "false" };
         let waits = self.waits.with_label_values(&[&*at.level, &*at.schema, executed]);
         waits.observe(took.as_secs_f64());
     }
 
-    pub fn executed(&self, at: &Classification, watch: bool, took: Duration) {
+    pub(crate) fn executed(&self, at: &Classification, watch: bool, took: Duration) {
         let kind = if watch { "watch" } else { "regular" };
         let executions = self.executions.with_label_values(&[&*at.level, &*at.schema, kind]);
         executions.observe(took.as_secs_f64());
     }
 
-    pub fn queued(&self, at: &Classification, length: usize) {
+    pub(crate) fn queued(&self, at: &Classification, length: usize) {
         self.lengths
             .with_label_values(&[&*at.level, &*at.schema])
             .observe(length as f64);
     }
 
-    pub fn estimated(&self, at: &Classification, seats: u64, watches: Option<u64>) {
+    pub(crate) fn estimated(&self, at: &Classification, seats: u64, watches: Option<u64>) {
         self.seats
             .with_label_values(&[&*at.level, &*at.schema])
             .observe(seats as f64);

@@ -13,7 +13,7 @@ pub(crate) struct Decisions {
 }
 
 impl Decisions {
-    pub fn record(&self, mode: &str, is_allowed: bool, elapsed: Duration) {
+    pub(crate) fn record(&self, mode: &str, is_allowed: bool, elapsed: Duration) {
         let labels = [mode, if is_allowed { "allowed" } else { "denied" }];
         self.total.with_label_values(&labels).inc();
         self.durations.with_label_values(&labels).observe(elapsed.as_secs_f64());
@@ -29,7 +29,7 @@ pub(crate) struct ImpersonationMetrics {
 }
 
 impl ImpersonationMetrics {
-    pub fn new(builder: &RegistryBuilder) -> Self {
+    pub(crate) fn new(builder: &RegistryBuilder) -> Self {
         let (labels, buckets) = (["mode", "decision"], doubling(0.001, 15));
         Self {
             attempts: Decisions {

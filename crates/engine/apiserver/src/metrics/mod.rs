@@ -54,25 +54,25 @@ pub(crate) fn doubling(first: f64, count: i32) -> Vec<f64> {
 pub(crate) struct RegistryBuilder(pub Registry);
 
 impl RegistryBuilder {
-    pub fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+    pub(crate) fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
         let made = IntCounterVec::new(Opts::new(name, help), labels).expect("metric names and labels are valid");
         self.add(Box::new(made.clone()));
         made
     }
 
-    pub fn counter(&self, name: &str, help: &str) -> IntCounter {
+    pub(crate) fn counter(&self, name: &str, help: &str) -> IntCounter {
         let made = IntCounter::new(name, help).expect("metric names and labels are valid");
         self.add(Box::new(made.clone()));
         made
     }
 
-    pub fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
+    pub(crate) fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
         let made = IntGaugeVec::new(Opts::new(name, help), labels).expect("metric names and labels are valid");
         self.add(Box::new(made.clone()));
         made
     }
 
-    pub fn histograms(&self, name: &str, help: &str, labels: &[&str], buckets: &[f64]) -> HistogramVec {
+    pub(crate) fn histograms(&self, name: &str, help: &str, labels: &[&str], buckets: &[f64]) -> HistogramVec {
         let options = HistogramOpts::new(name, help).buckets(buckets.to_vec());
         let made = HistogramVec::new(options, labels).expect("metric names and labels are valid");
         self.add(Box::new(made.clone()));
@@ -93,12 +93,12 @@ pub(crate) struct WatchCounters {
 
 impl WatchCounters {
     /// Counts an event of `bytes` bytes.
-    pub fn sent(&mut self, bytes: usize) {
+    pub(crate) fn sent(&mut self, bytes: usize) {
         self.bytes.get_mut().observe(bytes as f64);
     }
 
     /// Flushes the samples to the metrics that all watches share.
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         let bytes = self.bytes.get_mut();
         self.events.inc_by(bytes.get_sample_count());
         bytes.flush();
@@ -106,7 +106,7 @@ impl WatchCounters {
 }
 
 /// Metrics of one API server.
-pub struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
     requests: IntCounterVec,
     durations: HistogramVec,
@@ -307,7 +307,7 @@ impl Default for Metrics {
 }
 
 /// Counts a long-running request until dropped.
-pub struct InFlight(IntGauge);
+pub(crate) struct InFlight(IntGauge);
 
 impl Drop for InFlight {
     fn drop(&mut self) {
@@ -343,7 +343,7 @@ const PATHS: [&str; 9] = [
 
 impl Labels {
     /// Returns the labels of a request. They are empty for a resource that is not served.
-    pub fn of(catalog: &Catalog, info: &RequestInfo, method: &Method, headers: &http::HeaderMap) -> Self {
+    pub(crate) fn of(catalog: &Catalog, info: &RequestInfo, method: &Method, headers: &http::HeaderMap) -> Self {
         let resource = catalog.resource(&info.group, &info.version, &info.resource);
         let subresource = |name: &str| name.is_empty() || resource.is_some_and(|r| r.subresource(name).is_some());
         let is_served = info.resource_request && resource.is_some() && subresource(&info.subresource);

@@ -14,7 +14,7 @@ pub(crate) struct PodSecurityMetrics {
 }
 
 impl PodSecurityMetrics {
-    pub fn new(builder: &RegistryBuilder) -> Self {
+    pub(crate) fn new(builder: &RegistryBuilder) -> Self {
         let labels = |own: &[&'static str]| [own, &["request_operation", "resource", "subresource"]].concat();
         let metrics = Self {
             evaluations: builder.counters(
@@ -43,7 +43,7 @@ impl PodSecurityMetrics {
     }
 
     /// Counts an outcome. `request` has the labels for the operation, the resource and the subresource.
-    pub fn record(&self, request: [&str; 3], cluster: KubernetesVersion, policy: &Policy, outcome: &Outcome) {
+    pub(crate) fn record(&self, request: [&str; 3], cluster: KubernetesVersion, policy: &Policy, outcome: &Outcome) {
         let count =
             |counters: &IntCounterVec, own: &[&str]| counters.with_label_values(&[own, &request].concat()).inc();
         let evaluated = |decision: &str, standard: LevelVersion, mode: &str| {

@@ -61,7 +61,7 @@ impl Endpoint {
 
 impl ResolvedEndpoint {
     /// Builds the POST of a review. `query` is appended to the path and includes its question mark.
-    pub fn request(&self, query: &str, review: &serde_json::Value) -> Result<Request<Bytes>, http::Error> {
+    pub(crate) fn request(&self, query: &str, review: &serde_json::Value) -> Result<Request<Bytes>, http::Error> {
         let mut request = Request::post(format!("{}{query}", self.path))
             .header(header::ACCEPT, "application/json, */*")
             .header(header::CONTENT_TYPE, "application/json");

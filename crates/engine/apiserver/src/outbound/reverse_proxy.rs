@@ -56,7 +56,7 @@ pub(crate) struct ProxyRequest {
 
 impl ProxyRequest {
     /// Removes the hop-by-hop headers, including those listed in `Connection`.
-    pub fn new(request: Request<Body>) -> Self {
+    pub(crate) fn new(request: Request<Body>) -> Self {
         let (mut parts, incoming) = request.into_parts();
         let upgrade = is_upgrade(&parts.headers).then(|| Upgrade {
             protocol: parts.headers.get(header::UPGRADE).cloned(),
@@ -73,7 +73,7 @@ impl ProxyRequest {
     }
 
     /// Returns whether the client requested a protocol upgrade.
-    pub fn is_upgrade(&self) -> bool {
+    pub(crate) fn is_upgrade(&self) -> bool {
         self.upgrade.is_some()
     }
 
@@ -83,7 +83,7 @@ impl ProxyRequest {
     ///
     /// # Errors
     /// No response arrives before `until`, or the client's connection cannot be upgraded.
-    pub async fn send<T: Send + 'static>(
+    pub(crate) async fn send<T: Send + 'static>(
         self,
         egress: &Egress<'_>,
         to: &Destination,

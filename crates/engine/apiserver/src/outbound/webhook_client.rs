@@ -47,7 +47,7 @@ pub(crate) struct WebhookClient {
 
 impl WebhookClient {
     /// Parses a `clientConfig`. An invalid one is reported when the webhook is called.
-    pub fn new(config: &Value) -> Self {
+    pub(crate) fn new(config: &Value) -> Self {
         let roots = match text(&config["caBundle"]) {
             "" => Roots::System,
             encoded => Roots::Bundle(base64::decode_standard(encoded).unwrap_or_default().into()),
@@ -94,7 +94,7 @@ impl WebhookClient {
     }
 
     /// Returns the namespace and name of the webhook's Service, if it has one.
-    pub fn service(&self) -> Option<(&str, &str)> {
+    pub(crate) fn service(&self) -> Option<(&str, &str)> {
         match &self.address {
             Address::Service { namespace, name, .. } => Some((namespace, name)),
             Address::Url { .. } | Address::Unusable(_) => None,
@@ -148,7 +148,7 @@ impl WebhookClient {
     ///
     /// # Errors
     /// client-go's message for the failure.
-    pub async fn post(
+    pub(crate) async fn post(
         &self,
         egress: &Egress<'_>,
         review: &Value,

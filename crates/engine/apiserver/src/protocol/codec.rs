@@ -14,7 +14,7 @@ use crate::protocol::status::Status;
 
 /// The GroupVersionKind that a body must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expected<'a> {
+pub(crate) struct Expected<'a> {
     /// API group, empty for the core group.
     pub group: &'a str,
     /// API version.
@@ -25,7 +25,7 @@ pub struct Expected<'a> {
 
 impl<'a> Expected<'a> {
     /// Returns the GroupVersionKind of a resource's objects.
-    pub fn of(resource: &'a Resource) -> Self {
+    pub(crate) fn of(resource: &'a Resource) -> Self {
         Self {
             group: &resource.group,
             version: &resource.version,
@@ -46,14 +46,14 @@ impl<'a> Expected<'a> {
     }
 
     /// Returns the `apiVersion`, such as `v1` or `apps/v1`.
-    pub fn api_version(&self) -> String {
+    pub(crate) fn api_version(&self) -> String {
         engenho_catalog::resource::api_version(self.group, self.version)
     }
 }
 
 /// Serialisation format of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     /// JSON
     Json,
     /// YAML
@@ -63,7 +63,7 @@ pub enum Format {
 }
 
 /// Determines the format from the `Content-Type` header.
-pub fn format(headers: &HeaderMap) -> Result<Format, Status> {
+pub(crate) fn format(headers: &HeaderMap) -> Result<Format, Status> {
     match negotiate::content_type(headers).as_str() {
         "" | "application/json" => Ok(Format::Json),
         "application/yaml" => Ok(Format::Yaml),
@@ -74,7 +74,7 @@ pub fn format(headers: &HeaderMap) -> Result<Format, Status> {
 
 /// A parsed body and its strict decoding errors.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Parsed {
+pub(crate) struct Parsed {
     /// The value.
     pub value: Value,
     /// Messages about duplicate fields. YAML combines them into one.
@@ -82,7 +82,7 @@ pub struct Parsed {
 }
 
 /// Converts strict decoding errors to warnings.
-pub fn warnings_of(strict_errors: &[String]) -> impl Iterator<Item = String> {
+pub(crate) fn warnings_of(strict_errors: &[String]) -> impl Iterator<Item = String> {
     strict_errors
         .iter()
         .flat_map(|text| engenho_yaml::warnings(text))
@@ -105,7 +105,12 @@ fn no_json(error: &decode::DecodeError) -> String {
 }
 
 /// Parses a body without checking its kind.
-pub fn parse(bytes: &Bytes, format: Format, expected: &Expected<'_>, catalog: &Catalog) -> Result<Parsed, String> {
+pub(crate) fn parse(
+    bytes: &Bytes,
+    format: Format,
+    expected: &Expected<'_>,
+    catalog: &Catalog,
+) -> Result<Parsed, String> {
     match format {
         Format::Protobuf => {
             let default = expected.api_version();
@@ -131,7 +136,7 @@ pub fn parse(bytes: &Bytes, format: Format, expected: &Expected<'_>, catalog: &C
 
 /// Decodes an object of a built-in kind. Unknown fields are dropped; `validation` decides whether they are also added
 /// to `warnings` or fail the request.
-pub fn decode_object(
+pub(crate) fn decode_object(
     bytes: &Bytes,
     format: Format,
     expected: &Expected<'_>,
@@ -201,7 +206,7 @@ pub fn decode_object(
 
 /// Decodes a custom resource. Fields outside the CRD's schema are pruned and reported as in [`decode_object`]. Nulls
 /// are kept where the schema allows them.
-pub fn decode_custom(
+pub(crate) fn decode_custom(
     bytes: &Bytes,
     format: Format,
     expected: &Expected<'_>,
@@ -280,7 +285,7 @@ fn decode_protobuf(bytes: &Bytes, expected: &Expected<'_>, catalog: &Catalog) ->
 const OLDER: [(&str, &str, &str); 1] = [("policy/v1beta1", "Eviction", "policy/v1")];
 
 /// Defaults a missing `apiVersion` and `kind`, and rejects unexpected ones.
-pub fn check_kind(value: &mut Value, expected: &Expected<'_>, catalog: &Catalog) -> Result<(), Status> {
+pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>, catalog: &Catalog) -> Result<(), Status> {
     let want_kind = expected.kind;
     let Some(top) = value.as_object_mut() else {
         let found = engenho_patch::meta::json_type(value);
@@ -375,7 +380,7 @@ pub(crate) fn check_custom_kind(value: &Value, expected: &Expected<'_>) -> Resul
 }
 
 /// Removes null fields at any depth. Typed decoding treats them as absent.
-pub fn drop_nulls(value: &mut Value) {
+pub(crate) fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {
             map.retain(|_, v| !v.is_null());

@@ -6,7 +6,7 @@ use crate::protocol::status::Status;
 
 /// Media type of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Media {
+pub(crate) enum Media {
     /// `application/json`
     Json,
     /// `application/yaml`
@@ -17,7 +17,7 @@ pub enum Media {
 
 impl Media {
     /// Returns the value of the `Content-Type` header.
-    pub fn content_type(self) -> &'static str {
+    pub(crate) fn content_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
             Self::Yaml => "application/yaml",
@@ -28,7 +28,7 @@ impl Media {
 
 /// Representation of an object in a response, chosen by the `as` parameter of `Accept`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub(crate) enum Shape {
     /// The object itself.
     Object,
     /// A `meta.k8s.io` Table of this version.
@@ -41,7 +41,7 @@ pub enum Shape {
 
 /// The outcome of negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Output {
+pub(crate) struct Output {
     /// Media type.
     pub media: Media,
     /// Representation.
@@ -52,7 +52,7 @@ pub struct Output {
 
 impl Output {
     /// Plain JSON.
-    pub const JSON: Self = Self {
+    pub(crate) const JSON: Self = Self {
         media: Media::Json,
         shape: Shape::Object,
         pretty: false,
@@ -60,16 +60,16 @@ impl Output {
 }
 
 /// Media types of objects, as listed in 406 messages.
-pub const OBJECT_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
+pub(crate) const OBJECT_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 /// Media types of collections, which can also be watched.
-pub const LIST_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf, application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
+pub(crate) const LIST_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf, application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
 /// Media types of watches. YAML cannot be streamed.
-pub const STREAM_TYPES: &str = "application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
+pub(crate) const STREAM_TYPES: &str = "application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
 /// One clause of an `Accept` header.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Clause<'a> {
+pub(crate) struct Clause<'a> {
     /// `type/subtype`.
     pub media: &'a str,
     /// Parameters without `q`.
@@ -79,7 +79,7 @@ pub struct Clause<'a> {
 
 impl<'a> Clause<'a> {
     /// Returns a parameter's value, or an empty string.
-    pub fn param(&self, name: &str) -> &'a str {
+    pub(crate) fn param(&self, name: &str) -> &'a str {
         self.params.iter().find(|(k, _)| *k == name).map_or("", |(_, v)| v)
     }
 
@@ -90,7 +90,7 @@ impl<'a> Clause<'a> {
 }
 
 /// Parses an `Accept` header into clauses, highest quality first. Those with quality 0 are dropped.
-pub fn clauses(accept: &str) -> Vec<Clause<'_>> {
+pub(crate) fn clauses(accept: &str) -> Vec<Clause<'_>> {
     let mut out: Vec<Clause<'_>> = accept
         .split(',')
         .filter_map(|part| {
@@ -117,7 +117,7 @@ pub fn clauses(accept: &str) -> Vec<Clause<'_>> {
 }
 
 /// Returns all `Accept` headers, joined with commas.
-pub fn accept(headers: &HeaderMap) -> String {
+pub(crate) fn accept(headers: &HeaderMap) -> String {
     let all: Vec<&str> = headers
         .get_all(header::ACCEPT)
         .iter()
@@ -128,7 +128,7 @@ pub fn accept(headers: &HeaderMap) -> String {
 
 /// The formats that a resource endpoint can serve.
 #[derive(Debug, Clone, Copy)]
-pub struct Offer {
+pub(crate) struct Offer {
     /// True for a collection, which changes the text of the 406.
     pub list: bool,
     /// True if the objects have a protobuf encoding. Tables never have one, and PartialObjectMetadata always does.
@@ -138,7 +138,7 @@ pub struct Offer {
 }
 
 /// Negotiates the response of a resource endpoint.
-pub fn object_output(headers: &HeaderMap, pretty: Option<bool>, offer: Offer) -> Result<Output, Status> {
+pub(crate) fn object_output(headers: &HeaderMap, pretty: Option<bool>, offer: Offer) -> Result<Output, Status> {
     let accept = accept(headers);
     let browser = headers
         .get(header::USER_AGENT)
@@ -208,7 +208,7 @@ fn shape(clause: &Clause<'_>) -> Option<Shape> {
 }
 
 /// Negotiates the media type of a response that has no other representation: JSON, YAML, or protobuf if `protobuf`.
-pub fn plain_output(headers: &HeaderMap, protobuf: bool) -> Result<Media, Status> {
+pub(crate) fn plain_output(headers: &HeaderMap, protobuf: bool) -> Result<Media, Status> {
     let accept = accept(headers);
     if matches!(accept.trim(), "" | "application/json") {
         return Ok(Media::Json);
@@ -238,7 +238,7 @@ pub(crate) fn error_output(headers: &HeaderMap) -> Media {
 }
 
 /// Returns the media type of `Content-Type` in lower case and without parameters, or an empty string.
-pub fn content_type(headers: &HeaderMap) -> String {
+pub(crate) fn content_type(headers: &HeaderMap) -> String {
     let text = headers
         .get(header::CONTENT_TYPE)
         .and_then(|v| v.to_str().ok())

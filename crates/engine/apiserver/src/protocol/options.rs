@@ -11,7 +11,7 @@ use crate::protocol::status::{FieldError, Status};
 
 /// The `fieldValidation` parameter: handling of unknown and duplicate fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FieldValidation {
+pub(crate) enum FieldValidation {
     /// Drop the fields silently.
     Ignore,
     /// Drop the fields and warn the client.
@@ -22,7 +22,7 @@ pub enum FieldValidation {
 
 /// Options of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WriteOptions {
+pub(crate) struct WriteOptions {
     /// True for a dry run, which stores nothing.
     pub dry_run: bool,
     /// Field manager of the write.
@@ -38,14 +38,14 @@ pub struct WriteOptions {
 const MANAGER_BYTES_MAX: usize = 128;
 
 /// Returns the 422 for invalid options.
-pub fn invalid_options(kind: &str, errors: &[FieldError]) -> Status {
+pub(crate) fn invalid_options(kind: &str, errors: &[FieldError]) -> Status {
     Status::invalid("meta.k8s.io", kind, "", errors)
 }
 
 impl WriteOptions {
     /// Parses and validates the options. `kind` is `CreateOptions`, `UpdateOptions` or `PatchOptions`; `apply` is true
     /// for a server-side apply.
-    pub fn read(query: &Query, headers: &HeaderMap, kind: &str, apply: bool) -> Result<Self, Status> {
+    pub(crate) fn read(query: &Query, headers: &HeaderMap, kind: &str, apply: bool) -> Result<Self, Status> {
         let mut errors = Vec::new();
         let force = query.bool("force");
         let manager = query.get("fieldManager").to_owned();
@@ -97,7 +97,7 @@ impl WriteOptions {
 }
 
 /// Validates the values of `dryRun`, which must be `All`, and returns whether there are any.
-pub fn dry_run<'a>(values: impl Iterator<Item = &'a str>, errors: &mut Vec<FieldError>) -> bool {
+pub(crate) fn dry_run<'a>(values: impl Iterator<Item = &'a str>, errors: &mut Vec<FieldError>) -> bool {
     let values: Vec<&str> = values.collect();
     if values.iter().any(|v| *v != "All") {
         errors.push(FieldError::not_supported(
@@ -124,7 +124,7 @@ fn manager_from_user_agent(headers: &HeaderMap) -> String {
 }
 
 /// Parses an integer parameter, with upstream's error message.
-pub fn integer(query: &Query, key: &str) -> Result<Option<i64>, Status> {
+pub(crate) fn integer(query: &Query, key: &str) -> Result<Option<i64>, Status> {
     match query.find(key) {
         None | Some("") => Ok(None),
         Some(text) => text
@@ -136,7 +136,7 @@ pub fn integer(query: &Query, key: &str) -> Result<Option<i64>, Status> {
 
 /// The `resourceVersionMatch` parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RevisionMatch {
+pub(crate) enum RevisionMatch {
     /// Not set.
     Unset,
     /// Exactly the given resourceVersion.
@@ -147,7 +147,7 @@ pub enum RevisionMatch {
 
 /// Options of a list or watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListOptions {
+pub(crate) struct ListOptions {
     /// `resourceVersion`.
     pub revision: Option<u64>,
     /// `resourceVersionMatch`.
@@ -166,7 +166,7 @@ pub struct ListOptions {
 
 impl ListOptions {
     /// Parses and validates the options.
-    pub fn read(query: &Query, watch: bool) -> Result<Self, Status> {
+    pub(crate) fn read(query: &Query, watch: bool) -> Result<Self, Status> {
         let limit = integer(query, "limit")?.unwrap_or(0);
         let timeout = integer(query, "timeoutSeconds")?;
         let send_initial_events = query.bool("sendInitialEvents");
@@ -207,7 +207,7 @@ impl ListOptions {
 }
 
 /// Parses a resourceVersion.
-pub fn parse_revision(text: &str) -> Result<u64, Status> {
+pub(crate) fn parse_revision(text: &str) -> Result<u64, Status> {
     text.parse().map_err(|_| {
         Status::bad_request(format!(
             "invalid resource version: resourceVersion: Invalid value: {text:?}: strconv.ParseUint: parsing {text:?}: invalid syntax"
@@ -280,7 +280,7 @@ fn watch_errors(matching: &str, token: &str, initial: Option<bool>) -> Vec<Field
 }
 
 /// Parses the `timeout` parameter, such as `30s`. Returns `None` if it is absent, zero or negative.
-pub fn request_timeout(query: &Query) -> Result<Option<Duration>, Status> {
+pub(crate) fn request_timeout(query: &Query) -> Result<Option<Duration>, Status> {
     let text = query.get("timeout");
     if text.is_empty() {
         return Ok(None);

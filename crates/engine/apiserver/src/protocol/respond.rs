@@ -11,10 +11,10 @@ use crate::protocol::negotiate::{Media, Output};
 use crate::protocol::status::Status;
 
 /// Maximum total size of a response's warnings (upstream's limit).
-pub const WARNING_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const WARNING_BYTES_MAX: usize = 4 * 1024;
 
 /// Builds a response from encoded bytes.
-pub fn bytes(code: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+pub(crate) fn bytes(code: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(full(body));
     *response.status_mut() = code;
     let headers = response.headers_mut();
@@ -42,7 +42,7 @@ fn encode(value: &Value, output: &Output) -> Bytes {
 }
 
 /// Builds a response from a value, in the negotiated media type.
-pub fn value(code: StatusCode, value: &Value, output: &Output, codec: Codec) -> Response<Body> {
+pub(crate) fn value(code: StatusCode, value: &Value, output: &Output, codec: Codec) -> Response<Body> {
     let mut media = output.media;
     if media == Media::Protobuf {
         match codec.encode(value) {
@@ -58,7 +58,7 @@ pub fn value(code: StatusCode, value: &Value, output: &Output, codec: Codec) -> 
 }
 
 /// Appends `Warning` headers, in upstream's form `299 - "text"`.
-pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
+pub(crate) fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
     let mut bytes = 0;
     let mut seen: Vec<&str> = Vec::new();
     for warning in warnings {
@@ -75,7 +75,7 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
 }
 
 /// Appends one `Warning` header from `agent`.
-pub fn add_warning(headers: &mut HeaderMap, agent: &str, text: &str) {
+pub(crate) fn add_warning(headers: &mut HeaderMap, agent: &str, text: &str) {
     let mut quoted = String::with_capacity(text.len() + 8);
     for c in text.chars() {
         match c {

@@ -27,7 +27,7 @@ pub(crate) struct Segments {
 
 impl Segments {
     /// Appends a copy of `bytes`.
-    pub fn write(&mut self, bytes: impl AsRef<[u8]>) {
+    pub(crate) fn write(&mut self, bytes: impl AsRef<[u8]>) {
         let bytes = bytes.as_ref();
         if self.pending.capacity() - self.pending.len() < bytes.len() {
             self.end_part();
@@ -38,14 +38,14 @@ impl Segments {
     }
 
     /// Appends `bytes` without copying them.
-    pub fn share(&mut self, bytes: Bytes) {
+    pub(crate) fn share(&mut self, bytes: Bytes) {
         self.end_part();
         self.length += bytes.len();
         self.parts.push_back(bytes);
     }
 
     /// Appends another body without copying it.
-    pub fn append(&mut self, mut other: Self) {
+    pub(crate) fn append(&mut self, mut other: Self) {
         self.end_part();
         self.length += other.length;
         self.parts.append(&mut other.parts);
@@ -59,7 +59,7 @@ impl Segments {
     }
 
     /// Returns a 200 response with this body.
-    pub fn into_response(mut self, content_type: &'static str) -> Response<Body> {
+    pub(crate) fn into_response(mut self, content_type: &'static str) -> Response<Body> {
         self.end_part();
         respond::bytes(StatusCode::OK, content_type, Bytes::new()).map(|_| body::boxed(self))
     }

@@ -38,7 +38,7 @@ pub(crate) enum Deleted {
 }
 
 impl Deleted {
-    pub fn into_object(self) -> Value {
+    pub(crate) fn into_object(self) -> Value {
         let (Self::Gone(object) | Self::Marked(object)) = self;
         object
     }

@@ -41,7 +41,7 @@ pub(crate) struct DeleteOptions {
 
 impl DeleteOptions {
     /// Reads the options from the body of a DELETE, or from the query if it has no body.
-    pub async fn read(context: &Context) -> Result<Self, Status> {
+    pub(crate) async fn read(context: &Context) -> Result<Self, Status> {
         let bytes = context.read_body().await?;
         let query = &context.info.query;
         let mut body = json!({});
@@ -86,7 +86,7 @@ impl DeleteOptions {
     }
 
     /// Parses the `deleteOptions` of an Eviction. `dry_run` comes from the Eviction request itself.
-    pub fn of_eviction(value: &Value, dry_run: bool) -> Result<Self, Status> {
+    pub(crate) fn of_eviction(value: &Value, dry_run: bool) -> Result<Self, Status> {
         let mut options = Self::decode(value, &Query::default())?;
         options.dry_run |= dry_run;
         Ok(options)
@@ -133,7 +133,7 @@ impl DeleteOptions {
     }
 
     /// Returns the options as JSON, for admission policies and webhooks.
-    pub fn to_value(&self) -> Value {
+    pub(crate) fn to_value(&self) -> Value {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1"});
         if let Some(seconds) = self.grace_s {
             options["gracePeriodSeconds"] = seconds.into();
@@ -153,7 +153,7 @@ impl DeleteOptions {
     }
 
     /// Checks the uid and resourceVersion preconditions.
-    pub fn check(&self, context: &Context, old: &Value) -> Result<(), Status> {
+    pub(crate) fn check(&self, context: &Context, old: &Value) -> Result<(), Status> {
         let gk = GroupResource {
             group: &context.resource.group,
             resource: &context.resource.kind,

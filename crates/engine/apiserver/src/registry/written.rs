@@ -24,7 +24,7 @@ impl Written {
         Self::Decoded(object, ownership.json().clone())
     }
 
-    pub fn into_value(self) -> Result<Value, Status> {
+    pub(crate) fn into_value(self) -> Result<Value, Status> {
         match self {
             Self::Stored(json) => parse_stored(&json),
             Self::Decoded(mut object, managed) => attach(&mut object, &managed).map(|()| object),
@@ -41,7 +41,7 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    pub async fn new(context: &Context, object: Value, ownership: Ownership) -> Result<Self, Status> {
+    pub(crate) async fn new(context: &Context, object: Value, ownership: Ownership) -> Result<Self, Status> {
         let stored = custom::stored(context, object).await?;
         let encoded = custom::encode(context, &stored, ownership.json());
         // The storage version may lack fields or add defaults. Converting back now means that no error follows the commit.
@@ -54,12 +54,12 @@ impl Pending {
     }
 
     /// Returns whether the store already has exactly this object.
-    pub fn is_stored(&self, current: &Stored) -> bool {
+    pub(crate) fn is_stored(&self, current: &Stored) -> bool {
         self.encoded.at(current.revision) == current.bytes
     }
 
     /// Returns the object as it is served at `revision`.
-    pub fn at(self, revision: u64) -> Written {
+    pub(crate) fn at(self, revision: u64) -> Written {
         let Some((mut object, managed)) = self.converted else {
             return Written::Stored(self.encoded.at(revision));
         };

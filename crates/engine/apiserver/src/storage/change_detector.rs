@@ -11,7 +11,7 @@ pub(crate) struct ChangeDetector(Option<Watcher>);
 impl ChangeDetector {
     /// Returns whether the range is unchanged up to the local replica's latest revision. Initially and after a change,
     /// it returns false until [`ChangeDetector::follow`] is called.
-    pub fn is_unchanged(&mut self) -> bool {
+    pub(crate) fn is_unchanged(&mut self) -> bool {
         let unchanged = self.0.as_mut().is_some_and(Watcher::is_unchanged);
         if !unchanged {
             self.0 = None;
@@ -20,7 +20,7 @@ impl ChangeDetector {
     }
 
     /// Starts to detect changes of `prefix` after `revision`, at which the caller has read it.
-    pub fn follow(&mut self, store: &Arc<Store>, prefix: &str, revision: u64) {
+    pub(crate) fn follow(&mut self, store: &Arc<Store>, prefix: &str, revision: u64) {
         self.0 = store.watch(KeyRange::prefix(prefix.to_owned()), revision).ok();
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct DecodedCache(Mutex<Vec<(Box<[u8]>, Arc<Value>)>>);
 
 impl DecodedCache {
     /// Decodes an object without its managedFields.
-    pub fn get(&self, stored: &Stored) -> Result<Arc<Value>, Status> {
+    pub(crate) fn get(&self, stored: &Stored) -> Result<Arc<Value>, Status> {
         let json = &*stored.bytes;
         if let Some((_, object)) = self.0.lock().iter().find(|(known, _)| **known == *json) {
             return Ok(Arc::clone(object));

@@ -43,7 +43,7 @@ pub(super) struct GroupCommit {
 }
 
 impl GroupCommit {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             entries: Arc::new(Semaphore::new(ENTRIES_MAX)),
             newest: Default::default(),
@@ -51,7 +51,12 @@ impl GroupCommit {
     }
 
     /// Commits a transaction; with `fence`, only in that Raft term. It gets its own revision and result.
-    pub async fn commit(&self, client: &StoreClient, txn: Txn, fence: Option<u64>) -> Result<TxnResponse, WriteError> {
+    pub(crate) async fn commit(
+        &self,
+        client: &StoreClient,
+        txn: Txn,
+        fence: Option<u64>,
+    ) -> Result<TxnResponse, WriteError> {
         let permit = self.entries.try_acquire();
         if permit.is_ok() || value_bytes(&txn) > TXN_BYTES_MAX {
             return client.txn(txn, fence, WRITE_TIMEOUT).await;

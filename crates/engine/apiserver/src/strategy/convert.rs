@@ -6,18 +6,18 @@ use engenho_strategy::hpa;
 use serde_json::{Map, Value, json};
 
 /// Returns whether the resource's version differs from its storage version.
-pub fn is_converted(resource: &Resource) -> bool {
+pub(crate) fn is_converted(resource: &Resource) -> bool {
     resource.storage_version.is_some()
 }
 
 /// Returns the kind and apiVersion under which a resource's objects are stored.
-pub fn stored_as(resource: &Resource) -> (&str, String) {
+pub(crate) fn stored_as(resource: &Resource) -> (&str, String) {
     let (group, version) = resource.storage_group_version();
     (&resource.kind, api_version(group, version))
 }
 
 /// Converts an object from the served version to the storage version.
-pub fn to_storage(resource: &Resource, mut object: Value) -> Value {
+pub(crate) fn to_storage(resource: &Resource, mut object: Value) -> Value {
     if !is_converted(resource) {
         return object;
     }
@@ -31,7 +31,7 @@ pub fn to_storage(resource: &Resource, mut object: Value) -> Value {
 }
 
 /// Converts an object from the storage version to the served version.
-pub fn from_storage(resource: &Resource, mut object: Value) -> Value {
+pub(crate) fn from_storage(resource: &Resource, mut object: Value) -> Value {
     if !is_converted(resource) {
         return object;
     }

@@ -34,17 +34,17 @@ pub(crate) struct WebhookConversions {
 
 impl WebhookConversions {
     /// Returns whether the last run of the field manager has to be repeated after [`Self::fetch`].
-    pub fn is_lacking(&self) -> bool {
+    pub(crate) fn is_lacking(&self) -> bool {
         self.lacking.lock().is_some()
     }
 
     /// Returns the error of a failed call. Later runs match fields by name, which must not decide on removing one.
-    pub fn failure(&self) -> Option<&str> {
+    pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
     /// Fails unless the last run had all its conversions.
-    pub fn check(&self) -> Result<(), Status> {
+    pub(crate) fn check(&self) -> Result<(), Status> {
         match self.failure() {
             Some(failure) => Err(Status::untyped(failure)),
             None if self.is_lacking() => Err(Status::internal("the conversion webhook has not been called")),
@@ -53,7 +53,7 @@ impl WebhookConversions {
     }
 
     /// Calls the webhook for the conversion that is lacking.
-    pub async fn fetch(&mut self, context: &Context) {
+    pub(crate) async fn fetch(&mut self, context: &Context) {
         let Some((key, object, to)) = self.lacking.get_mut().take() else {
             return;
         };

@@ -34,7 +34,7 @@ pub(crate) struct Ownership {
 
 impl Ownership {
     /// Returns the ownership of an object that is being created.
-    pub fn of_new(is_detached: bool) -> Self {
+    pub(crate) fn of_new(is_detached: bool) -> Self {
         Self {
             managers: is_detached.then(Managers::default),
             ..Self::default()
@@ -43,7 +43,7 @@ impl Ownership {
 
     /// Decodes a stored object with detached managedFields; `None` if it has none or unusual ones. If `is_kept`, the write
     /// will not run the field manager, and they are not decoded at all.
-    pub fn detach(stored: &Bytes, is_kept: bool) -> Option<(Value, Self)> {
+    pub(crate) fn detach(stored: &Bytes, is_kept: bool) -> Option<(Value, Self)> {
         let at = locate(stored, &["metadata", "managedFields"])?;
         let head = stored[..at.start].strip_suffix(br#","managedFields":"#)?;
         let (tail, old) = (&stored[at.end..], stored.slice(at));
@@ -65,12 +65,12 @@ impl Ownership {
     }
 
     /// Returns the JSON of the new object's managedFields; empty unless they are detached.
-    pub fn json(&self) -> &Bytes {
+    pub(crate) fn json(&self) -> &Bytes {
         &self.new
     }
 
     /// Puts the managedFields back into both objects. Returns false if they were there already.
-    pub fn attach(&mut self, new: &mut Value, old: &mut Value) -> Result<bool, Status> {
+    pub(crate) fn attach(&mut self, new: &mut Value, old: &mut Value) -> Result<bool, Status> {
         let detached = take(self);
         attach(new, &detached.new)?;
         attach(old, &detached.old)?;
@@ -78,12 +78,18 @@ impl Ownership {
     }
 
     /// Returns whether the managedFields are detached and the write leaves them as they are.
-    pub fn is_unchanged(&self) -> bool {
+    pub(crate) fn is_unchanged(&self) -> bool {
         !self.old.is_empty() && self.new == self.old
     }
 
     /// Records the request's manager as the owner of the fields that a create, update or patch changes.
-    pub fn update(&mut self, context: &Context, live: Option<&Value>, mut new: Value, options: &WriteOptions) -> Value {
+    pub(crate) fn update(
+        &mut self,
+        context: &Context,
+        live: Option<&Value>,
+        mut new: Value,
+        options: &WriteOptions,
+    ) -> Value {
         let (subresource, manager, now) = (&context.info.subresource, &options.manager, context.now());
         // The write goes on, so that a finalizer can be removed after the webhook has been uninstalled.
         if let Some(failure) = self.conversions.failure() {
@@ -106,7 +112,7 @@ impl Ownership {
     }
 
     /// Runs a server-side apply.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         context: &Context,
         live: Option<&Value>,

@@ -9,18 +9,18 @@ use serde_json::Value;
 use crate::base::object;
 
 /// The label of a Namespace that lifts all limits with the value `privileged`.
-pub const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+pub(crate) const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 /// The annotation of a Namespace that lists the privileged ServiceAccounts that its tenants may use.
-pub const ACCOUNTS: &str = "engenho.io/tenant-service-accounts";
+pub(crate) const ACCOUNTS: &str = "engenho.io/tenant-service-accounts";
 /// The annotation of a Namespace that had tenants. They may still hold tokens of its ServiceAccounts.
-pub const HAD_TENANTS: &str = "engenho.io/had-tenants";
+pub(crate) const HAD_TENANTS: &str = "engenho.io/had-tenants";
 /// The labels and annotations of a Namespace that its tenants must not change, by a part of their keys.
 const GRANTS: [&str; 3] = [ENFORCE, "engenho.io/", "resource.kubernetes.io/admin-access"];
 /// The annotation of a pod template that `kubectl rollout restart` sets.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 /// The built-in kinds that are or become pods: the group, the plural, and the JSON pointer of the pod or its template.
-pub const POD_KINDS: [(&str, &str, &str); 10] = [
+pub(crate) const POD_KINDS: [(&str, &str, &str); 10] = [
     ("", "pods", ""),
     ("", "podtemplates", "/template"),
     ("", "replicationcontrollers", "/spec/template"),
@@ -35,7 +35,7 @@ pub const POD_KINDS: [(&str, &str, &str); 10] = [
 
 /// A way out of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reach {
+pub(crate) enum Reach {
     /// A pod that exceeds this level, with its violations.
     Host(LevelVersion, String),
     /// A ServiceAccount, with a binding that gives it more than the user has outside the namespace.
@@ -43,7 +43,7 @@ pub enum Reach {
 }
 
 /// The limits on one user in one namespace.
-pub struct Limits<'a> {
+pub(crate) struct Limits<'a> {
     pub version: KubernetesVersion,
     pub config: &'a Config,
     pub rbac: &'a Policy,
@@ -53,7 +53,7 @@ pub struct Limits<'a> {
 
 impl Limits<'_> {
     /// Returns whether an administrator has lifted the limits.
-    pub fn are_lifted(&self) -> bool {
+    pub(crate) fn are_lifted(&self) -> bool {
         let exemptions = &self.config.exemptions;
         object::label(self.namespace, ENFORCE) == Some("privileged")
             || exemptions
@@ -64,18 +64,18 @@ impl Limits<'_> {
     }
 
     /// Returns the level that Pod Security enforces on all users.
-    pub fn enforced(&self) -> LevelVersion {
+    pub(crate) fn enforced(&self) -> LevelVersion {
         let labels = &self.namespace["metadata"]["labels"];
         let (policy, _) = engenho_podsecurity::Policy::from_labels_over(labels, &self.config.defaults);
         policy.enforce
     }
 
     /// Returns the way out through a pod or pod template.
-    pub fn of_pod(&self, pod: &Value) -> Option<Reach> {
+    pub(crate) fn of_pod(&self, pod: &Value) -> Option<Reach> {
         self.of_host(pod).or_else(|| self.of_account(account_of(pod)))
     }
 
-    pub fn of_host(&self, pod: &Value) -> Option<Reach> {
+    pub(crate) fn of_host(&self, pod: &Value) -> Option<Reach> {
         let class = text(&pod["spec"]["runtimeClassName"]);
         if self.config.exemptions.runtime_classes.iter().any(|it| it == class) {
             return None;
@@ -88,7 +88,7 @@ impl Limits<'_> {
         (!violations.is_empty()).then(|| Reach::Host(baseline, violations.details()))
     }
 
-    pub fn of_account(&self, account: &str) -> Option<Reach> {
+    pub(crate) fn of_account(&self, account: &str) -> Option<Reach> {
         if granted_accounts(self.namespace).any(|granted| granted == account) {
             return None;
         }
@@ -99,7 +99,7 @@ impl Limits<'_> {
     }
 
     /// Returns the text that follows `is forbidden: `.
-    pub fn refusal(&self, reach: &Reach) -> String {
+    pub(crate) fn refusal(&self, reach: &Reach) -> String {
         let namespace = object::name(self.namespace);
         let limit = format!("the rights of {} end at the namespace {namespace}", self.user.user);
         let label = format!("`kubectl label --overwrite namespace {namespace} {ENFORCE}=privileged`");
@@ -119,33 +119,33 @@ impl Limits<'_> {
     }
 }
 
-pub fn granted_accounts(namespace: &Value) -> impl Iterator<Item = &str> {
+pub(crate) fn granted_accounts(namespace: &Value) -> impl Iterator<Item = &str> {
     let list = object::annotation(namespace, ACCOUNTS).unwrap_or_default();
     list.split(',').map(str::trim).filter(|name| !name.is_empty())
 }
 
 /// Returns the kinds that run pods, or that a tenant can make run them. That includes an old ReplicaSet, which she can
 /// scale up, but not a ControllerRevision, which returns only through a write of its workload's template.
-pub fn runnable_kinds() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+pub(crate) fn runnable_kinds() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     POD_KINDS
         .into_iter()
         .filter(|(_, plural, _)| *plural != "controllerrevisions")
 }
 
 /// Returns the ServiceAccount of a pod or pod template.
-pub fn account_of(pod: &Value) -> &str {
+pub(crate) fn account_of(pod: &Value) -> &str {
     let names = ["serviceAccountName", "serviceAccount"].map(|field| text(&pod["spec"][field]));
     names.into_iter().find(|name| !name.is_empty()).unwrap_or("default")
 }
 
 /// Returns the ServiceAccount whose token the token controller puts into this Secret.
-pub fn token_account(secret: &Value) -> Option<&str> {
+pub(crate) fn token_account(secret: &Value) -> Option<&str> {
     object::annotation(secret, "kubernetes.io/service-account.name")
         .filter(|_| secret["type"] == "kubernetes.io/service-account-token")
 }
 
 /// Returns whether two pods or pod templates run the same. Annotations count, because a backup hook is one.
-pub fn runs_the_same(new: &Value, old: &Value) -> bool {
+pub(crate) fn runs_the_same(new: &Value, old: &Value) -> bool {
     let is_in = |one: &Value, other: &Value| {
         fields(&one["metadata"]["annotations"])
             .all(|(key, value)| key == RESTARTED_AT || other["metadata"]["annotations"][key] == *value)
@@ -154,7 +154,7 @@ pub fn runs_the_same(new: &Value, old: &Value) -> bool {
 }
 
 /// Returns whether a pod's spec, or a part of it, mounts this ConfigMap or Secret or has it in an environment.
-pub fn reads(part: &Value, plural: &str, name: &str) -> bool {
+pub(crate) fn reads(part: &Value, plural: &str, name: &str) -> bool {
     let references: [&str; 3] = match plural {
         "secrets" => ["secret", "secretRef", "secretKeyRef"],
         _ => ["configMap", "configMapRef", "configMapKeyRef"],
@@ -167,7 +167,7 @@ pub fn reads(part: &Value, plural: &str, name: &str) -> bool {
 }
 
 /// Returns a label or annotation of a Namespace that is a grant, and differs.
-pub fn changed_grant<'a>(new: &'a Value, old: &'a Value) -> Option<&'a str> {
+pub(crate) fn changed_grant<'a>(new: &'a Value, old: &'a Value) -> Option<&'a str> {
     ["labels", "annotations"].into_iter().find_map(|field| {
         let new = &new["metadata"][field];
         let old = &old["metadata"][field];
@@ -177,7 +177,7 @@ pub fn changed_grant<'a>(new: &'a Value, old: &'a Value) -> Option<&'a str> {
 }
 
 /// Returns whether a RoleBinding may name a ServiceAccount of another namespace.
-pub fn names_other_accounts(binding: &Value, namespace: &str) -> bool {
+pub(crate) fn names_other_accounts(binding: &Value, namespace: &str) -> bool {
     items(&binding["subjects"])
         .iter()
         .any(|subject| match text(&subject["kind"]) {

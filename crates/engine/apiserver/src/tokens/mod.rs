@@ -101,7 +101,7 @@ pub(crate) enum Header<'a> {
 
 impl<'a> Header<'a> {
     /// Parses the header as upstream does.
-    pub fn read(value: &'a str) -> Self {
+    pub(crate) fn read(value: &'a str) -> Self {
         let mut parts = value.trim().splitn(3, ' ');
         let bearer = parts.next().is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer"));
         match (parts.next().filter(|_| bearer), parts.next()) {

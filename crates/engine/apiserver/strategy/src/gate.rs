@@ -13,7 +13,7 @@ pub(crate) struct Gate {
 
 impl Gate {
     /// Declares fields that are dropped while `feature` is off.
-    pub const fn new(feature: Feature, fields: &'static [&'static str]) -> Self {
+    pub(crate) const fn new(feature: Feature, fields: &'static [&'static str]) -> Self {
         Self {
             feature: Some(feature),
             fields,
@@ -21,18 +21,18 @@ impl Gate {
     }
 
     /// Declares the fields of a feature that upstream withdrew before the oldest known version.
-    pub const fn withdrawn(fields: &'static [&'static str]) -> Self {
+    pub(crate) const fn withdrawn(fields: &'static [&'static str]) -> Self {
         Self { feature: None, fields }
     }
 
     /// Returns whether a write may set the fields: the feature is on, or the stored object already uses it.
-    pub fn allows(&self, old: &Value, features: Features) -> bool {
+    pub(crate) fn allows(&self, old: &Value, features: Features) -> bool {
         self.feature.is_some_and(|feature| features.enabled(feature))
             || self.fields.iter().any(|pattern| json::any(old, pattern, &json::is_set))
     }
 
     /// Drops the fields unless they are allowed. `old` is null on create.
-    pub fn apply(&self, new: &mut Value, old: &Value, features: Features) {
+    pub(crate) fn apply(&self, new: &mut Value, old: &Value, features: Features) {
         let is_on = self.feature.is_some_and(|feature| features.enabled(feature));
         let is_sent = |pattern: &&str| json::any(new, pattern, &|_| true);
         if !is_on && self.fields.iter().any(is_sent) && !self.allows(old, features) {

@@ -24,17 +24,17 @@ pub(crate) enum Generation {
 
 impl Generation {
     /// The common case: a change to `spec` increments the generation.
-    pub const SPEC: Self = Self::Tracks(&["spec"]);
+    pub(crate) const SPEC: Self = Self::Tracks(&["spec"]);
 
     /// Sets the generation of a new object.
-    pub fn start(self, object: &mut Value) {
+    pub(crate) fn start(self, object: &mut Value) {
         if matches!(self, Self::Tracks(_) | Self::AllButMetadata) {
             meta::set_generation(object, 1);
         }
     }
 
     /// Sets the generation of `new`, which replaces `old`.
-    pub fn advance(self, new: &mut Value, old: &Value) {
+    pub(crate) fn advance(self, new: &mut Value, old: &Value) {
         let changed = match self {
             Self::Untracked => false,
             Self::Tracks(paths) | Self::TracksUpdates(paths) => paths

@@ -38,7 +38,7 @@ pub(crate) enum Status {
 
 impl Status {
     /// A status that starts empty.
-    pub const EMPTY: Self = Self::Reset(|| json!({}));
+    pub(crate) const EMPTY: Self = Self::Reset(|| json!({}));
 }
 
 /// The strategy of a kind's main resource.
@@ -77,7 +77,7 @@ pub(crate) struct Kind {
 
 impl Kind {
     /// A kind without status or generation.
-    pub const DEFAULT: Self = Self {
+    pub(crate) const DEFAULT: Self = Self {
         status: Status::Writable,
         generation: Generation::Untracked,
         pod_spec: None,
@@ -99,7 +99,7 @@ impl Kind {
     };
 
     /// A kind with a status subresource and no generation.
-    pub const WITH_STATUS: Self = Self {
+    pub(crate) const WITH_STATUS: Self = Self {
         status: Status::EMPTY,
         subresources: &[Subresource::STATUS],
         ..Self::DEFAULT
@@ -120,7 +120,7 @@ pub(crate) struct Deletion {
 }
 
 impl Deletion {
-    pub const DEFAULT: Self = Self {
+    pub(crate) const DEFAULT: Self = Self {
         gc_policy: GcPolicy::DeleteDependents,
         warning: None,
         grace_period: None,
@@ -146,7 +146,7 @@ pub(crate) struct Subresource {
 
 impl Subresource {
     /// The usual `/status`: `spec` is ignored, metadata can change.
-    pub const STATUS: Self = Self {
+    pub(crate) const STATUS: Self = Self {
         name: "status",
         keeps: &["spec"],
         keeps_metadata: false,
@@ -156,7 +156,7 @@ impl Subresource {
     };
 
     /// A `/status` that ignores metadata too.
-    pub const STATUS_ONLY: Self = Self {
+    pub(crate) const STATUS_ONLY: Self = Self {
         keeps_metadata: true,
         reset_fields: &["spec", "metadata"],
         ..Self::STATUS

@@ -20,7 +20,7 @@ pub(crate) struct Selectable {
 
 impl Selectable {
     /// Supports only `metadata.name` and `metadata.namespace`.
-    pub const METADATA: Self = Self {
+    pub(crate) const METADATA: Self = Self {
         labels: &["metadata.namespace"],
         aliases: &[],
         unsupported: |_, label| {
@@ -29,7 +29,7 @@ impl Selectable {
     };
 
     /// Supports `metadata.name` and these labels.
-    pub const fn of(labels: &'static [&'static str]) -> Self {
+    pub(crate) const fn of(labels: &'static [&'static str]) -> Self {
         Self {
             labels,
             aliases: &[],
@@ -38,7 +38,7 @@ impl Selectable {
     }
 
     /// Returns the current name of a label, or the error message if it is unsupported.
-    pub fn convert(&self, resource: &Resource, label: &str) -> Result<&'static str, String> {
+    pub(crate) fn convert(&self, resource: &Resource, label: &str) -> Result<&'static str, String> {
         let known = ["metadata.name"].iter().chain(self.labels).map(|name| (*name, *name));
         let found = known
             .chain(self.aliases.iter().copied())

@@ -84,7 +84,7 @@ async fn pets() -> TlsServer {
 
 /// Serves every request as an administrator.
 #[derive(Clone)]
-pub struct AsAdmin(pub ApiServer);
+pub(crate) struct AsAdmin(pub ApiServer);
 
 impl tower::Service<Request<Body>> for AsAdmin {
     type Response = Response<Body>;

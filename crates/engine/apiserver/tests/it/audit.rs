@@ -25,7 +25,7 @@ rules:
 - {level: Request, verbs: [create], omitStages: []}
 ";
 
-pub async fn audited(dir: &Path) -> (World, Arc<AuditLog>) {
+pub(crate) async fn audited(dir: &Path) -> (World, Arc<AuditLog>) {
     let policy = AuditPolicy::parse(POLICY).expect("a policy");
     let log = AuditLog::open(policy, dir, Rotation::default()).expect("open succeeds");
     let observers = Observers {
@@ -39,7 +39,7 @@ pub async fn audited(dir: &Path) -> (World, Arc<AuditLog>) {
 }
 
 /// Closes the log, verifies its hash chain and returns its events.
-pub fn events(dir: &Path, log: &AuditLog) -> Vec<Value> {
+pub(crate) fn events(dir: &Path, log: &AuditLog) -> Vec<Value> {
     log.close();
     let mut verifier = audit_chain::Verifier::default();
     let mut found = Vec::new();

@@ -9,7 +9,7 @@ use crate::it::harness::{World, request};
 use crate::it::tls_server::TlsServer;
 use crate::it::webhooks::base64;
 
-pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(crate) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const LAMPS: &str = "/apis/light.example.org/v1/namespaces/default/lamps";
 
 fn definition() -> Value {
@@ -44,7 +44,7 @@ async fn settle(world: &World) {
 }
 
 /// Accepts the names of any CRD and marks it Established.
-pub async fn settle_definition(world: &World, group: &str, plural: &str) {
+pub(crate) async fn settle_definition(world: &World, group: &str, plural: &str) {
     let path = format!("{DEFINITIONS}/{plural}.{group}");
     let (_, crd) = world.call("GET", &path, None).await;
     let claimed = engenho_crd::conditions::UsedNames::of(group, [&crd]);

@@ -16,7 +16,7 @@ const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const FLOW: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
 
 /// Returns a body that never yields a frame.
-pub fn endless() -> Body {
+pub(crate) fn endless() -> Body {
     body::boxed(StreamBody::new(futures_util::stream::pending::<
         Result<http_body::Frame<Bytes>, std::io::Error>,
     >()))

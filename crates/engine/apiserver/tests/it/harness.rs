@@ -20,9 +20,9 @@ use revoada_core::env::{Clock, Entropy};
 use serde_json::Value;
 
 /// Issuer of service account tokens.
-pub const ISSUER: &str = "https://issuer.test";
+pub(crate) const ISSUER: &str = "https://issuer.test";
 
-pub struct Fixed;
+pub(crate) struct Fixed;
 
 impl Clock for Fixed {
     fn unix_ms(&self) -> u64 {
@@ -31,7 +31,7 @@ impl Clock for Fixed {
 }
 
 #[derive(Default)]
-pub struct Counting(AtomicU64);
+pub(crate) struct Counting(AtomicU64);
 
 impl Entropy for Counting {
     fn fill(&self, out: &mut [u8]) {
@@ -43,7 +43,7 @@ impl Entropy for Counting {
 }
 
 /// Fake encryption that inverts the bytes and records the key's length.
-pub struct Flip;
+pub(crate) struct Flip;
 
 impl Encryptor for Flip {
     fn seal(&self, key: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, EncryptionError> {
@@ -65,7 +65,7 @@ impl Encryptor for Flip {
     }
 }
 
-pub struct OneNode;
+pub(crate) struct OneNode;
 
 impl Heartbeats for OneNode {
     fn heartbeats(&self) -> Vec<Heartbeat> {
@@ -84,7 +84,7 @@ impl Heartbeats for OneNode {
     }
 }
 
-pub struct World {
+pub(crate) struct World {
     pub api: ApiServer,
     pub store: Arc<Store>,
     pub consensus: Arc<SingleNode>,
@@ -92,24 +92,24 @@ pub struct World {
 }
 
 impl World {
-    pub async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         Self::with(Options::new(Features::V1_34)).await
     }
 
     /// Starts a server of a Kubernetes version, with its default feature gates.
-    pub async fn at(version: KubernetesVersion) -> Self {
+    pub(crate) async fn at(version: KubernetesVersion) -> Self {
         Self::with_features(Features::for_version(version)).await
     }
 
-    pub async fn with_features(features: Features) -> Self {
+    pub(crate) async fn with_features(features: Features) -> Self {
         Self::with(options_with(features)).await
     }
 
-    pub async fn with(options: Options) -> Self {
+    pub(crate) async fn with(options: Options) -> Self {
         Self::observed(options, Observers::default()).await
     }
 
-    pub async fn observed(options: Options, observers: Observers) -> Self {
+    pub(crate) async fn observed(options: Options, observers: Observers) -> Self {
         let history = tempfile::tempdir().expect("a directory");
         let store = Store::open(StoreOptions::with_history(history.path()));
         let consensus = SingleNode::new(store.clone());
@@ -136,23 +136,23 @@ impl World {
     }
 
     /// Returns another server over the same store, which proposes through `consensus`.
-    pub fn server(&self, consensus: Arc<dyn Consensus>) -> ApiServer {
+    pub(crate) fn server(&self, consensus: Arc<dyn Consensus>) -> ApiServer {
         ApiServer::new(deps(
             StoreClient::new(self.store.clone(), consensus),
             options_with(self.api.options().features),
         ))
     }
 
-    pub async fn send(&self, request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn send(&self, request: Request<Body>) -> Response<Body> {
         self.api.handle(request).await
     }
 
     /// Sends a JSON request as a user in `system:masters`.
-    pub async fn call(&self, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
+    pub(crate) async fn call(&self, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
         self.call_typed(method, path, "application/json", body).await
     }
 
-    pub async fn call_typed(&self, method: &str, path: &str, kind: &str, body: Option<Value>) -> (u16, Value) {
+    pub(crate) async fn call_typed(&self, method: &str, path: &str, kind: &str, body: Option<Value>) -> (u16, Value) {
         let response = self.send(request(method, path, kind, body)).await;
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a body").to_bytes();
@@ -162,17 +162,17 @@ impl World {
 }
 
 /// Returns the service account token issuer, which has the same keys for all servers.
-pub fn issuer() -> Issuer {
+pub(crate) fn issuer() -> Issuer {
     static KEYS: OnceLock<TokenKeys> = OnceLock::new();
     let keys = KEYS.get_or_init(|| TokenKeys::generate().expect("keys"));
     Issuer::new(keys.clone(), ISSUER)
 }
 
-pub fn options_with(features: Features) -> Options {
+pub(crate) fn options_with(features: Features) -> Options {
     Options::new(features)
 }
 
-pub fn deps(store: StoreClient, options: Options) -> Deps {
+pub(crate) fn deps(store: StoreClient, options: Options) -> Deps {
     Deps {
         clock: Arc::new(Fixed),
         entropy: Arc::new(Counting::default()),
@@ -196,7 +196,7 @@ pub fn deps(store: StoreClient, options: Options) -> Deps {
     }
 }
 
-pub fn admin() -> Identity {
+pub(crate) fn admin() -> Identity {
     Identity {
         user: "admin".into(),
         groups: vec!["system:masters".into()],
@@ -204,7 +204,7 @@ pub fn admin() -> Identity {
     }
 }
 
-pub fn request(method: &str, path: &str, kind: &str, body: Option<Value>) -> Request<Body> {
+pub(crate) fn request(method: &str, path: &str, kind: &str, body: Option<Value>) -> Request<Body> {
     let bytes = body.map(|b| Bytes::from(b.to_string())).unwrap_or_default();
     let mut request = Request::builder()
         .method(method)
@@ -217,11 +217,11 @@ pub fn request(method: &str, path: &str, kind: &str, body: Option<Value>) -> Req
     request
 }
 
-pub fn config_map(name: &str) -> Value {
+pub(crate) fn config_map(name: &str) -> Value {
     serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "v"}})
 }
 
 /// Returns the protobuf codec of the tests' default version.
-pub fn codec() -> engenho_protobuf::Codec {
+pub(crate) fn codec() -> engenho_protobuf::Codec {
     engenho_protobuf::Codec::for_version(engenho_features::KubernetesVersion::V1_34)
 }

@@ -55,7 +55,7 @@ impl RemoteApi for OtherReplica {
     }
 }
 
-pub struct NoReplica;
+pub(crate) struct NoReplica;
 
 impl Router for NoReplica {
     fn target(&self) -> Target {
@@ -98,7 +98,7 @@ impl ResolvesServerCert for OneCertificate {
     }
 }
 
-pub struct Ca {
+pub(crate) struct Ca {
     der: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -148,7 +148,7 @@ fn listener(router: Arc<dyn Router>) -> (Listener, Ca) {
 }
 
 /// Returns a listener that rejects anonymous requests.
-pub fn observed_listener(router: Arc<dyn Router>, observers: Observers) -> (Listener, Ca) {
+pub(crate) fn observed_listener(router: Arc<dyn Router>, observers: Observers) -> (Listener, Ca) {
     listener_with(router, None, Anonymous::Nowhere, observers)
 }
 

@@ -13,7 +13,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TEMPLATES: &str = "/api/v1/namespaces/default/podtemplates";
 
 /// Returns the policy `p`, which matches every request. An expression that starts with `[` is a JSON patch.
-pub fn policy(expressions: &[&str]) -> Value {
+pub(crate) fn policy(expressions: &[&str]) -> Value {
     let mutation = |expression: &&str| match expression.starts_with('[') {
         true => json!({"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}),
         false => json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}),
@@ -30,13 +30,13 @@ fn binding() -> Value {
     json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "paramRef": reference}})
 }
 
-pub async fn create(world: &World, path: &str, object: Value) -> Value {
+pub(crate) async fn create(world: &World, path: &str, object: Value) -> Value {
     let (code, created) = world.call("POST", path, Some(object)).await;
     assert_eq!(code, 201, "{created}");
     created
 }
 
-pub async fn bind(world: &World, policy: Value) {
+pub(crate) async fn bind(world: &World, policy: Value) {
     create(world, POLICIES, policy).await;
     create(world, BINDINGS, binding()).await;
 }

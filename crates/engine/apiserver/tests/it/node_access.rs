@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::it::harness::{World, request};
 
 /// A replica that sees the `missed` writes only when it catches up.
-pub struct Lagging {
+pub(crate) struct Lagging {
     pub inner: Arc<dyn Consensus>,
     pub leader: ApiServer,
     pub missed: Mutex<Vec<http::Request<engenho_apiserver::Body>>>,

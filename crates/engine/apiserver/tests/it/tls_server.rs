@@ -24,7 +24,7 @@ impl ResolvesServerCert for OneCertificate {
     }
 }
 
-pub struct TlsServer {
+pub(crate) struct TlsServer {
     pub port: u16,
     pub ca_pem: String,
     task: tokio::task::JoinHandle<()>,
@@ -36,7 +36,7 @@ impl Drop for TlsServer {
     }
 }
 
-pub fn authority() -> (String, Issuer<'static, KeyPair>) {
+pub(crate) fn authority() -> (String, Issuer<'static, KeyPair>) {
     let key = KeyPair::generate().expect("a key");
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -48,11 +48,11 @@ pub fn authority() -> (String, Issuer<'static, KeyPair>) {
 
 /// Request extension with the client's certificate, in DER.
 #[derive(Clone)]
-pub struct PresentedCertificate(pub Option<Vec<u8>>);
+pub(crate) struct PresentedCertificate(pub Option<Vec<u8>>);
 
 impl TlsServer {
     /// Starts a server with this handler and a certificate for `names`.
-    pub async fn start<F, A>(names: &[&str], handler: F) -> Self
+    pub(crate) async fn start<F, A>(names: &[&str], handler: F) -> Self
     where
         F: Fn(Request<Body>) -> A + Clone + Send + Sync + 'static,
         A: Future<Output = Response<Body>> + Send + 'static,
@@ -67,7 +67,7 @@ impl TlsServer {
         Self::serve(ca_pem, vec![leaf], key, handler).await
     }
 
-    pub async fn serve<F, A>(
+    pub(crate) async fn serve<F, A>(
         ca_pem: String,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -111,7 +111,7 @@ impl TlsServer {
         Self { port, ca_pem, task }
     }
 
-    pub fn ca(&self) -> Bytes {
+    pub(crate) fn ca(&self) -> Bytes {
         Bytes::from(self.ca_pem.clone())
     }
 }

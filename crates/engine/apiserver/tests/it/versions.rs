@@ -11,7 +11,7 @@ use crate::it::custom::settle_definition;
 use crate::it::harness::{World, deps, options_with, request};
 
 /// The versions, and whether each has the behaviour of 1.36.
-pub const VERSIONS: [(KubernetesVersion, bool); 2] =
+pub(crate) const VERSIONS: [(KubernetesVersion, bool); 2] =
     [(KubernetesVersion::V1_34, false), (KubernetesVersion::V1_36, true)];
 
 #[tokio::test]

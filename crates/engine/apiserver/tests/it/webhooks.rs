@@ -16,7 +16,7 @@ use crate::it::harness::{World, request};
 use crate::it::mutating_policies::{bind, create, policy};
 use crate::it::tls_server::TlsServer;
 
-pub fn base64(bytes: &[u8]) -> String {
+pub(crate) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 

@@ -13,11 +13,11 @@ use crate::it::node_access::Lagging;
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const MAP: &str = "/api/v1/namespaces/default/configmaps/a";
 const JSON: &str = "application/json";
-pub const APPLY: &str = "application/apply-patch+yaml";
-pub const MERGE: &str = "application/merge-patch+json";
+pub(crate) const APPLY: &str = "application/apply-patch+yaml";
+pub(crate) const MERGE: &str = "application/merge-patch+json";
 
 /// Applies an object in a collection as `manager`.
-pub async fn apply(world: &World, collection: &str, manager: &str, object: Value) -> (u16, Value) {
+pub(crate) async fn apply(world: &World, collection: &str, manager: &str, object: Value) -> (u16, Value) {
     let path = format!(
         "{collection}/{}?fieldManager={manager}",
         object["metadata"]["name"].as_str().unwrap()

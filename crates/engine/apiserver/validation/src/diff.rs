@@ -165,7 +165,7 @@ fn range(start: usize, stop: usize) -> String {
 }
 
 /// Returns the unified diff of two texts, or an empty string if they are equal.
-pub fn unified(old: &str, new: &str) -> String {
+pub(crate) fn unified(old: &str, new: &str) -> String {
     if old == new {
         return String::new();
     }

@@ -12,15 +12,15 @@ use crate::plan::OwnedKind;
 
 /// The storage keys of the caixa objects in each namespace that has some.
 #[derive(Default)]
-pub struct UsedNamespaces(Mutex<BTreeMap<String, BTreeSet<String>>>);
+pub(crate) struct UsedNamespaces(Mutex<BTreeMap<String, BTreeSet<String>>>);
 
 impl UsedNamespaces {
-    pub fn all(&self) -> Vec<String> {
+    pub(crate) fn all(&self) -> Vec<String> {
         self.0.lock().keys().cloned().collect()
     }
 
     /// Records a change, and returns the namespace to plan again.
-    pub fn note<'a>(&self, change: &RawChange<'a>) -> Option<&'a str> {
+    pub(crate) fn note<'a>(&self, change: &RawChange<'a>) -> Option<&'a str> {
         let (resource, namespace) = change
             .key
             .strip_prefix(storage_key::ROOT)?

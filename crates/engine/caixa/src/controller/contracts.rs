@@ -15,19 +15,19 @@ use crate::plan::{NodeTraffic, routes};
 
 /// The namespaces that have changed since they were last published.
 #[derive(Default)]
-pub struct Pending {
+pub(crate) struct Pending {
     namespaces: Mutex<BTreeSet<String>>,
     signal: watch::Sender<u64>,
 }
 
 impl Pending {
-    pub fn add(&self, namespace: &str) {
+    pub(crate) fn add(&self, namespace: &str) {
         self.namespaces.lock().insert(namespace.to_owned());
         self.signal.send_modify(|count| *count += 1);
     }
 }
 
-pub struct Publisher {
+pub(crate) struct Publisher {
     pub context: ControllerContext,
     pub nodes: watch::Receiver<Vec<NodeTraffic>>,
     pub pending: Arc<Pending>,

@@ -3,7 +3,7 @@
 mod changes;
 mod contracts;
 mod owned;
-pub mod store;
+pub(crate) mod store;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

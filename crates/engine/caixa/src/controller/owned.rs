@@ -15,9 +15,9 @@ use crate::plan::summary::SPEC_HASH;
 use crate::plan::{Namespace, OwnedKind, Plan, REVISION, hash, is_deleting};
 
 /// A hash of the planned and the stored spec of each object that was last seen in sync. The two differ by defaults.
-pub type InSync = BTreeMap<(OwnedKind, String), String>;
+pub(crate) type InSync = BTreeMap<(OwnedKind, String), String>;
 
-pub struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     pub client: &'a Client,
     pub namespace: &'a Namespace,
     pub in_sync: InSync,
@@ -25,7 +25,7 @@ pub struct Writer<'a> {
 
 impl Writer<'_> {
     /// Returns whether an object has changed, which makes the plan's status stale. A failure does not stop other writes.
-    pub async fn apply(&mut self, owner: &Caixa, plan: &Plan) -> Result<bool, ControlError> {
+    pub(crate) async fn apply(&mut self, owner: &Caixa, plan: &Plan) -> Result<bool, ControlError> {
         let mut results = Vec::new();
         for (kind, wanted) in &plan.objects {
             results.push(self.sync(owner, *kind, wanted).await);

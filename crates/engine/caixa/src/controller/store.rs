@@ -14,19 +14,19 @@ use crate::plan::summary::summarize;
 use crate::plan::{Namespace, OwnedKind, is_deleting, owner_uid};
 
 /// A namespace that is too large to be planned.
-pub struct Excess {
+pub(crate) struct Excess {
     /// The object at which reading stopped.
     pub caixa: Caixa,
     pub message: String,
 }
 
 /// Returns whether an object's JSON may have a label or an owner of caixa. Other objects are never decoded.
-pub fn is_marked(json: &[u8]) -> bool {
+pub(crate) fn is_marked(json: &[u8]) -> bool {
     memchr::memmem::find(json, GROUP.as_bytes()).is_some()
 }
 
 /// Returns a namespace's caixa objects, except those that are being deleted, and the stored version of `except`.
-pub fn caixas(
+pub(crate) fn caixas(
     server: &Loopback,
     namespace: &str,
     except: Option<&Caixa>,
@@ -51,7 +51,7 @@ pub fn caixas(
 }
 
 /// Reads the objects that were made from a namespace's caixa objects.
-pub async fn namespace(server: &Loopback, name: &str, caixas: Vec<Caixa>) -> Result<Namespace, Status> {
+pub(crate) async fn namespace(server: &Loopback, name: &str, caixas: Vec<Caixa>) -> Result<Namespace, Status> {
     if caixas.is_empty() {
         return Ok(Namespace::default());
     }

@@ -27,7 +27,7 @@ pub struct NodeTraffic {
 }
 
 #[derive(Default)]
-pub struct Network {
+pub(crate) struct Network {
     pub nodes: Vec<NodeTraffic>,
     /// The source addresses of connections from hosts to pods.
     pub hosts: Vec<IpNet>,
@@ -50,7 +50,7 @@ fn nodes_of<'a>(
 }
 
 /// Returns the reason that a contract permits nothing.
-pub fn closure(
+pub(crate) fn closure(
     application: &Caixa,
     contract: &Contract,
     namespace: &Namespace,
@@ -71,7 +71,7 @@ pub fn closure(
     ))
 }
 
-pub fn plan(application: &Caixa, namespace: &Namespace, network: &Network) -> Plan {
+pub(crate) fn plan(application: &Caixa, namespace: &Namespace, network: &Network) -> Plan {
     let (spec, name) = (&application.spec.application, application.name());
     let reports: Vec<Value> = spec
         .contratos

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use super::spec::{Caixa, ChildSpec, Kind, Requirement};
 
 /// Maximum number of pods of one child. Each has an entry in the supervisor's status.
-pub const INSTANCES_MAX: u32 = 100;
+pub(crate) const INSTANCES_MAX: u32 = 100;
 
 /// Maximum number of versions in a message.
 const VERSIONS_MAX: usize = 10;
 
 /// The reason and message of each held object, by its kind and name.
-pub type Holds = BTreeMap<String, (&'static str, String)>;
+pub(crate) type Holds = BTreeMap<String, (&'static str, String)>;
 
-pub fn find(caixas: &[Caixa]) -> Holds {
+pub(crate) fn find(caixas: &[Caixa]) -> Holds {
     let mut by_name: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (at, caixa) in caixas.iter().enumerate() {
         by_name.entry(caixa.nome()).or_default().push(at);

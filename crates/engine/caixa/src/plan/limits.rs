@@ -25,14 +25,14 @@ const LEADER_FACTOR: usize = 2;
 
 /// The size of a JSON value.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Size {
+pub(crate) struct Size {
     /// Bytes of its keys and strings.
     pub bytes: usize,
     pub values: usize,
 }
 
 impl Size {
-    pub fn of(value: &Value) -> Self {
+    pub(crate) fn of(value: &Value) -> Self {
         let mut size = Self::default();
         size.add(value);
         size
@@ -54,13 +54,13 @@ impl Size {
 
 /// The share of each limit that some objects take.
 #[derive(Debug, Clone, Default)]
-pub struct Usage {
+pub(crate) struct Usage {
     amounts: [usize; 6],
     namesakes: BTreeMap<String, usize>,
 }
 
 impl Usage {
-    pub fn add(&mut self, caixa: &Caixa) {
+    pub(crate) fn add(&mut self, caixa: &Caixa) {
         let (spec, contracts) = (&caixa.spec, &caixa.spec.application.contratos);
         let endpoints = contracts.iter().filter_map(|contract| contract.endpoint.as_deref());
         let segments: usize = endpoints.map(|endpoint| endpoint.matches("/:").count()).sum();
@@ -78,7 +78,7 @@ impl Usage {
 
     /// Returns the reason to refuse a write that changes the usage from `before` to this. A namespace that is already
     /// over a limit may shrink.
-    pub fn refusal(&self, before: &Self) -> Option<String> {
+    pub(crate) fn refusal(&self, before: &Self) -> Option<String> {
         let (_, (limit, what)) = (0..)
             .zip(LIMITS)
             .find(|&(at, (limit, _))| self.amounts[at] > limit.max(before.amounts[at]))?;
@@ -88,7 +88,7 @@ impl Usage {
     }
 
     /// Returns the reason that the leader does not plan the namespace.
-    pub fn excess(&self) -> Option<String> {
+    pub(crate) fn excess(&self) -> Option<String> {
         let (_, (limit, what)) = self
             .amounts
             .into_iter()

@@ -2,14 +2,14 @@
 
 mod application;
 mod holds;
-pub mod limits;
+pub(crate) mod limits;
 mod namespace;
-pub mod otp;
-pub mod routes;
-pub mod spec;
-pub mod summary;
+pub(crate) mod otp;
+pub(crate) mod routes;
+pub(crate) mod spec;
+pub(crate) mod summary;
 mod supervisor;
-pub mod validate;
+pub(crate) mod validate;
 mod workload;
 
 use std::collections::BTreeSet;
@@ -18,25 +18,25 @@ use engenho_apimachinery::json::items;
 use engenho_controller_runtime::Readiness;
 use serde_json::{Value, json};
 
-pub use self::application::{Network, NodeTraffic};
-pub use self::namespace::{Namespace, OwnedKind, owner_uid};
+pub(crate) use self::application::{Network, NodeTraffic};
+pub(crate) use self::namespace::{Namespace, OwnedKind, owner_uid};
 use self::spec::{Caixa, Kind};
 use crate::API_VERSION;
 
 /// The label by which Services, NetworkPolicies and contracts select the pods of a Servico or Binario.
 const NAME_LABEL: &str = "caixa.engenho.io/name";
 /// The annotation with the hash of the program that a Job runs.
-pub const REVISION: &str = "caixa.engenho.io/revision";
+pub(crate) const REVISION: &str = "caixa.engenho.io/revision";
 /// The name of the container and of its port.
 const MAIN: &str = "main";
 
 /// Returns the pod template of a Servico or Binario, if it has a valid one.
-pub fn pod_template(caixa: &Caixa) -> Option<Value> {
+pub(crate) fn pod_template(caixa: &Caixa) -> Option<Value> {
     matches!(caixa.kind, Kind::Servico | Kind::Binario).then(|| workload::template(caixa).ok())?
 }
 
 /// The plan for one object.
-pub struct Plan {
+pub(crate) struct Plan {
     /// The objects that it should own.
     pub objects: Vec<(OwnedKind, Value)>,
     /// Its other objects are deleted, unless they have one of these names. `None` keeps all.
@@ -85,7 +85,7 @@ impl Plan {
 }
 
 /// Plans one object of a namespace.
-pub fn plan(caixa: &Caixa, namespace: &Namespace, network: &Network, now_ms: u64) -> Plan {
+pub(crate) fn plan(caixa: &Caixa, namespace: &Namespace, network: &Network, now_ms: u64) -> Plan {
     match caixa.kind {
         Kind::Servico | Kind::Binario => workload::plan(caixa, namespace),
         Kind::Supervisor => supervisor::plan(caixa, namespace, now_ms),
@@ -102,7 +102,7 @@ fn ready(reason: &'static str) -> Readiness {
     }
 }
 
-pub fn not_ready(reason: &'static str, message: impl Into<String>) -> Readiness {
+pub(crate) fn not_ready(reason: &'static str, message: impl Into<String>) -> Readiness {
     Readiness {
         is_ready: false,
         reason,
@@ -121,7 +121,7 @@ fn is_ready(object: &Value) -> bool {
     true_condition(object, "Ready").is_some() && !is_deleting(object)
 }
 
-pub fn is_deleting(object: &Value) -> bool {
+pub(crate) fn is_deleting(object: &Value) -> bool {
     !object["metadata"]["deletionTimestamp"].is_null()
 }
 
@@ -129,7 +129,7 @@ fn is_finished(pod: &Value) -> bool {
     matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
-pub fn hash(value: &Value) -> String {
+pub(crate) fn hash(value: &Value) -> String {
     let mut sorted = value.clone();
     sorted.sort_all_objects();
     blake3::hash(sorted.to_string().as_bytes()).to_hex()[..16].to_owned()

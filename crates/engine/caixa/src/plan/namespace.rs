@@ -12,7 +12,7 @@ use super::{NAME_LABEL, is_finished, not_ready};
 
 /// A kind that caixa objects become. Each variant has the kind's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OwnedKind {
+pub(crate) enum OwnedKind {
     Pod,
     Service,
     Deployment,
@@ -27,7 +27,7 @@ pub enum OwnedKind {
 
 impl OwnedKind {
     /// Each kind with its API version and its place in the store, in the order of the variants.
-    pub const ALL: [(Self, &'static str, &'static str); 10] = [
+    pub(crate) const ALL: [(Self, &'static str, &'static str); 10] = [
         (Self::Pod, "v1", "core/pods"),
         (Self::Service, "v1", "core/services"),
         (Self::Deployment, "apps/v1", "apps/deployments"),
@@ -56,12 +56,12 @@ impl OwnedKind {
         ),
     ];
 
-    pub fn api_version(self) -> &'static str {
+    pub(crate) fn api_version(self) -> &'static str {
         Self::ALL[self as usize].1
     }
 
     /// Returns the URL path of the collection.
-    pub fn path(self, namespace: &str) -> String {
+    pub(crate) fn path(self, namespace: &str) -> String {
         let (_, version, stored) = Self::ALL[self as usize];
         let (root, plural) = (
             if version == "v1" { "api" } else { "apis" },
@@ -72,7 +72,7 @@ impl OwnedKind {
 }
 
 /// Returns the UID of an object's controller.
-pub fn owner_uid(object: &Value) -> Option<&str> {
+pub(crate) fn owner_uid(object: &Value) -> Option<&str> {
     items(&object["metadata"]["ownerReferences"])
         .iter()
         .find(|owner| owner["controller"] == true)?["uid"]
@@ -81,14 +81,14 @@ pub fn owner_uid(object: &Value) -> Option<&str> {
 
 /// The unfinished pods of a Servico or Binario.
 #[derive(Default)]
-pub struct Pods {
+pub(crate) struct Pods {
     names: Vec<String>,
     pub nodes: BTreeSet<String>,
     pub uses_host_network: bool,
 }
 
 #[derive(Default)]
-pub struct Namespace {
+pub(crate) struct Namespace {
     /// In the order of [`Kind::ALL`].
     pub caixas: Vec<Caixa>,
     /// [Summaries](super::summary) by kind and name. It includes the pods of Deployments and Jobs.
@@ -104,7 +104,7 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    pub fn new(caixas: Vec<Caixa>, objects: BTreeMap<(OwnedKind, String), Value>) -> Self {
+    pub(crate) fn new(caixas: Vec<Caixa>, objects: BTreeMap<(OwnedKind, String), Value>) -> Self {
         let mut indexed = Self {
             holds: holds::find(&caixas),
             ..Self::default()
@@ -142,23 +142,23 @@ impl Namespace {
     }
 
     /// Returns the objects with this `nome`, except applications.
-    pub fn all_named(&self, name: &str) -> impl Iterator<Item = &Caixa> + use<'_> {
+    pub(crate) fn all_named(&self, name: &str) -> impl Iterator<Item = &Caixa> + use<'_> {
         self.by_name.get(name).into_iter().flatten().map(|at| &self.caixas[*at])
     }
 
     /// Returns the object that a member or child refers to.
-    pub fn named(&self, name: &str) -> Option<&Caixa> {
+    pub(crate) fn named(&self, name: &str) -> Option<&Caixa> {
         self.all_named(name).next()
     }
 
     /// Returns an object's supervisor, and its entry there.
-    pub fn parent(&self, child: &Caixa) -> Option<(&Caixa, &ChildSpec)> {
+    pub(crate) fn parent(&self, child: &Caixa) -> Option<(&Caixa, &ChildSpec)> {
         let &(at, entry) = self.parents.get(child.name())?;
         Some((&self.caixas[at], &self.caixas[at].spec.supervision.children[entry]))
     }
 
     /// Returns all of an object's own objects.
-    pub fn all_owned(&self, owner: &Caixa) -> impl Iterator<Item = (&(OwnedKind, String), &Value)> + use<'_> {
+    pub(crate) fn all_owned(&self, owner: &Caixa) -> impl Iterator<Item = (&(OwnedKind, String), &Value)> + use<'_> {
         self.by_owner
             .get(owner.uid())
             .into_iter()
@@ -167,19 +167,19 @@ impl Namespace {
     }
 
     /// Returns the placement of the unfinished pods of a Servico or Binario.
-    pub fn placement(&self, of: &str) -> Option<&Pods> {
+    pub(crate) fn placement(&self, of: &str) -> Option<&Pods> {
         self.pods.get(of)
     }
 
     /// Returns the reason that nothing may be created or updated for an object.
-    pub fn hold(&self, caixa: &Caixa) -> Option<Readiness> {
+    pub(crate) fn hold(&self, caixa: &Caixa) -> Option<Readiness> {
         self.holds
             .get(&caixa.to_string())
             .map(|(reason, message)| not_ready(reason, message))
     }
 
     /// Returns one of an object's own objects, or null.
-    pub fn owned(&self, owner: &Caixa, kind: OwnedKind, name: &str) -> &Value {
+    pub(crate) fn owned(&self, owner: &Caixa, kind: OwnedKind, name: &str) -> &Value {
         let found = self.objects.get(&(kind, name.to_owned()));
         found
             .filter(|object| owner_uid(object) == Some(owner.uid()))
@@ -187,7 +187,7 @@ impl Namespace {
     }
 
     /// Returns the unfinished pods of a Servico or Binario.
-    pub fn pods<'a>(&'a self, of: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    pub(crate) fn pods<'a>(&'a self, of: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
         self.pods
             .get(of)
             .into_iter()

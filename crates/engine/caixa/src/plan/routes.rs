@@ -19,7 +19,7 @@ use super::{MAIN, Namespace, NodeTraffic, OwnedKind, is_deleting, true_condition
 const SEGMENT: &str = r"(?:[^/%\\]|%[^25].|%2[^F]|%5[^C])+";
 
 /// Compiles a contract's `endpoint`. Returns `None` if it is invalid.
-pub fn path_match(endpoint: &str) -> Option<PathMatch> {
+pub(crate) fn path_match(endpoint: &str) -> Option<PathMatch> {
     let (fixed, rest) = endpoint
         .strip_suffix("/*")
         .map_or((endpoint, ""), |fixed| (fixed, "(?:/.*)?"));
@@ -76,7 +76,7 @@ fn add_policy(entries: &mut Entries, route: &str, policy: &TrafficPolicy) {
 }
 
 /// Adds the entries of one Aplicacao.
-pub fn add(entries: &mut Entries, application: &Caixa, namespace: &Namespace, nodes: &[NodeTraffic]) {
+pub(crate) fn add(entries: &mut Entries, application: &Caixa, namespace: &Namespace, nodes: &[NodeTraffic]) {
     let (spec, name) = (&application.spec.application, application.name());
     let policy = traffic_policy(&spec.politicas);
     if !namespace.owned(application, OwnedKind::HTTPRoute, name).is_null() {

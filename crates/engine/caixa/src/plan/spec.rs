@@ -13,14 +13,14 @@ use super::limits::Size;
 use super::otp::{Restart, State, Strategy};
 
 /// A new value of this annotation starts a supervisor that has given up.
-pub const RESTART: &str = "caixa.engenho.io/restart";
+pub(crate) const RESTART: &str = "caixa.engenho.io/restart";
 /// The schema's maximum of 32 children with 100 instances each.
 const SLOTS_MAX: usize = 3_200;
 /// One more than the schema's maximum of `maxRestarts`.
 const RECENT_RESTARTS_MAX: usize = 1_001;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub enum Kind {
+pub(crate) enum Kind {
     Servico,
     Binario,
     Supervisor,
@@ -29,7 +29,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 5] = [
         Self::Servico,
         Self::Binario,
         Self::Supervisor,
@@ -37,7 +37,7 @@ impl Kind {
         Self::Aplicacao,
     ];
 
-    pub fn plural(self) -> &'static str {
+    pub(crate) fn plural(self) -> &'static str {
         match self {
             Self::Servico => "servicos",
             Self::Binario => "binarios",
@@ -47,19 +47,19 @@ impl Kind {
         }
     }
 
-    pub fn has_pods(self) -> bool {
+    pub(crate) fn has_pods(self) -> bool {
         matches!(self, Self::Servico | Self::Binario)
     }
 
     /// Returns whether the kind can be a supervisor's child. These kinds share one set of names.
-    pub fn is_runnable(self) -> bool {
+    pub(crate) fn is_runnable(self) -> bool {
         self.has_pods() || self == Self::Supervisor
     }
 }
 
 /// An object of any of the kinds.
 #[derive(Debug, Clone)]
-pub struct Caixa {
+pub(crate) struct Caixa {
     pub kind: Kind,
     pub spec: Spec,
     /// The spec, and the metadata and status that plans read.
@@ -74,7 +74,7 @@ pub struct Caixa {
 }
 
 impl Caixa {
-    pub fn new(kind: Kind, mut object: Value) -> serde_json::Result<Self> {
+    pub(crate) fn new(kind: Kind, mut object: Value) -> serde_json::Result<Self> {
         let spec = Spec::deserialize(&object["spec"])?;
         let mut state = State::deserialize(&object["status"]).unwrap_or_default();
         state.children.retain(|slot| !slot.caixa.is_empty());
@@ -118,24 +118,24 @@ impl Caixa {
         })
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         text(&self.object["metadata"]["name"])
     }
 
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         text(&self.object["metadata"]["namespace"])
     }
 
-    pub fn uid(&self) -> &str {
+    pub(crate) fn uid(&self) -> &str {
         text(&self.object["metadata"]["uid"])
     }
 
     /// Returns the name by which other objects refer to this one.
-    pub fn nome(&self) -> &str {
+    pub(crate) fn nome(&self) -> &str {
         self.spec.nome.as_deref().unwrap_or(self.name())
     }
 
-    pub fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is(&self, other: &Self) -> bool {
         self.kind == other.kind && self.name() == other.name()
     }
 }
@@ -148,7 +148,7 @@ impl fmt::Display for Caixa {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct Spec {
+pub(crate) struct Spec {
     pub nome: Option<String>,
     pub versao: String,
     pub deps: Vec<Requirement>,
@@ -162,7 +162,7 @@ pub struct Spec {
 
 /// A reference to another object, with the versions that it may have.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Requirement {
+pub(crate) struct Requirement {
     #[serde(alias = "nome")]
     pub caixa: String,
     pub versao: Option<String>,
@@ -173,7 +173,7 @@ pub struct Requirement {
 
 impl Requirement {
     /// Returns whether the version of an object of the right name is accepted.
-    pub fn accepts(&self, other: &Caixa) -> bool {
+    pub(crate) fn accepts(&self, other: &Caixa) -> bool {
         self.versao.as_deref().is_none_or(|range| {
             let range = self.range.get_or_init(|| VersionReq::parse(range).ok());
             range
@@ -194,7 +194,7 @@ impl fmt::Display for Requirement {
 /// The fields of a Servico or Binario. A `Value` is copied into a generated object.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Workload {
+pub(crate) struct Workload {
     pub image: Value,
     pub command: Value,
     pub args: Value,
@@ -215,14 +215,14 @@ pub struct Workload {
 
 impl Workload {
     /// Returns whether the runtime counts fuel and time itself.
-    pub fn is_metered(&self) -> bool {
+    pub(crate) fn is_metered(&self) -> bool {
         matches!(self.runtime_class_name.as_deref(), Some("wasi" | "tlisp"))
     }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Limits {
+pub(crate) struct Limits {
     pub memory: Value,
     pub cpu: Value,
     pub wall_clock: Option<String>,
@@ -231,7 +231,7 @@ pub struct Limits {
 
 impl Limits {
     /// Returns the memory as a Kubernetes quantity. caixa also writes `64MiB` and `1GB`.
-    pub fn memory(&self) -> Value {
+    pub(crate) fn memory(&self) -> Value {
         let short = self.memory.as_str().and_then(|text| text.strip_suffix('B'));
         short.map_or_else(|| self.memory.clone(), Value::from)
     }
@@ -239,7 +239,7 @@ impl Limits {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Supervision {
+pub(crate) struct Supervision {
     pub estrategia: Strategy,
     pub max_restarts: usize,
     pub restart_window: Option<String>,
@@ -247,7 +247,7 @@ pub struct Supervision {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub struct ChildSpec {
+pub(crate) struct ChildSpec {
     #[serde(flatten)]
     pub target: Requirement,
     pub restart: Restart,
@@ -256,7 +256,7 @@ pub struct ChildSpec {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct Application {
+pub(crate) struct Application {
     pub membros: Vec<Requirement>,
     pub contratos: Vec<Contract>,
     pub politicas: Policies,
@@ -264,7 +264,7 @@ pub struct Application {
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-pub struct Contract {
+pub(crate) struct Contract {
     pub de: String,
     pub para: String,
     pub wit: String,
@@ -274,7 +274,7 @@ pub struct Contract {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     Http,
     PubSub,
     KeyValue,
@@ -282,7 +282,7 @@ pub enum Protocol {
 }
 
 impl Contract {
-    pub fn protocol(&self) -> Protocol {
+    pub(crate) fn protocol(&self) -> Protocol {
         match self.wit.trim_start_matches("wasi:").split([':', '/', '@']).next() {
             Some("http") => Protocol::Http,
             Some("nats" | "kafka") => Protocol::PubSub,
@@ -291,11 +291,11 @@ impl Contract {
         }
     }
 
-    pub fn is_http(&self) -> bool {
+    pub(crate) fn is_http(&self) -> bool {
         self.protocol() == Protocol::Http
     }
 
-    pub fn ends(&self) -> (&str, &str) {
+    pub(crate) fn ends(&self) -> (&str, &str) {
         (&self.de, &self.para)
     }
 }
@@ -308,7 +308,7 @@ impl fmt::Display for Contract {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Policies {
+pub(crate) struct Policies {
     pub timeout: Option<String>,
     pub retries: Option<u32>,
     pub circuit_breaker: Option<CircuitBreaker>,
@@ -318,14 +318,14 @@ pub struct Policies {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct CircuitBreaker {
+pub(crate) struct CircuitBreaker {
     pub max_failures: u32,
     pub window: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct Entrance {
+pub(crate) struct Entrance {
     pub host: Option<String>,
     pub para: String,
     pub paths: Vec<String>,
@@ -334,14 +334,14 @@ pub struct Entrance {
 }
 
 /// Parses a duration of at least a millisecond.
-pub fn millis(text: &str) -> Option<u64> {
+pub(crate) fn millis(text: &str) -> Option<u64> {
     u64::try_from(duration::parse(text)? / 1_000_000)
         .ok()
         .filter(|ms| *ms > 0)
 }
 
 /// Parses a rate such as `100/s` into a count and a period in milliseconds.
-pub fn rate(text: &str) -> Option<(u32, u64)> {
+pub(crate) fn rate(text: &str) -> Option<(u32, u64)> {
     let (count, unit @ ("s" | "m" | "h")) = text.split_once('/')? else {
         return None;
     };

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use super::{MAIN, NAME_LABEL, OwnedKind, REVISION, drop_nulls, hash, owner_uid};
 
 /// The field of a summary with the hash of the whole spec.
-pub const SPEC_HASH: &str = "specHash";
+pub(crate) const SPEC_HASH: &str = "specHash";
 /// The annotations of a pod template that ask for a restart.
-pub const RESTARTED_AT: [&str; 2] = ["kubectl.kubernetes.io/restartedAt", "cofre.engenho.io/restarted-at"];
+pub(crate) const RESTARTED_AT: [&str; 2] = ["kubectl.kubernetes.io/restartedAt", "cofre.engenho.io/restarted-at"];
 
 /// The types of conditions that plans read.
 const CONDITIONS: [&str; 9] = [
@@ -46,7 +46,7 @@ fn conditions(status: &Value) -> Value {
 }
 
 /// Returns the fields of an object that plans read, at their usual paths.
-pub fn summarize(kind: OwnedKind, object: &Value) -> Value {
+pub(crate) fn summarize(kind: OwnedKind, object: &Value) -> Value {
     let (metadata, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
     let mut summary = match kind {
         OwnedKind::Pod => pod(spec, status),

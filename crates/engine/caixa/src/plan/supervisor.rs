@@ -33,7 +33,7 @@ fn resolve<'a>(supervisor: &Caixa, child: &str, namespace: &'a Namespace) -> Opt
     })
 }
 
-pub fn instances(caixa: &Caixa, child: &ChildSpec) -> u32 {
+pub(crate) fn instances(caixa: &Caixa, child: &ChildSpec) -> u32 {
     child
         .instances
         .or(caixa.spec.workload.replicas)
@@ -145,7 +145,7 @@ fn observe_supervisor(child: &State, run: &str) -> Process {
     }
 }
 
-pub fn plan(supervisor: &Caixa, namespace: &Namespace, now_ms: u64) -> Plan {
+pub(crate) fn plan(supervisor: &Caixa, namespace: &Namespace, now_ms: u64) -> Plan {
     let stored = &supervisor.state;
     let pod = |name: &str| namespace.owned(supervisor, OwnedKind::Pod, name);
     let observe = |slot: &Slot| {
@@ -218,7 +218,7 @@ fn readiness(supervisor: &Caixa, state: &State, namespace: &Namespace) -> Readin
     })
 }
 
-pub fn child_readiness(supervisor: &Caixa, child: &Caixa, namespace: &Namespace) -> Readiness {
+pub(crate) fn child_readiness(supervisor: &Caixa, child: &Caixa, namespace: &Namespace) -> Readiness {
     let (state, revision) = (&supervisor.state, revision(child));
     let slots: Vec<&Slot> = state
         .children

@@ -14,7 +14,7 @@ use super::{routes, workload};
 const NAME_CHARS_MAX: usize = 48;
 
 /// The fields of caixa that have no meaning here, each with the reason.
-pub const REFUSED: [(&str, &str); 3] = [
+pub(crate) const REFUSED: [(&str, &str); 3] = [
     ("behavior", "pods have no Lisp hooks; use `lifecycle` in `template`"),
     (
         "upgradeFrom",
@@ -46,7 +46,7 @@ fn duration(field: &str, text: Option<&String>) -> Checked {
 }
 
 /// Validates an object. `others` are the other objects of its namespace.
-pub fn validate(caixa: &Caixa, others: &[Caixa]) -> Checked {
+pub(crate) fn validate(caixa: &Caixa, others: &[Caixa]) -> Checked {
     let (spec, name) = (&caixa.spec, caixa.name());
     let mut problems = if caixa.kind == Kind::Biblioteca {
         Vec::new()

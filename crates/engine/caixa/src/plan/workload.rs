@@ -19,7 +19,7 @@ use super::{
 const USER: u32 = 65_532;
 
 /// Identifies the program. It depends only on the user's fields, so that a new release of engenho runs no Job again.
-pub fn revision(caixa: &Caixa) -> String {
+pub(crate) fn revision(caixa: &Caixa) -> String {
     let compute = || {
         let mut spec = caixa.object["spec"].as_object().cloned().unwrap_or_default();
         spec.retain(|field, _| !["nome", "descricao", "deps", "replicas", "disruptionBudget"].contains(&&**field));
@@ -66,7 +66,7 @@ fn container(caixa: &Caixa) -> Value {
 }
 
 /// Returns the pod template. It fails if the user's patch does not apply.
-pub fn template(caixa: &Caixa) -> Result<Value, String> {
+pub(crate) fn template(caixa: &Caixa) -> Result<Value, String> {
     let (workload, name) = (&caixa.spec.workload, caixa.name());
     let (limits, patch) = (&workload.limits, workload.template.clone().unwrap_or(json!({})));
     let mut template = json!({
@@ -110,7 +110,7 @@ pub fn template(caixa: &Caixa) -> Result<Value, String> {
     }
 }
 
-pub fn plan(caixa: &Caixa, namespace: &Namespace) -> Plan {
+pub(crate) fn plan(caixa: &Caixa, namespace: &Namespace) -> Plan {
     let (name, parent) = (caixa.name(), namespace.parent(caixa));
     let mut plan = match (namespace.hold(caixa), template(caixa)) {
         (Some(hold), _) => Plan::unchanged(hold),
@@ -138,7 +138,7 @@ pub fn plan(caixa: &Caixa, namespace: &Namespace) -> Plan {
 }
 
 /// Returns the readiness of a workload whose pods are not all ready, with the first pod's reason.
-pub fn progressing(name: &str, namespace: &Namespace) -> Readiness {
+pub(crate) fn progressing(name: &str, namespace: &Namespace) -> Readiness {
     let problem = namespace.pods(name).find_map(|pod| {
         let waiting = items(&pod["status"]["containerStatuses"])
             .iter()

@@ -81,7 +81,7 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    pub fn new(watch: &Watch) -> Self {
+    pub(crate) fn new(watch: &Watch) -> Self {
         Self {
             is_kept: watch.is_cached,
             wants_pages: watch.is_paged,
@@ -89,7 +89,7 @@ impl Cache {
         }
     }
 
-    pub fn subscribe(&mut self, wake: Arc<Notify>, is_paged: bool) -> u64 {
+    pub(crate) fn subscribe(&mut self, wake: Arc<Notify>, is_paged: bool) -> u64 {
         if is_paged && !std::mem::replace(&mut self.wants_pages, true) {
             self.interrupt.notify_one();
         }
@@ -105,11 +105,11 @@ impl Cache {
         self.sequence
     }
 
-    pub fn unsubscribe(&mut self, id: u64) {
+    pub(crate) fn unsubscribe(&mut self, id: u64) {
         self.queues.remove(&id);
     }
 
-    pub fn take(&mut self, id: u64) -> Option<Delivery> {
+    pub(crate) fn take(&mut self, id: u64) -> Option<Delivery> {
         let queue = self.queues.get_mut(&id)?;
         if let Some((sequence, (key, change))) = queue.changes.pop_first() {
             if queue.applied.get(&key) == Some(&sequence) {
@@ -142,25 +142,25 @@ impl Cache {
     }
 
     /// Returns whether a subscriber waits for a list that only the server can give.
-    pub fn needs_relist(&self) -> bool {
+    pub(crate) fn needs_relist(&self) -> bool {
         self.objects.is_none() && self.queues.values().any(|queue| queue.needs_list)
     }
 
-    pub fn wants_pages(&self) -> bool {
+    pub(crate) fn wants_pages(&self) -> bool {
         self.wants_pages
     }
 
     /// Returns whether a subscriber waits for a paged list.
-    pub fn lacks_pages(&self) -> bool {
+    pub(crate) fn lacks_pages(&self) -> bool {
         self.wants_pages && !self.is_paged
     }
 
-    pub fn interrupt(&self) -> Arc<Notify> {
+    pub(crate) fn interrupt(&self) -> Arc<Notify> {
         Arc::clone(&self.interrupt)
     }
 
     /// Replaces all objects. One that was skipped keeps its earlier state, unless it was recreated.
-    pub fn replace(&mut self, mut listed: BTreeMap<Key, Entry>, is_paged: bool) {
+    pub(crate) fn replace(&mut self, mut listed: BTreeMap<Key, Entry>, is_paged: bool) {
         for (key, earlier) in self.objects.take().into_iter().flatten() {
             if let (Some(Entry::Skipped(skipped)), Entry::Json(json)) = (listed.get(&key), &earlier)
                 && engenho_typed::metadata(json).is_ok_and(|known| known.uid == skipped.uid)
@@ -174,7 +174,7 @@ impl Cache {
         self.recover();
     }
 
-    pub fn apply(&mut self, key: Key, json: &[u8], object: &Object) {
+    pub(crate) fn apply(&mut self, key: Key, json: &[u8], object: &Object) {
         self.sequence += 1;
         for queue in self.queues.values_mut().filter(|queue| !queue.needs_list) {
             let sequence = *queue.applied.entry(key.clone()).or_insert(self.sequence);
@@ -188,20 +188,20 @@ impl Cache {
     }
 
     /// Records that an object exists although its new state cannot be decoded.
-    pub fn skip(&mut self, key: Key, metadata: ObjectMeta) {
+    pub(crate) fn skip(&mut self, key: Key, metadata: ObjectMeta) {
         if let Some(objects) = &mut self.objects {
             objects.entry(key).or_insert_with(|| Entry::Skipped(Box::new(metadata)));
         }
     }
 
     /// Records a new object that cannot be decoded. Subscribers learn of it from a list.
-    pub fn skip_new(&mut self, key: Key, metadata: ObjectMeta) {
+    pub(crate) fn skip_new(&mut self, key: Key, metadata: ObjectMeta) {
         self.skip(key, metadata);
         self.queues.values_mut().for_each(Queue::request_list);
     }
 
     /// Removes an object. If its final state cannot be decoded, subscribers learn of the deletion from a list.
-    pub fn delete(&mut self, key: &Key, last: Option<&Object>) {
+    pub(crate) fn delete(&mut self, key: &Key, last: Option<&Object>) {
         // A first list that has not been taken is made now, or its subscriber would never see the deletion.
         let unlisted = self.queues.iter().filter(|(_, queue)| !queue.has_listed);
         for id in Vec::from_iter(unlisted.map(|(id, _)| *id)) {
@@ -231,7 +231,7 @@ impl Cache {
     }
 
     /// Tells the current subscribers of an error.
-    pub fn report(&mut self, error: &Arc<Error>) {
+    pub(crate) fn report(&mut self, error: &Arc<Error>) {
         for queue in self.queues.values_mut() {
             queue.error = Some(Arc::clone(error));
             queue.wake.notify_one();
@@ -239,14 +239,14 @@ impl Cache {
     }
 
     /// Records that the watch is down.
-    pub fn fail(&mut self, error: Error) {
+    pub(crate) fn fail(&mut self, error: Error) {
         let error = Arc::new(error);
         self.report(&error);
         self.error = Some(error);
     }
 
     /// Records that the watch works. Its last error must not arrive after the list that ended it.
-    pub fn recover(&mut self) {
+    pub(crate) fn recover(&mut self) {
         let Some(ended) = self.error.take() else { return };
         for queue in self.queues.values_mut() {
             queue.error.take_if(|error| Arc::ptr_eq(error, &ended));

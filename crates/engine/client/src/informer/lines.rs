@@ -14,7 +14,7 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    pub fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
             partial: Vec::new(),
@@ -23,12 +23,12 @@ impl Lines {
     }
 
     /// Adds a chunk, after [`next_line`](Self::next_line) has returned `None`.
-    pub fn push(&mut self, chunk: Bytes) {
+    pub(crate) fn push(&mut self, chunk: Bytes) {
         self.rest = chunk;
     }
 
     /// Returns the next complete line, without its line break.
-    pub fn next_line(&mut self) -> Result<Option<Bytes>> {
+    pub(crate) fn next_line(&mut self) -> Result<Option<Bytes>> {
         let end = self.rest.iter().position(|byte| *byte == b'\n');
         if self.partial.len() + end.unwrap_or(self.rest.len()) > self.bytes_max {
             return Err(Error::TooLarge {

@@ -81,7 +81,7 @@ pub(super) struct Reflector {
 }
 
 impl Reflector {
-    pub fn new(collection: Collection, watch: Watch, decoder: Decoder, cache: Arc<Mutex<Cache>>) -> Self {
+    pub(crate) fn new(collection: Collection, watch: Watch, decoder: Decoder, cache: Arc<Mutex<Cache>>) -> Self {
         Self {
             backoff: watch.backoff.clone(),
             collection,
@@ -96,7 +96,7 @@ impl Reflector {
     }
 
     /// Keeps the cache current. Never returns.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut restarts = self.collection.client.group.0.subscribe();
         let interrupt = self.cache.lock().interrupt();
         loop {

@@ -17,7 +17,7 @@ const OBSERVED: &str = "cofre.engenho.io/observed";
 /// The annotation of the pod template that causes the rollout.
 const RESTARTED_AT: &str = "cofre.engenho.io/restarted-at";
 
-pub fn is_enabled<T: Kind>(workload: &T) -> bool {
+pub(crate) fn is_enabled<T: Kind>(workload: &T) -> bool {
     annotation(workload.metadata(), ROLLOUT) == "true"
 }
 

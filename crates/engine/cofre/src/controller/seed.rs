@@ -23,7 +23,7 @@ use crate::reference::{self, annotation};
 const ROTATED_AT: &str = "cofre.engenho.io/rotated-at";
 
 /// Annotation of a Secret with the generating sources that it was resolved with, separated by commas.
-pub const GENERATORS: &str = "cofre.engenho.io/generators";
+pub(crate) const GENERATORS: &str = "cofre.engenho.io/generators";
 
 /// Returns the start of the current period. A rotation that is more than a period ahead was dated by a wrong clock, and
 /// would hold up the next one for as long as that clock was ahead.
@@ -36,7 +36,7 @@ fn period_start_ms(rotated_ms: u64, period: Option<Duration>, now_ms: u64) -> u6
 }
 
 /// Returns the sources whose generated values a Secret has had, and still refers to.
-pub fn used_by(secret: &Secret) -> BTreeSet<String> {
+pub(crate) fn used_by(secret: &Secret) -> BTreeSet<String> {
     let recorded = annotation(&secret.metadata, GENERATORS);
     if recorded.is_empty() || !reference::is_enabled(secret) {
         return BTreeSet::new();
@@ -44,7 +44,7 @@ pub fn used_by(secret: &Secret) -> BTreeSet<String> {
     &BTreeSet::from_iter(recorded.split(',').map(str::to_owned)) & &reference::sources(secret)
 }
 
-pub struct SeedState {
+pub(crate) struct SeedState {
     pub rotated_at: Option<String>,
     pub due_in: Option<Duration>,
     /// True if the source had a seed, and its Secret is gone.

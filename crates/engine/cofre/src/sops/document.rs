@@ -8,7 +8,7 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor}
 use crate::error::SopsError;
 
 /// Maximum memory of a file's tree, and of its values with their paths.
-pub const BYTES_MAX: usize = 4 << 20;
+pub(crate) const BYTES_MAX: usize = 4 << 20;
 /// Memory of a node, without its text.
 const NODE_BYTES: usize = 64;
 /// Maximum length of a flattened key of the metadata, which is copied for every value below it.
@@ -43,7 +43,7 @@ fn syntax_error(error: &str) -> SopsError {
 }
 
 #[derive(Debug)]
-pub enum Node {
+pub(crate) enum Node {
     Null,
     Bool(bool),
     /// A string, or a number as sops prints it.
@@ -53,13 +53,13 @@ pub enum Node {
 }
 
 /// The encrypted tree, and the `sops` entry with its keys flattened as in dotenv files, such as `age__list_0__map_enc`.
-pub struct Document {
+pub(crate) struct Document {
     pub tree: Node,
     pub metadata: Vec<(String, String)>,
 }
 
 impl Document {
-    pub fn parse(text: &str) -> Result<Self, SopsError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, SopsError> {
         let text = text.trim_start_matches('\u{feff}');
         if text.lines().any(|line| line.starts_with("sops_mac=")) {
             if text.lines().count() > BYTES_MAX / NODE_BYTES {
@@ -119,7 +119,7 @@ impl Document {
     }
 
     /// Returns a field of the metadata, or an empty string.
-    pub fn setting(&self, name: &str) -> &str {
+    pub(crate) fn setting(&self, name: &str) -> &str {
         self.metadata
             .iter()
             .find(|(key, _)| key == name)

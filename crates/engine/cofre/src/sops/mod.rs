@@ -30,7 +30,7 @@ const ATTEMPTS_MAX: usize = 32;
 type Cipher = AesGcm<Aes256, U32>;
 
 /// Returns all values by their path, such as `db/hosts/0`. `identities` is the output of age-keygen.
-pub fn decrypt(file: &str, identities: &str) -> Result<BTreeMap<String, Vec<u8>>, SopsError> {
+pub(crate) fn decrypt(file: &str, identities: &str) -> Result<BTreeMap<String, Vec<u8>>, SopsError> {
     let document = Document::parse(file)?;
     let mut walk = Walk {
         cipher: data_key(&document, identities)?,

@@ -139,7 +139,7 @@ pub(crate) struct Distrusted {
 }
 
 impl Distrusted {
-    pub fn add(&self, peer: MemberId, digest: &dyn std::fmt::Display) {
+    pub(crate) fn add(&self, peer: MemberId, digest: &dyn std::fmt::Display) {
         tracing::error!(
             member = %peer.short(),
             %digest,

@@ -68,7 +68,7 @@ pub(crate) struct Piece {
 
 impl Piece {
     /// Verifies the output of a peer's [`PieceStore::read`], for a blob of `size` bytes.
-    pub async fn verify(hash: Blake3, size: u64, number: u64, encoded: Bytes) -> Result<Self, PieceError> {
+    pub(crate) async fn verify(hash: Blake3, size: u64, number: u64, encoded: Bytes) -> Result<Self, PieceError> {
         let size = NonZeroU64::new(size)
             .filter(|_| size_in(&encoded) == Some(size))
             .ok_or(PieceError::SizeMismatch)?;
@@ -95,7 +95,7 @@ impl Piece {
 
 impl PieceStore {
     /// Opens the store, or recreates it if it is unreadable.
-    pub async fn open(dir: &Path) -> io::Result<Self> {
+    pub(crate) async fn open(dir: &Path) -> io::Result<Self> {
         let dir = std::path::absolute(dir)?;
         let has_garbage = Arc::new(Notify::new());
         has_garbage.notify_one();
@@ -135,14 +135,14 @@ impl PieceStore {
         })
     }
 
-    pub async fn close(&self) {
+    pub(crate) async fn close(&self) {
         if let Err(error) = self.store.shutdown().await {
             tracing::debug!(%error, "failed to close the piece store");
         }
     }
 
     /// Returns the BLAKE3 hash of a complete blob, if it is known.
-    pub async fn hash_of(&self, digest: &Digest) -> io::Result<Option<Blake3>> {
+    pub(crate) async fn hash_of(&self, digest: &Digest) -> io::Result<Option<Blake3>> {
         let tag = self
             .store
             .tags()
@@ -153,7 +153,7 @@ impl PieceStore {
     }
 
     /// Returns the digests under which the content with this hash is kept, whole or in part.
-    pub async fn digests_of(&self, hash: Blake3) -> io::Result<Vec<Digest>> {
+    pub(crate) async fn digests_of(&self, hash: Blake3) -> io::Result<Vec<Digest>> {
         let tags = self.store.tags().list().await.map_err(io::Error::other)?;
         let tags = tags.try_collect::<Vec<_>>().await.map_err(io::Error::other)?;
         let tags = tags.iter().filter(|tag| *tag.hash.as_bytes() == hash);
@@ -162,7 +162,7 @@ impl PieceStore {
     }
 
     /// Hashes a blob and references it in place.
-    pub async fn add(&self, digest: &Digest, path: &Path) -> io::Result<()> {
+    pub(crate) async fn add(&self, digest: &Digest, path: &Path) -> io::Result<()> {
         let options = AddPathOptions {
             path: std::path::absolute(path)?,
             format: BlobFormat::Raw,
@@ -177,13 +177,13 @@ impl PieceStore {
     }
 
     /// Returns the file that a blob's pieces are written to.
-    pub fn file(&self, hash: Blake3) -> PathBuf {
+    pub(crate) fn file(&self, hash: Blake3) -> PathBuf {
         self.paths.data_path(&hash.into())
     }
 
     /// Prepares to receive pieces. Returns the number of the first missing piece, and a guard that keeps the files
     /// open: iroh-blobs syncs and closes them whenever they are unused.
-    pub async fn begin(&self, digest: &Digest, hash: Blake3, size: u64) -> io::Result<(u64, impl Send + use<>)> {
+    pub(crate) async fn begin(&self, digest: &Digest, hash: Blake3, size: u64) -> io::Result<(u64, impl Send + use<>)> {
         let is_known = async || {
             self.store
                 .status(hash)
@@ -218,7 +218,7 @@ impl PieceStore {
     }
 
     /// Returns a piece with its Merkle proof.
-    pub async fn read(&self, hash: Blake3, piece: u64) -> io::Result<Bytes> {
+    pub(crate) async fn read(&self, hash: Blake3, piece: u64) -> io::Result<Bytes> {
         let mut encoded = Vec::with_capacity(FRAME_BYTES_MAX as usize);
         let export = self.store.export_bao(hash, chunks(piece));
         export.write(&mut encoded).await.map_err(io::Error::other)?;
@@ -227,7 +227,7 @@ impl PieceStore {
 
     /// Stores a piece. All earlier pieces must be stored. Passing it as one leaf takes one write instead of the 32 of
     /// its wire encoding.
-    pub async fn write(&self, piece: Piece) -> io::Result<()> {
+    pub(crate) async fn write(&self, piece: Piece) -> io::Result<()> {
         let leaf = Leaf {
             offset: piece.offset,
             data: piece.bytes,
@@ -244,7 +244,7 @@ impl PieceStore {
     }
 
     /// Marks a blob as complete. The caller must have verified it against `digest`.
-    pub async fn finish(&self, digest: &Digest, hash: Blake3, size: u64) -> io::Result<()> {
+    pub(crate) async fn finish(&self, digest: &Digest, hash: Blake3, size: u64) -> io::Result<()> {
         // iroh-blobs drops the pieces of a blob that was completed by other means in the meantime.
         if self.file(hash).metadata()?.len() != size {
             return Err(io::Error::other("the piece file does not have the size of the blob"));
@@ -257,7 +257,7 @@ impl PieceStore {
     }
 
     /// Removes the complete and partial entries of a blob.
-    pub async fn forget(&self, digest: &Digest) -> io::Result<()> {
+    pub(crate) async fn forget(&self, digest: &Digest) -> io::Result<()> {
         self.untag(format!("{PART}/{digest}").as_bytes()).await?;
         self.untag(format!("{WHOLE}/{digest}").as_bytes()).await
     }
@@ -270,7 +270,7 @@ impl PieceStore {
 
     /// Removes the entries of blobs that are neither wanted nor in the image store, and pieces that no pull will
     /// resume.
-    pub async fn sweep(
+    pub(crate) async fn sweep(
         &self,
         is_wanted: impl Fn(&Digest) -> bool,
         is_here: impl Fn(&Digest) -> bool,

@@ -107,7 +107,7 @@ impl Default for EventCache {
 }
 
 impl EventCache {
-    pub fn sweep(&self) {
+    pub(crate) fn sweep(&self) {
         self.kept.borrow().run_pending_tasks();
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct LayoutSignatures {
 
 impl LayoutSignatures {
     /// `read` returns a blob if it is intact and no larger than the given size.
-    pub fn find(blobs: impl Iterator<Item = Digest>, read: impl Fn(&Digest, u64) -> Option<Vec<u8>>) -> Self {
+    pub(crate) fn find(blobs: impl Iterator<Item = Digest>, read: impl Fn(&Digest, u64) -> Option<Vec<u8>>) -> Self {
         let (mut found, mut indexes, mut room) = (Self::default(), Vec::new(), IMPORT_BYTES_MAX);
         for digest in blobs {
             let document = Document::parse(&read(&digest, MANIFEST_BYTES_MAX).unwrap_or_default());

@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Lock(File);
 
 impl Lock {
-    pub fn take(dir: &Path) -> Result<Self, ContentError> {
+    pub(crate) fn take(dir: &Path) -> Result<Self, ContentError> {
         let path = dir.join("lock");
         let file = files::create(&path).map_err(|error| ContentError::io("failed to open", &path, error))?;
         let started = Instant::now();

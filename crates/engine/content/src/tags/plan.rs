@@ -21,18 +21,18 @@ pub(crate) struct Build {
 }
 
 impl Build {
-    pub fn of(image: &Image) -> Self {
+    pub(crate) fn of(image: &Image) -> Self {
         Self {
             manifest: image.manifest.clone(),
             id: Some(image.id.clone()),
         }
     }
 
-    pub fn is(&self, image: &Image) -> bool {
+    pub(crate) fn is(&self, image: &Image) -> bool {
         self.id.as_ref() == Some(&image.id) || image.documents.contains_key(&self.manifest)
     }
 
-    pub fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.manifest == other.manifest || self.id.is_some() && self.id == other.id
     }
 }
@@ -70,7 +70,7 @@ pub(crate) struct TagRecord {
 }
 
 impl TagRecord {
-    pub fn new(build: Build, change: Change) -> Self {
+    pub(crate) fn new(build: Build, change: Change) -> Self {
         Self {
             build,
             change,
@@ -79,7 +79,7 @@ impl TagRecord {
     }
 
     /// The greatest rank wins. An untrusted member must not replace the images of other nodes.
-    pub fn rank(&self) -> (bool, u64, &Digest) {
+    pub(crate) fn rank(&self) -> (bool, u64, &Digest) {
         (!self.change.is_untrusted, self.change.stamp, &self.build.manifest)
     }
 }
@@ -103,7 +103,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Returns the report on a repo digest, for the image that this member offers under it.
-    pub fn of_digest(image: Option<&Image>) -> Self {
+    pub(crate) fn of_digest(image: Option<&Image>) -> Self {
         Self {
             held: image.map(|image| TagRecord::new(Build::of(image), Change::default())),
             audience: image.and_then(Image::audience),

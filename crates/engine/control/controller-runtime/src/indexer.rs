@@ -158,7 +158,7 @@ pub(crate) struct Indexer {
 }
 
 impl Indexer {
-    pub fn new(decode: fn(&[u8]) -> serde_json::Result<Object>, read_max: usize, changed_max: usize) -> Self {
+    pub(crate) fn new(decode: fn(&[u8]) -> serde_json::Result<Object>, read_max: usize, changed_max: usize) -> Self {
         Self {
             entries: RwLock::default(),
             read: decoded(read_max, 0.5),
@@ -167,36 +167,36 @@ impl Indexer {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.read().by_key.len()
     }
 
-    pub fn revision(&self, key: &Key) -> Option<u64> {
+    pub(crate) fn revision(&self, key: &Key) -> Option<u64> {
         Some(self.entries.read().by_key.get(key)?.version.revision)
     }
 
     /// Makes a key share its namespace with the stored keys. Comparing two keys then costs one CPU cache miss less.
-    pub fn intern(&self, mut key: Key) -> Key {
+    pub(crate) fn intern(&self, mut key: Key) -> Key {
         if let Some((namespace, _)) = self.entries.read().namespaces.get_key_value(&key.namespace) {
             key.namespace = Arc::clone(namespace);
         }
         key
     }
 
-    pub fn keys(&self) -> Vec<Key> {
+    pub(crate) fn keys(&self) -> Vec<Key> {
         self.entries.read().by_key.keys().cloned().collect()
     }
 
-    pub fn get(&self, key: &Key) -> Option<Object> {
+    pub(crate) fn get(&self, key: &Key) -> Option<Object> {
         let version = self.entries.read().by_key.get(key)?.version.clone();
         Some(self.object(key, &version))
     }
 
-    pub fn all(&self) -> Vec<Object> {
+    pub(crate) fn all(&self) -> Vec<Object> {
         self.list(|entries| entries.by_key.iter().map(copy).collect())
     }
 
-    pub fn in_namespace(&self, namespace: &str) -> Vec<Object> {
+    pub(crate) fn in_namespace(&self, namespace: &str) -> Vec<Object> {
         self.list(|entries| {
             let from = entries.by_key.range(Key::new(namespace, "")..);
             let inside = from.take_while(|(key, _)| &*key.namespace == namespace);
@@ -204,27 +204,27 @@ impl Indexer {
         })
     }
 
-    pub fn with_owner(&self, uid: &str) -> Vec<Object> {
+    pub(crate) fn with_owner(&self, uid: &str) -> Vec<Object> {
         self.list(|entries| entries.lookup(&entries.by_owner, uid))
     }
 
-    pub fn orphans(&self, namespace: &str) -> Vec<Object> {
+    pub(crate) fn orphans(&self, namespace: &str) -> Vec<Object> {
         self.with_owner(&orphan_key(namespace))
     }
 
-    pub fn with_index_value(&self, value: &str) -> Vec<Object> {
+    pub(crate) fn with_index_value(&self, value: &str) -> Vec<Object> {
         self.list(|entries| entries.lookup(&entries.by_value, value))
     }
 
     /// Returns an object with its JSON, without counting as a read.
-    pub fn peek(&self, key: &Key) -> Option<(Bytes, Object)> {
+    pub(crate) fn peek(&self, key: &Key) -> Option<(Bytes, Object)> {
         let version = self.entries.read().by_key.get(key)?.version.clone();
         let object = self.cached_or_decoded(self.changed.peek(key).or_else(|| self.read.peek(key)), &version);
         Some((version.json, object))
     }
 
     /// Stores an object that was decoded from `json`.
-    pub fn insert(&self, key: &Key, json: &Bytes, revision: u64, indexes: Indexes<'_>, object: Object) {
+    pub(crate) fn insert(&self, key: &Key, json: &Bytes, revision: u64, indexes: Indexes<'_>, object: Object) {
         let mut entries = self.entries.write();
         let version = Version {
             json: json.clone(),
@@ -239,7 +239,7 @@ impl Indexer {
         }
     }
 
-    pub fn remove(&self, key: &Key) -> Option<Object> {
+    pub(crate) fn remove(&self, key: &Key) -> Option<Object> {
         let version = self.entries.write().remove(key)?;
         let cached = self.read.remove(key).or_else(|| self.changed.remove(key));
         Some(self.cached_or_decoded(cached.map(|(_, cached)| cached), &version))

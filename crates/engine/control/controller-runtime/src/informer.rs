@@ -64,7 +64,7 @@ pub(crate) struct Unreadable {
 }
 
 impl Unreadable {
-    pub fn insert(&self, key: Key, reason: String) {
+    pub(crate) fn insert(&self, key: Key, reason: String) {
         self.reasons.write().insert(key.clone(), reason);
         self.enqueue(&key);
     }
@@ -79,11 +79,11 @@ impl Unreadable {
         self.queues.read().iter().for_each(|queue| queue.add(key.clone()));
     }
 
-    pub fn keys(&self) -> Vec<Key> {
+    pub(crate) fn keys(&self) -> Vec<Key> {
         self.reasons.read().keys().cloned().collect()
     }
 
-    pub fn reason(&self, key: &Key) -> Option<String> {
+    pub(crate) fn reason(&self, key: &Key) -> Option<String> {
         self.reasons.read().get(key).cloned()
     }
 }

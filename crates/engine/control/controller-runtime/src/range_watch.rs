@@ -18,7 +18,7 @@ pub(crate) struct RangeWatch {
 
 impl RangeWatch {
     /// Watches `ranges` for changes after `revision`.
-    pub fn new(store: &Arc<Store>, ranges: Vec<KeyRange>, revision: u64) -> Self {
+    pub(crate) fn new(store: &Arc<Store>, ranges: Vec<KeyRange>, revision: u64) -> Self {
         let (mut watchers, mut must_poll) = (Vec::with_capacity(ranges.len()), false);
         for range in ranges {
             match store.watch(range, revision) {
@@ -30,7 +30,7 @@ impl RangeWatch {
     }
 
     /// Waits until something may have changed. Never returns if there are no ranges.
-    pub async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         if self.must_poll {
             return tokio::time::sleep(POLL_INTERVAL).await;
         }

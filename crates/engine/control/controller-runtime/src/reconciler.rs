@@ -188,7 +188,7 @@ pub(crate) struct Runner {
 
 impl Runner {
     /// Creates the work queue and registers the reconciler's watches.
-    pub fn new(name: &'static str, reconciler: Arc<dyn DynReconciler>, context: &ControllerContext) -> Self {
+    pub(crate) fn new(name: &'static str, reconciler: Arc<dyn DynReconciler>, context: &ControllerContext) -> Self {
         let queue = Arc::new(WorkQueue::default());
         let watches = Watches {
             cache: context.cache.clone(),
@@ -218,12 +218,12 @@ impl Runner {
         }
     }
 
-    pub fn is_singleton(&self) -> bool {
+    pub(crate) fn is_singleton(&self) -> bool {
         self.singleton.is_some()
     }
 
     /// Runs one worker until `stop` is cancelled, the leader term ends, or a singleton is done.
-    pub async fn work(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn work(self: Arc<Self>, stop: CancellationToken) {
         let work = Box::pin(self.reconcile_loop());
         // Dropping the future cancels its requests. Writes that were already proposed are fenced.
         if let Either::Left(_) = select(Box::pin(stop.cancelled()), work).await {

@@ -118,7 +118,7 @@ pub(crate) struct Sink {
 }
 
 impl Sink {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         Self {
             deps: deps.clone(),
@@ -129,7 +129,7 @@ impl Sink {
     }
 
     /// Writes recorded events one at a time. A second call returns immediately.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let Some(mut receiver) = self.receiver.lock().take() else {
             return;
         };

@@ -97,7 +97,7 @@ pub(crate) struct Sources {
 
 impl Sources {
     /// Waits for the key like [`WorkQueue::take`], and adds it when a source changes. The first call does not wait.
-    pub async fn take(&mut self, queue: &WorkQueue, store: &Arc<Store>) -> Key {
+    pub(crate) async fn take(&mut self, queue: &WorkQueue, store: &Arc<Store>) -> Key {
         let key = match self.since {
             None => {
                 queue.add(all_objects());

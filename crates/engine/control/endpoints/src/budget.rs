@@ -20,14 +20,14 @@ fn limit_at(level: usize) -> usize {
 
 impl Budget {
     /// Records a change in the cost of one Service.
-    pub fn replace(&mut self, before: usize, after: usize) {
+    pub(crate) fn replace(&mut self, before: usize, after: usize) {
         for (level, total) in self.0.iter_mut().enumerate() {
             *total = *total - before.min(limit_at(level)) + after.min(limit_at(level));
         }
     }
 
     /// Returns the highest limit for each Service that keeps the namespace within [`NAMESPACE_MAX`].
-    pub fn limit(&self) -> usize {
+    pub(crate) fn limit(&self) -> usize {
         self.0
             .iter()
             .rposition(|total| *total <= NAMESPACE_MAX)

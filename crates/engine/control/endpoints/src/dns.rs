@@ -43,7 +43,7 @@ pub(crate) struct DnsService {
 }
 
 impl DnsService {
-    pub fn new(context: &ControllerContext, is_wanted: bool) -> Self {
+    pub(crate) fn new(context: &ControllerContext, is_wanted: bool) -> Self {
         Self {
             cache: context.cache.clone(),
             objects: context.client_as("engenho-dns", DNS_CONTROLLER),

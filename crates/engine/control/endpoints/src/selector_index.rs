@@ -233,7 +233,7 @@ pub(crate) struct SelectorIndex {
 
 impl SelectorIndex {
     /// Creates the index and adds its event handlers. Call this before adding any controller that reads the index.
-    pub fn follow(cache: &Cache) -> Arc<Self> {
+    pub(crate) fn follow(cache: &Cache) -> Arc<Self> {
         let selection = Arc::new(Self::default());
         let own = selection.clone();
         cache.subscribe::<Service>(move |change, _| own.service_changed(change));
@@ -243,18 +243,18 @@ impl SelectorIndex {
     }
 
     /// Adds a listener for Pod changes that affect a Service which selects, or used to select, the Pod.
-    pub fn listen(&self, event: impl Fn(&PodChange<'_>) + Send + Sync + 'static) {
+    pub(crate) fn listen(&self, event: impl Fn(&PodChange<'_>) + Send + Sync + 'static) {
         self.listeners.write().push(Box::new(event));
     }
 
     /// Adds a listener for the Services whose limit has changed.
-    pub fn listen_to_limits(&self, event: impl Fn(&Key) + Send + Sync + 'static) {
+    pub(crate) fn listen_to_limits(&self, event: impl Fn(&Key) + Send + Sync + 'static) {
         self.limit_listeners.write().push(Box::new(event));
     }
 
     /// Returns the Pods that a Service selects, sorted by name, and the limit on their cost for [`pods::limit`].
     /// `get` reads a Pod from the cache.
-    pub fn pods(&self, service: &Key, get: impl Fn(&Key) -> Option<Arc<Pod>>) -> (Vec<Arc<Pod>>, usize) {
+    pub(crate) fn pods(&self, service: &Key, get: impl Fn(&Key) -> Option<Arc<Pod>>) -> (Vec<Arc<Pod>>, usize) {
         let found = self.namespaces.lock().get(&service.namespace).and_then(|matches| {
             let selection = matches.services.get(service)?;
             Some((
@@ -271,7 +271,7 @@ impl SelectorIndex {
     }
 
     /// Returns the Services that select a Pod.
-    pub fn services(&self, pod: &Pod) -> BTreeSet<Key> {
+    pub(crate) fn services(&self, pod: &Pod) -> BTreeSet<Key> {
         let namespaces = self.namespaces.lock();
         let matches = namespaces.get(&Key::of(pod).namespace);
         matches

@@ -23,7 +23,7 @@ pub(crate) struct EndpointId {
 }
 
 impl EndpointId {
-    pub fn of(endpoint: &Endpoint) -> Self {
+    pub(crate) fn of(endpoint: &Endpoint) -> Self {
         let mut addresses = endpoint.addresses.clone();
         addresses.sort_unstable();
         let target = endpoint.target_ref.as_ref();
@@ -40,7 +40,7 @@ impl EndpointId {
 pub(crate) struct Ports(Vec<(Option<String>, Option<String>, Option<i32>, Option<String>)>);
 
 impl Ports {
-    pub fn of(ports: &[EndpointPort]) -> Self {
+    pub(crate) fn of(ports: &[EndpointPort]) -> Self {
         let parts = |port: &EndpointPort| {
             (
                 port.name.clone(),
@@ -54,12 +54,12 @@ impl Ports {
         Self(ports)
     }
 
-    pub fn of_slice(slice: &EndpointSlice) -> Self {
+    pub(crate) fn of_slice(slice: &EndpointSlice) -> Self {
         Self::of(slice.ports.as_deref().unwrap_or_default())
     }
 
     /// Converts to the `ports` field of an EndpointSlice.
-    pub fn to_list(&self) -> Option<Vec<EndpointPort>> {
+    pub(crate) fn to_list(&self) -> Option<Vec<EndpointPort>> {
         let ports = self
             .0
             .iter()
@@ -97,12 +97,12 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.create.is_empty() && self.replace.is_empty() && self.delete.is_empty()
     }
 
     /// Performs the writes. Creates come first and deletes last, so that no endpoint is missing in between.
-    pub async fn write(self, objects: &TypedClient) -> Result<(), ControlError> {
+    pub(crate) async fn write(self, objects: &TypedClient) -> Result<(), ControlError> {
         let of = self.create.len() + self.replace.len() + self.delete.len();
         let mut errors = Vec::new();
         for some in self.create.chunks(WRITE_CONCURRENCY) {

@@ -24,7 +24,7 @@ pub(crate) struct TriggerTimes {
 
 impl TriggerTimes {
     /// Records the readiness transition time of a Pod change.
-    pub fn note(&self, event: &PodChange<'_>) {
+    pub(crate) fn note(&self, event: &PodChange<'_>) {
         let time = |pod: &Pod| {
             let condition = pods::ready_condition(pod)?;
             condition.last_transition_time.as_ref().map(times::unix_ms)
@@ -39,7 +39,7 @@ impl TriggerTimes {
     }
 
     /// Takes a Service's trigger time. Returns `None` if no timestamped change happened.
-    pub fn take(&self, key: &Key, service: &Service) -> Option<u64> {
+    pub(crate) fn take(&self, key: &Key, service: &Service) -> Option<u64> {
         match self.times.lock().insert(key.clone(), None) {
             Some(time) => time,
             None => service.metadata.creation_timestamp.as_ref().map(times::unix_ms),
@@ -47,14 +47,14 @@ impl TriggerTimes {
     }
 
     /// Restores a trigger time after a failed write.
-    pub fn restore(&self, service: &Key, time: Option<u64>) {
+    pub(crate) fn restore(&self, service: &Key, time: Option<u64>) {
         if let Some(time) = time {
             self.add(service, time);
         }
     }
 
     /// Forgets a Service.
-    pub fn forget(&self, service: &Key) {
+    pub(crate) fn forget(&self, service: &Key) {
         self.times.lock().remove(service);
     }
 

@@ -10,46 +10,46 @@ use engenho_apiserver::{Status, object};
 use engenho_controller_runtime::Key;
 use serde_json::Value;
 
-pub const GROUP: &str = "helm.cattle.io";
-pub const SYSTEM: &str = "kube-system";
-pub const CHARTS: &str = storage_key::HELM_CHARTS;
-pub const CONFIGS: &str = storage_key::HELM_CHART_CONFIGS;
-pub const NAMESPACES: &str = storage_key::NAMESPACES;
+pub(crate) const GROUP: &str = "helm.cattle.io";
+pub(crate) const SYSTEM: &str = "kube-system";
+pub(crate) const CHARTS: &str = storage_key::HELM_CHARTS;
+pub(crate) const CONFIGS: &str = storage_key::HELM_CHART_CONFIGS;
+pub(crate) const NAMESPACES: &str = storage_key::NAMESPACES;
 /// The CRDs that k3s's controller creates when it starts.
-pub const CRDS: [&str; 2] = storage_key::HELM_CRDS;
-pub const FINALIZER: &str = "helm.engenho.io/uninstall";
+pub(crate) const CRDS: [&str; 2] = storage_key::HELM_CRDS;
+pub(crate) const FINALIZER: &str = "helm.engenho.io/uninstall";
 /// The finalizers of k3s's controller. A chart from an older k3s can have the second.
-pub const K3S_FINALIZERS: [&str; 2] = [
+pub(crate) const K3S_FINALIZERS: [&str; 2] = [
     "wrangler.cattle.io/on-helm-chart-remove",
     "wrangler.cattle.io/helm-controller",
 ];
-pub const ALL_FINALIZERS: [&str; 3] = [FINALIZER, K3S_FINALIZERS[0], K3S_FINALIZERS[1]];
-pub const SERVICE_ACCOUNT: &str = "helm.engenho.io/service-account";
-pub const APPROVE: &str = "helm.engenho.io/approve";
-pub const RERUN: &str = "helm.engenho.io/rerun";
-pub const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";
-pub const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
+pub(crate) const ALL_FINALIZERS: [&str; 3] = [FINALIZER, K3S_FINALIZERS[0], K3S_FINALIZERS[1]];
+pub(crate) const SERVICE_ACCOUNT: &str = "helm.engenho.io/service-account";
+pub(crate) const APPROVE: &str = "helm.engenho.io/approve";
+pub(crate) const RERUN: &str = "helm.engenho.io/rerun";
+pub(crate) const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";
+pub(crate) const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
 /// Labels of every derived object, with the name and the namespace of its HelmChart.
-pub const NAME_LABEL: &str = "helm.engenho.io/chart";
-pub const NAMESPACE_LABEL: &str = "helm.engenho.io/chart-namespace";
+pub(crate) const NAME_LABEL: &str = "helm.engenho.io/chart";
+pub(crate) const NAMESPACE_LABEL: &str = "helm.engenho.io/chart-namespace";
 
 /// Helm's limit for the name of a release.
-pub const NAME_BYTES_MAX: usize = 53;
+pub(crate) const NAME_BYTES_MAX: usize = 53;
 const TIMEOUT_S_DEFAULT: u64 = 300;
 const TIMEOUT_S_MAX: u64 = 86_400;
 /// Linux limits one argument to 128 KiB, and escaping can double a value.
 const SET_BYTES_MAX: usize = 60 << 10;
 
-pub fn key_of(object: &Value) -> Key {
+pub(crate) fn key_of(object: &Value) -> Key {
     Key::new(object::namespace(object), object::name(object))
 }
 
-pub fn non_empty(value: &Value) -> Option<&str> {
+pub(crate) fn non_empty(value: &Value) -> Option<&str> {
     Some(text(value).trim()).filter(|text| !text.is_empty())
 }
 
 /// Returns a HelmChartConfig, or null if only its finalizers keep it.
-pub fn unless_deleted(config: &Value) -> &Value {
+pub(crate) fn unless_deleted(config: &Value) -> &Value {
     if object::is_terminating(config) {
         &Value::Null
     } else {
@@ -58,7 +58,7 @@ pub fn unless_deleted(config: &Value) -> &Value {
 }
 
 /// Drops the empty fields of a spec, which server-side apply would refuse, and quotes the booleans in `set`.
-pub fn normalize(new: &mut Value) {
+pub(crate) fn normalize(new: &mut Value) {
     let Some(Value::Object(spec)) = new.get_mut("spec") else {
         return;
     };
@@ -72,12 +72,12 @@ pub fn normalize(new: &mut Value) {
 
 /// Returns whether k3s's controller is installed. Unlike its pod or Lease, its CRDs outlast its restarts, and no tenant
 /// can create them.
-pub fn has_crds(server: &Loopback) -> bool {
+pub(crate) fn has_crds(server: &Loopback) -> bool {
     CRDS.iter().any(|key| server.storage().revision_of(key).is_some())
 }
 
 /// Returns the HelmCharts with this name in all namespaces.
-pub fn charts_named(server: &Loopback, name: &str) -> Result<Vec<Value>, Status> {
+pub(crate) fn charts_named(server: &Loopback, name: &str) -> Result<Vec<Value>, Status> {
     let (stored, suffix) = (server.storage().list(CHARTS)?.kvs, format!("/{name}"));
     let named = stored.iter().filter(|kv| kv.key.ends_with(suffix.as_bytes()));
     named
@@ -87,52 +87,52 @@ pub fn charts_named(server: &Loopback, name: &str) -> Result<Vec<Value>, Status>
 
 /// A HelmChart.
 #[derive(Clone, Copy)]
-pub struct Chart<'a>(pub &'a Value);
+pub(crate) struct Chart<'a>(pub &'a Value);
 
 impl<'a> Chart<'a> {
-    pub fn spec(self) -> &'a Value {
+    pub(crate) fn spec(self) -> &'a Value {
         &self.0["spec"]
     }
 
     /// Returns the Job's ServiceAccount, unless the Job is cluster-admin.
-    pub fn service_account(self) -> Option<&'a str> {
+    pub(crate) fn service_account(self) -> Option<&'a str> {
         object::annotation(self.0, SERVICE_ACCOUNT)
     }
 
-    pub fn job_namespace(self) -> &'a str {
+    pub(crate) fn job_namespace(self) -> &'a str {
         self.service_account().map_or(SYSTEM, |_| object::namespace(self.0))
     }
 
-    pub fn target_namespace(self) -> &'a str {
+    pub(crate) fn target_namespace(self) -> &'a str {
         non_empty(&self.spec()["targetNamespace"]).unwrap_or(object::namespace(self.0))
     }
 
-    pub fn driver(self) -> &'a str {
+    pub(crate) fn driver(self) -> &'a str {
         non_empty(&self.spec()["driver"]).unwrap_or("secret")
     }
 
     /// Returns whether the chart is for the cluster's default controller, which k3s calls `helm-controller`.
-    pub fn is_managed(self) -> bool {
+    pub(crate) fn is_managed(self) -> bool {
         object::annotation(self.0, UNMANAGED).is_none()
             && object::annotation(self.0, MANAGED_BY).is_none_or(|name| name == "helm-controller")
     }
 
     /// Returns whether the chart has our finalizer, which only one chart of a release gets.
-    pub fn claims_release(self) -> bool {
+    pub(crate) fn claims_release(self) -> bool {
         object::finalizers(self.0).any(|name| name == FINALIZER)
     }
 
-    pub fn timeout_s(self) -> u64 {
+    pub(crate) fn timeout_s(self) -> u64 {
         seconds(text(&self.spec()["timeout"])).unwrap_or(TIMEOUT_S_DEFAULT)
     }
 
     /// Returns the time limit of a whole run. Helm's timeout applies to each hook.
-    pub fn deadline_s(self) -> u64 {
+    pub(crate) fn deadline_s(self) -> u64 {
         4 * self.timeout_s() + 600
     }
 
     /// Decodes `chartContent`, which `base64` breaks into lines.
-    pub fn archive(self) -> Option<Vec<u8>> {
+    pub(crate) fn archive(self) -> Option<Vec<u8>> {
         let encoded: String = non_empty(&self.spec()["chartContent"])?.split_whitespace().collect();
         STANDARD
             .decode(encoded)
@@ -141,12 +141,12 @@ impl<'a> Chart<'a> {
     }
 
     /// Returns whether the chart is a file that k3s's API server serves. Only an import brings such a HelmChart.
-    pub fn is_static(self) -> bool {
+    pub(crate) fn is_static(self) -> bool {
         non_empty(&self.spec()["chartContent"]).is_none() && text(&self.spec()["chart"]).contains("%{KUBERNETES_API}%")
     }
 
     /// Returns the first invalid field, and the rule that it breaks.
-    pub fn invalid_field(self) -> Option<(&'static str, &'static str)> {
+    pub(crate) fn invalid_field(self) -> Option<(&'static str, &'static str)> {
         let (spec, account) = (self.spec(), self.service_account());
         let has = |field: &str| non_empty(&spec[field]).is_some();
         let set_bytes: usize = fields(&spec["set"])

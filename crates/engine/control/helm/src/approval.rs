@@ -21,13 +21,13 @@ use crate::api::{Chart, SYSTEM};
 use crate::job;
 
 /// Storage key prefix, which `NAMESPACE.NAME` follows.
-pub const PREFIX: &str = storage_key::HELM_APPROVALS;
+pub(crate) const PREFIX: &str = storage_key::HELM_APPROVALS;
 /// The Secret's data key, which is the version of the format.
 const VERSION: &str = "v1";
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Approval {
+pub(crate) struct Approval {
     pub chart: Option<String>,
     /// `None` approves that there is no HelmChartConfig.
     pub config: Option<String>,
@@ -37,40 +37,40 @@ pub struct Approval {
     pub references: BTreeMap<String, String>,
 }
 
-pub fn storage_key(chart: &Key) -> String {
+pub(crate) fn storage_key(chart: &Key) -> String {
     format!("{PREFIX}{}.{}", chart.namespace, chart.name)
 }
 
-pub fn chart_of(storage_key: &str) -> Option<Key> {
+pub(crate) fn chart_of(storage_key: &str) -> Option<Key> {
     let (namespace, name) = storage_key.strip_prefix(PREFIX)?.split_once('.')?;
     Some(Key::new(namespace, name))
 }
 
-pub fn digest(mut value: Value) -> String {
+pub(crate) fn digest(mut value: Value) -> String {
     value.sort_all_objects();
     blake3::hash(value.to_string().as_bytes()).to_string()
 }
 
-pub fn chart_digest(chart: Chart<'_>) -> String {
+pub(crate) fn chart_digest(chart: Chart<'_>) -> String {
     digest(json!([chart.spec(), chart.service_account()]))
 }
 
-pub fn config_digest(config: &Value, by_admin: bool) -> String {
+pub(crate) fn config_digest(config: &Value, by_admin: bool) -> String {
     digest(json!([config["spec"], by_admin]))
 }
 
 impl Approval {
     /// Reads an approval. A missing or damaged Secret approves nothing.
-    pub fn decode(secret: &Value) -> Self {
+    pub(crate) fn decode(secret: &Value) -> Self {
         let bytes = STANDARD.decode(text(&secret["data"][VERSION])).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
-    pub fn covers_chart(&self, chart: Chart<'_>) -> bool {
+    pub(crate) fn covers_chart(&self, chart: Chart<'_>) -> bool {
         self.chart == Some(chart_digest(chart))
     }
 
-    pub fn covers_config(&self, chart: Chart<'_>, config: &Value) -> bool {
+    pub(crate) fn covers_config(&self, chart: Chart<'_>, config: &Value) -> bool {
         let is = |by_admin| self.config == Some(config_digest(config, by_admin));
         match config {
             Value::Null => self.config.is_none() || chart.service_account().is_some(),
@@ -79,7 +79,7 @@ impl Approval {
     }
 
     /// Returns the write of this approval over `secret`, which is null if there is none yet.
-    pub fn write(&self, server: &Loopback, chart: &Key, mut secret: Value) -> Result<TxnExtras, Status> {
+    pub(crate) fn write(&self, server: &Loopback, chart: &Key, mut secret: Value) -> Result<TxnExtras, Status> {
         let (key, revision) = (
             storage_key(chart),
             object::resource_version(&secret).parse().unwrap_or(0),
@@ -105,7 +105,7 @@ impl Approval {
 }
 
 /// Returns whether the controller runs Helm for this chart.
-pub fn is_in_force(server: &Loopback, chart: Chart<'_>) -> Result<bool, Status> {
+pub(crate) fn is_in_force(server: &Loopback, chart: Chart<'_>) -> Result<bool, Status> {
     let secret = server
         .get(&storage_key(&crate::api::key_of(chart.0)))?
         .unwrap_or_default();

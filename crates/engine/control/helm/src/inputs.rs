@@ -14,14 +14,14 @@ use crate::api::{Chart, RERUN, SYSTEM, non_empty};
 use crate::approval::{self, Approval};
 
 /// Mount point of the files.
-pub const FOLDER: &str = "/inputs";
+pub(crate) const FOLDER: &str = "/inputs";
 /// The files share one Secret, which holds 1 MiB.
 const BYTES_MAX: usize = 1_000_000;
 const TOO_LARGE: &str = "the chart and its values have more than 1 MB; use a repository for the chart";
 
 /// Data in a Secret or ConfigMap of the chart's namespace.
 #[derive(Clone, Copy)]
-pub struct Reference<'a> {
+pub(crate) struct Reference<'a> {
     pub plural: &'a str,
     pub name: &'a str,
     /// Empty for all keys.
@@ -30,11 +30,11 @@ pub struct Reference<'a> {
 }
 
 impl<'a> Reference<'a> {
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         format!("{}/{}/{}", self.plural, self.name, self.key)
     }
 
-    pub fn parse(id: &'a str) -> Option<Self> {
+    pub(crate) fn parse(id: &'a str) -> Option<Self> {
         let (plural, rest) = id.split_once('/')?;
         let (name, key) = rest.split_once('/')?;
         Some(Self {
@@ -45,11 +45,11 @@ impl<'a> Reference<'a> {
         })
     }
 
-    pub fn storage_key(&self, namespace: &str) -> String {
+    pub(crate) fn storage_key(&self, namespace: &str) -> String {
         storage_key::object("", self.plural, Some(namespace), self.name)
     }
 
-    pub fn select<'v>(&self, source: &'v Value) -> &'v Value {
+    pub(crate) fn select<'v>(&self, source: &'v Value) -> &'v Value {
         match self.key {
             "" => &source["data"],
             key => &source["data"][key],
@@ -100,14 +100,14 @@ fn access_reference<'a>(spec: &'a Value, field: &str) -> Option<Reference<'a>> {
 }
 
 /// Returns the references in the spec of a HelmChart or HelmChartConfig.
-pub fn references(spec: &Value) -> impl Iterator<Item = Reference<'_>> {
+pub(crate) fn references(spec: &Value) -> impl Iterator<Item = Reference<'_>> {
     let access = ["authSecret", "dockerRegistrySecret", "repoCAConfigMap"].into_iter();
     values_references(spec).chain(access.filter_map(|field| access_reference(spec, field)))
 }
 
 /// The parameters of `run.sh`.
 #[derive(Default)]
-pub struct Invocation {
+pub(crate) struct Invocation {
     pub args: Vec<String>,
     pub env: BTreeMap<&'static str, String>,
     pub files: BTreeMap<String, Vec<u8>>,
@@ -129,7 +129,7 @@ impl Invocation {
 }
 
 /// One reading of a chart's inputs. The bytes that are checked against the approval are those that Helm gets.
-pub struct Inputs<'a> {
+pub(crate) struct Inputs<'a> {
     chart: Chart<'a>,
     /// The HelmChartConfig, or null.
     config: &'a Value,
@@ -138,7 +138,7 @@ pub struct Inputs<'a> {
 }
 
 impl<'a> Inputs<'a> {
-    pub fn new(chart: Chart<'a>, config: &'a Value) -> Self {
+    pub(crate) fn new(chart: Chart<'a>, config: &'a Value) -> Self {
         Self {
             chart,
             config,
@@ -151,12 +151,12 @@ impl<'a> Inputs<'a> {
         [self.chart.spec(), &self.config["spec"]]
     }
 
-    pub fn references(&self) -> Vec<Reference<'a>> {
+    pub(crate) fn references(&self) -> Vec<Reference<'a>> {
         self.specs().into_iter().flat_map(references).collect()
     }
 
     /// Takes the data of a reference from its object, which is null if it is missing.
-    pub fn add(&mut self, reference: Reference<'_>, source: &Value) -> Result<(), String> {
+    pub(crate) fn add(&mut self, reference: Reference<'_>, source: &Value) -> Result<(), String> {
         let data = reference.select(source);
         if data.is_null() && !reference.is_optional {
             return Err(format!(
@@ -181,13 +181,13 @@ impl<'a> Inputs<'a> {
     }
 
     /// Returns a field that the HelmChartConfig can override.
-    pub fn option(&self, field: &str) -> &'a Value {
+    pub(crate) fn option(&self, field: &str) -> &'a Value {
         let [chart, config] = self.specs();
         config.get(field).unwrap_or(&chart[field])
     }
 
     /// Returns the first input that differs from its approval.
-    pub fn unapproved(&self, approval: &Approval) -> Option<String> {
+    pub(crate) fn unapproved(&self, approval: &Approval) -> Option<String> {
         if !approval.covers_chart(self.chart) {
             return Some("the HelmChart".to_owned());
         }
@@ -208,7 +208,7 @@ impl<'a> Inputs<'a> {
     /// Returns a hash of the inputs whose changes start an upgrade. `key` keeps its readers from guessing values.
     ///
     /// A change to this function would upgrade every release.
-    pub fn digest(&self, key: &[u8; 32]) -> String {
+    pub(crate) fn digest(&self, key: &[u8; 32]) -> String {
         let specs = self.specs().map(|spec| {
             let mut fields = entries(spec);
             fields.retain(|(name, _)| !matches!(*name, "failurePolicy" | "backOffLimit"));
@@ -232,7 +232,7 @@ impl<'a> Inputs<'a> {
     }
 
     /// Returns the invocation that installs or upgrades the release, whose latest record is `record`.
-    pub fn invocation(&self, record: &Value) -> Result<Invocation, String> {
+    pub(crate) fn invocation(&self, record: &Value) -> Result<Invocation, String> {
         let (spec, mut run) = (self.chart.spec(), Invocation::default());
         for (field, name) in [
             ("createNamespace", "--create-namespace"),
@@ -339,12 +339,12 @@ impl<'a> Inputs<'a> {
     }
 }
 
-pub fn decode(value: &Value) -> Vec<u8> {
+pub(crate) fn decode(value: &Value) -> Vec<u8> {
     STANDARD.decode(text(value)).unwrap_or_default()
 }
 
 /// Returns the flag for an entry of `spec.set`. As in k3s, a string stays one, except for `true`, `false` and `null`.
-pub fn set_flag(path: &str, value: &Value) -> String {
+pub(crate) fn set_flag(path: &str, value: &Value) -> String {
     let Some(value) = value.as_str() else {
         return format!("--set={path}={value}");
     };

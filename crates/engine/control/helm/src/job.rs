@@ -13,16 +13,16 @@ use crate::api::{self, Chart, NAME_LABEL, NAMESPACE_LABEL, SYSTEM};
 use crate::inputs::{FOLDER, Invocation};
 use crate::plan::Action;
 
-pub const SCRIPT: &str = include_str!("run.sh");
+pub(crate) const SCRIPT: &str = include_str!("run.sh");
 /// The cluster's settings. They are a Secret, because their writer chooses a program that runs as cluster-admin.
-pub const SETTINGS: &str = storage_key::HELM_SETTINGS;
+pub(crate) const SETTINGS: &str = storage_key::HELM_SETTINGS;
 /// Only its `helm` and `sh` are used.
 const DEFAULT_IMAGE: &str = "docker.io/rancher/klipper-helm:v0.13.3-build20260727";
 /// Annotations of a Job. Admission may change its container's image.
-pub const DIGEST: &str = "helm.engenho.io/digest";
-pub const IMAGE: &str = "helm.engenho.io/image";
-pub const RETRY: &str = "helm.engenho.io/retry";
-pub const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+pub(crate) const DIGEST: &str = "helm.engenho.io/digest";
+pub(crate) const IMAGE: &str = "helm.engenho.io/image";
+pub(crate) const RETRY: &str = "helm.engenho.io/retry";
+pub(crate) const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
 /// A Job's name has at most 63 characters.
 const STEM_BYTES_MAX: usize = 50;
 const HASH_BYTES: usize = 12;
@@ -34,7 +34,7 @@ fn unique_stem(chart: &Key) -> String {
 }
 
 /// Returns the names of a chart's install and delete Jobs in a namespace. Where possible, they are those of k3s.
-pub fn names(chart: &Key, namespace: &str) -> [String; 2] {
+pub(crate) fn names(chart: &Key, namespace: &str) -> [String; 2] {
     let stem = match &*chart.namespace == namespace && chart.name.len() <= STEM_BYTES_MAX {
         true => chart.name.to_string(),
         false => unique_stem(chart),
@@ -43,24 +43,24 @@ pub fn names(chart: &Key, namespace: &str) -> [String; 2] {
 }
 
 /// Returns the name of the ServiceAccount and its binding, which is also the prefix of the Secret's name.
-pub fn account(chart: &Key) -> String {
+pub(crate) fn account(chart: &Key) -> String {
     format!("helm-{}", unique_stem(chart))
 }
 
-pub fn metadata(chart: &Key, name: &str) -> Value {
+pub(crate) fn metadata(chart: &Key, name: &str) -> Value {
     let labels = json!({
         NAME_LABEL: &*chart.name, NAMESPACE_LABEL: &*chart.namespace, "helmcharts.helm.cattle.io/chart": &*chart.name,
     });
     json!({"name": name, "labels": labels})
 }
 
-pub fn belongs_to(derived: &Value, chart: &Key) -> bool {
+pub(crate) fn belongs_to(derived: &Value, chart: &Key) -> bool {
     object::label(derived, NAME_LABEL) == Some(&chart.name)
         && object::label(derived, NAMESPACE_LABEL) == Some(&chart.namespace)
 }
 
 /// Returns the chart's image, else that of the cluster's settings, else `default`.
-pub fn image(chart: Chart<'_>, settings: &Value, default: Option<&str>) -> String {
+pub(crate) fn image(chart: Chart<'_>, settings: &Value, default: Option<&str>) -> String {
     let configured = crate::inputs::decode(&settings["data"]["jobImage"]);
     let configured = String::from_utf8_lossy(&configured).into();
     let image = api::non_empty(&chart.spec()["jobImage"]).or(api::non_empty(&configured));
@@ -68,14 +68,14 @@ pub fn image(chart: Chart<'_>, settings: &Value, default: Option<&str>) -> Strin
 }
 
 /// Returns a pod like those of a Job, with the path of its collection.
-pub fn sample_pod(chart: Chart<'_>, job: &Value) -> (String, Value) {
+pub(crate) fn sample_pod(chart: Chart<'_>, job: &Value) -> (String, Value) {
     let mut pod = job["spec"]["template"].clone();
     pod["metadata"]["name"] = object::name(job).into();
     (format!("/api/v1/namespaces/{}/pods", chart.job_namespace()), pod)
 }
 
 /// Returns the pod of a chart that runs as a ServiceAccount of its namespace, as far as its spec decides on privileges.
-pub fn template(chart: Chart<'_>) -> Option<Value> {
+pub(crate) fn template(chart: Chart<'_>) -> Option<Value> {
     let run = Run {
         chart,
         image: DEFAULT_IMAGE,
@@ -89,7 +89,7 @@ pub fn template(chart: Chart<'_>) -> Option<Value> {
     Some(json!({"spec": run.pod(chart.service_account()?, "inputs", &[], &[])}))
 }
 
-pub struct Run<'a> {
+pub(crate) struct Run<'a> {
     pub chart: Chart<'a>,
     pub image: &'a str,
     pub proxy_env: &'a [(&'static str, String)],
@@ -109,7 +109,7 @@ fn literal(text: &str) -> String {
 
 impl Run<'_> {
     /// Returns the objects to create in order, each with the path of its collection. The Job is the last.
-    pub fn objects(&self, mut invocation: Invocation) -> Vec<(String, Value)> {
+    pub(crate) fn objects(&self, mut invocation: Invocation) -> Vec<(String, Value)> {
         let (key, namespace) = (api::key_of(self.chart.0), self.chart.job_namespace());
         let (account, mut objects, mut env) = (account(&key), Vec::new(), Vec::new());
         let secret = format!("{account}-{}", self.serial);

@@ -16,7 +16,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Also installs.
     Upgrade,
     Reinstall,
@@ -24,7 +24,7 @@ pub enum Action {
 }
 
 impl Action {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Upgrade => "upgrade",
             Self::Reinstall => "reinstall",
@@ -34,7 +34,7 @@ impl Action {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     Run {
         action: Action,
         retry: u32,
@@ -49,7 +49,7 @@ pub enum Step {
 }
 
 /// A chart whose release differs from its inputs. Missing objects are null.
-pub struct Facts<'a> {
+pub(crate) struct Facts<'a> {
     pub chart: Chart<'a>,
     pub policy: &'a str,
     pub job: &'a Value,
@@ -61,19 +61,19 @@ pub struct Facts<'a> {
 }
 
 /// Returns a Job's condition if it is true.
-pub fn condition<'a>(job: &'a Value, name: &str) -> Option<&'a Value> {
+pub(crate) fn condition<'a>(job: &'a Value, name: &str) -> Option<&'a Value> {
     items(&job["status"]["conditions"])
         .iter()
         .find(|condition| condition["type"] == name && condition["status"] == "True")
 }
 
-pub fn retry_of(job: &Value) -> u32 {
+pub(crate) fn retry_of(job: &Value) -> u32 {
     object::annotation(job, job::RETRY)
         .and_then(|count| count.parse().ok())
         .unwrap_or(0)
 }
 
-pub fn next(facts: &Facts<'_>) -> Step {
+pub(crate) fn next(facts: &Facts<'_>) -> Step {
     let Facts {
         chart, job, release, ..
     } = *facts;

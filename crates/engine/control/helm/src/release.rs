@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-pub const NAME_PREFIX: &str = "sh.helm.release.v1.";
+pub(crate) const NAME_PREFIX: &str = "sh.helm.release.v1.";
 /// Maximum size of a record after decompression.
 const JSON_BYTES_MAX: u64 = 32 << 20;
 /// The description of a revision that [`mark_failed`] has changed.
@@ -21,13 +21,13 @@ const INTERRUPTED: &str = "Interrupted";
 const CANCELED: &str = "context canceled";
 
 /// Returns the release and the revision in the name of a record.
-pub fn parse_name(name: &str) -> Option<(&str, u64)> {
+pub(crate) fn parse_name(name: &str) -> Option<(&str, u64)> {
     let (release, revision) = name.strip_prefix(NAME_PREFIX)?.rsplit_once(".v")?;
     Some((release, revision.parse().ok()?))
 }
 
 /// Returns the JSON in a record.
-pub fn decode(record: &Value) -> Option<String> {
+pub(crate) fn decode(record: &Value) -> Option<String> {
     let mut packed = STANDARD.decode(record["data"]["release"].as_str()?).ok()?;
     if record["kind"] == "Secret" {
         packed = STANDARD.decode(packed).ok()?;
@@ -41,7 +41,7 @@ pub fn decode(record: &Value) -> Option<String> {
 }
 
 /// Returns whether a revision failed because its Helm was stopped or killed.
-pub fn was_interrupted(record: &Value) -> bool {
+pub(crate) fn was_interrupted(record: &Value) -> bool {
     #[derive(Deserialize)]
     struct Release {
         info: Info,
@@ -58,7 +58,7 @@ pub fn was_interrupted(record: &Value) -> bool {
 
 /// Returns the merge patch that marks a revision as failed, or `None` if it is unreadable. Helm refuses to upgrade a
 /// pending release, and has no command for this.
-pub fn mark_failed(record: &Value) -> Option<Value> {
+pub(crate) fn mark_failed(record: &Value) -> Option<Value> {
     let text = decode(record)?;
     let (failed, description) = (to_raw_value("failed").ok()?, to_raw_value(INTERRUPTED).ok()?);
     let mut release: BTreeMap<&str, &RawValue> = serde_json::from_str(&text).ok()?;
@@ -72,7 +72,7 @@ pub fn mark_failed(record: &Value) -> Option<Value> {
     Some(json!({"metadata": metadata, "data": {"release": data}}))
 }
 
-pub fn encode(json: &[u8], is_secret: bool) -> Option<String> {
+pub(crate) fn encode(json: &[u8], is_secret: bool) -> Option<String> {
     let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
     gzip.write_all(json).ok()?;
     let encoded = STANDARD.encode(gzip.finish().ok()?);

@@ -21,7 +21,7 @@ struct Release {
 }
 
 /// Returns the `.tgz` of the chart in a record, which is null if there is no release.
-pub fn archive(record: &Value) -> Result<Vec<u8>, String> {
+pub(crate) fn archive(record: &Value) -> Result<Vec<u8>, String> {
     let refusal = |cause: &str| {
         format!("the chart was a static file of k3s, and {cause}; set spec.repo and spec.chart, or spec.chartContent")
     };

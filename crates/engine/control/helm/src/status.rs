@@ -13,21 +13,21 @@ use crate::plan;
 const CAUSE_CHARS_MAX: usize = 1024;
 
 #[derive(PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     /// The release has the inputs with this digest.
     Applied(String),
     Progressing,
     Failed,
 }
 
-pub struct Report {
+pub(crate) struct Report {
     pub state: State,
     pub reason: &'static str,
     pub message: String,
 }
 
 impl Report {
-    pub fn new(state: State, reason: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(state: State, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             state,
             reason,
@@ -36,7 +36,7 @@ impl Report {
     }
 
     /// Returns the chart's next status. `job` is null if there is none.
-    pub fn status(&self, chart: &Value, job: &Value, now_ms: u64) -> Value {
+    pub(crate) fn status(&self, chart: &Value, job: &Value, now_ms: u64) -> Value {
         let mut status = chart["status"].as_object().cloned().unwrap_or_default();
         if let State::Applied(digest) = &self.state {
             status.insert("appliedDigest".into(), digest.as_str().into());
@@ -88,7 +88,7 @@ fn container_state(pod: &Arc<Pod>) -> Option<&ContainerState> {
 }
 
 /// Returns Helm's error, or else the way in which the Job ended.
-pub fn cause(job: &Value, pods: &[Arc<Pod>]) -> Option<String> {
+pub(crate) fn cause(job: &Value, pods: &[Arc<Pod>]) -> Option<String> {
     let failed = plan::condition(job, "Failed")?;
     let Some(ended) = pods
         .iter()
@@ -114,7 +114,7 @@ pub fn cause(job: &Value, pods: &[Arc<Pod>]) -> Option<String> {
 }
 
 /// Returns the reason that the Job's container does not start.
-pub fn obstacle(image: &str, pods: &[Arc<Pod>]) -> Option<Report> {
+pub(crate) fn obstacle(image: &str, pods: &[Arc<Pod>]) -> Option<Report> {
     let mut conditions = pods
         .iter()
         .filter_map(|pod| pod.status.as_ref()?.conditions.as_ref())

@@ -9,7 +9,7 @@ use crate::api::{CHARTS, CONFIGS};
 use crate::{approval, release};
 
 #[derive(Default)]
-pub struct Triggers(Mutex<Index>);
+pub(crate) struct Triggers(Mutex<Index>);
 
 #[derive(Default)]
 struct Index {
@@ -19,7 +19,7 @@ struct Index {
 
 impl Triggers {
     /// Watches a key. A release's key without `.vREVISION` stands for all its records. Call it before the read.
-    pub fn add(&self, chart: &Key, storage_key: &str) {
+    pub(crate) fn add(&self, chart: &Key, storage_key: &str) {
         let mut index = self.0.lock();
         index
             .charts
@@ -33,7 +33,7 @@ impl Triggers {
             .push(storage_key.to_owned());
     }
 
-    pub fn clear(&self, chart: &Key) {
+    pub(crate) fn clear(&self, chart: &Key) {
         let mut index = self.0.lock();
         for storage_key in index.storage_keys.remove(chart).unwrap_or_default() {
             if index
@@ -47,7 +47,7 @@ impl Triggers {
     }
 
     /// Returns the charts to reconcile after a change of this key.
-    pub fn fire(&self, storage_key: &str) -> BTreeSet<Key> {
+    pub(crate) fn fire(&self, storage_key: &str) -> BTreeSet<Key> {
         let mut index = self.0.lock();
         let mut charts = index.charts.remove(storage_key).unwrap_or_default();
         if !index.charts.is_empty() && storage_key.contains(release::NAME_PREFIX) {

@@ -12,7 +12,7 @@ pub(crate) struct PlannedEvent {
 
 impl PlannedEvent {
     /// Creates a Normal event.
-    pub fn normal(reason: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn normal(reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             kind: EventKind::Normal,
             reason,
@@ -21,7 +21,7 @@ impl PlannedEvent {
     }
 
     /// Creates a Warning event.
-    pub fn warning(reason: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn warning(reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             kind: EventKind::Warning,
             ..Self::normal(reason, message)

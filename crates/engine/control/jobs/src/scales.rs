@@ -31,7 +31,7 @@ pub(crate) enum ScaleError {
 
 impl ScaleError {
     /// Returns whether the object was not found.
-    pub fn is_not_found(&self) -> bool {
+    pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Api(error) if error.is_not_found())
     }
 }
@@ -46,22 +46,22 @@ pub(crate) struct Scale {
 
 impl Scale {
     /// Returns `spec.replicas`.
-    pub fn wanted(&self) -> i32 {
+    pub(crate) fn wanted(&self) -> i32 {
         number(&self.object["spec"]["replicas"])
     }
 
     /// Returns `status.replicas`.
-    pub fn current(&self) -> i32 {
+    pub(crate) fn current(&self) -> i32 {
         number(&self.object["status"]["replicas"])
     }
 
     /// Returns `status.selector`.
-    pub fn selector(&self) -> &str {
+    pub(crate) fn selector(&self) -> &str {
         self.object["status"]["selector"].as_str().unwrap_or_default()
     }
 
     /// Returns the UID of the scaled object.
-    pub fn uid(&self) -> &str {
+    pub(crate) fn uid(&self) -> &str {
         self.object["metadata"]["uid"].as_str().unwrap_or_default()
     }
 }
@@ -86,7 +86,7 @@ pub(crate) struct Scales {
 }
 
 impl Scales {
-    pub fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self {
             client,
             mappings: Mutex::default(),
@@ -94,7 +94,7 @@ impl Scales {
     }
 
     /// The Scale of an object.
-    pub async fn get(&self, group: &str, kind: &str, namespace: &str, name: &str) -> Result<Scale, ScaleError> {
+    pub(crate) async fn get(&self, group: &str, kind: &str, namespace: &str, name: &str) -> Result<Scale, ScaleError> {
         let mut first = None;
         for mapping in self.mappings(group, kind).await? {
             let path = format!(
@@ -123,14 +123,14 @@ impl Scales {
     }
 
     /// Updates `spec.replicas`. Fails with a conflict if the object has changed.
-    pub async fn set(&self, scale: &Scale, replicas: i32) -> Result<(), ControlError> {
+    pub(crate) async fn set(&self, scale: &Scale, replicas: i32) -> Result<(), ControlError> {
         let mut object = scale.object.clone();
         object["spec"]["replicas"] = replicas.into();
         self.client.replace(&scale.path, &object).await.map(drop)
     }
 
     /// Returns the resource of a kind as `plural.group`.
-    pub async fn resource(&self, group: &str, kind: &str) -> Result<String, ScaleError> {
+    pub(crate) async fn resource(&self, group: &str, kind: &str) -> Result<String, ScaleError> {
         let mappings = self.mappings(group, kind).await?;
         Ok(mappings
             .first()

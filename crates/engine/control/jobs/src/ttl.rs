@@ -16,7 +16,7 @@ pub(crate) struct TtlAfterFinished {
 }
 
 impl TtlAfterFinished {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             cache: context.cache.clone(),

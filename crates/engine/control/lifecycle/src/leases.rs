@@ -32,7 +32,7 @@ pub(crate) struct LeaseCollector {
 }
 
 impl LeaseCollector {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client_as(Self::NAME, "generic-garbage-collector"),

@@ -64,16 +64,16 @@ pub(crate) enum Cordon {
 }
 
 impl StorageNode {
-    pub fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         self.presence == Presence::Up && self.storage.problem.is_none()
     }
 
-    pub fn is_cordoned(&self) -> bool {
+    pub(crate) fn is_cordoned(&self) -> bool {
         self.cordon.is_some()
     }
 
     /// Returns whether the node is within a StorageClass's `allowedTopologies`.
-    pub fn is_within(&self, topologies: &[TopologySelectorTerm]) -> bool {
+    pub(crate) fn is_within(&self, topologies: &[TopologySelectorTerm]) -> bool {
         let class = StorageClass {
             allowed_topologies: Some(topologies.to_vec()),
             ..StorageClass::default()
@@ -185,7 +185,7 @@ pub(crate) fn set_finalizer(metadata: &mut ObjectMeta, is_wanted: bool) {
 }
 
 impl Cluster {
-    pub fn new(context: &ControllerContext, incarnation: Incarnation) -> Self {
+    pub(crate) fn new(context: &ControllerContext, incarnation: Incarnation) -> Self {
         let cache = context.cache.clone();
         cache.register::<CachedVolume>();
         cache.register::<Cached<DeletedClaim>>();
@@ -206,36 +206,36 @@ impl Cluster {
         }
     }
 
-    pub fn has_format_level(&self) -> bool {
+    pub(crate) fn has_format_level(&self) -> bool {
         self.context.deps.members.format_level() >= FORMAT_LEVEL
     }
 
     /// Returns whether every member knows DeletedClaims.
-    pub fn keeps_claims(&self) -> bool {
+    pub(crate) fn keeps_claims(&self) -> bool {
         self.context.deps.members.format_level() >= DeletedClaim::FORMAT_LEVEL
     }
 
     /// Returns a text that changes with each restore or recovery; `None` while it or the membership is not known.
-    pub fn incarnation(&self) -> Option<String> {
+    pub(crate) fn incarnation(&self) -> Option<String> {
         (self.incarnation)().filter(|_| !self.liveness.members().is_empty())
     }
 
-    pub fn deleted_claim(&self, name: &str) -> Option<Arc<Cached<DeletedClaim>>> {
+    pub(crate) fn deleted_claim(&self, name: &str) -> Option<Arc<Cached<DeletedClaim>>> {
         self.cache.get(&named(name))
     }
 
     /// Returns the pods that keep a claim from being deleted.
-    pub fn scheduled_pods(&self, claim: &Key) -> Vec<Arc<Pod>> {
+    pub(crate) fn scheduled_pods(&self, claim: &Key) -> Vec<Arc<Pod>> {
         let mut pods = self.users.of(claim, &self.cache);
         pods.retain(|pod| pod.index_value().is_some());
         pods
     }
 
-    pub fn volume(&self, name: &str) -> Option<Arc<CachedVolume>> {
+    pub(crate) fn volume(&self, name: &str) -> Option<Arc<CachedVolume>> {
         self.cache.get(&named(name))
     }
 
-    pub fn claim(&self, claim: &ClaimRef) -> Option<Arc<PersistentVolumeClaim>> {
+    pub(crate) fn claim(&self, claim: &ClaimRef) -> Option<Arc<PersistentVolumeClaim>> {
         let found = self
             .cache
             .get::<PersistentVolumeClaim>(&Key::new(&claim.namespace, &claim.name));
@@ -243,7 +243,7 @@ impl Cluster {
     }
 
     /// Returns the scheduled pods that need a Volume, oldest first.
-    pub fn pods_of(&self, volume: &Volume) -> Vec<Arc<Pod>> {
+    pub(crate) fn pods_of(&self, volume: &Volume) -> Vec<Arc<Pod>> {
         let mut pods = Vec::new();
         for bound in persistent_volumes_of(&self.cache, volume.name()) {
             let Some(claim) = claim_of_volume(&self.cache, &bound) else {
@@ -270,7 +270,7 @@ impl Cluster {
 
     /// Returns the nodes that offer storage. With the name of a Volume, they are as that one sees them: it does not
     /// count against their space, and has its own [cordons](Cordon). Kept data counts as free, unless it is protected.
-    pub fn storage_nodes(&self, except: &str) -> StorageNodes {
+    pub(crate) fn storage_nodes(&self, except: &str) -> StorageNodes {
         let own = self.volume(except);
         let replaced = own
             .as_ref()
@@ -280,12 +280,12 @@ impl Cluster {
 
     /// Returns the nodes as a new or growing claim of `namespace` sees them. The data that other namespaces have
     /// deleted within a day keeps its space.
-    pub fn storage_nodes_for_claim(&self, namespace: &str) -> StorageNodes {
+    pub(crate) fn storage_nodes_for_claim(&self, namespace: &str) -> StorageNodes {
         self.offers("", None, Some(namespace))
     }
 
     /// Returns the nodes as the Volume will see them that a revert creates in place of `old`.
-    pub fn storage_nodes_for_copy_of(&self, old: &str) -> StorageNodes {
+    pub(crate) fn storage_nodes_for_copy_of(&self, old: &str) -> StorageNodes {
         self.offers(old, Some(old), None)
     }
 
@@ -384,7 +384,7 @@ impl Cluster {
     }
 
     /// Enqueues `keys` when a node's liveness, storage, labels or spec change.
-    pub fn watch_nodes(&self, on: &Watches, keys: fn(&Cache) -> Vec<Key>) {
+    pub(crate) fn watch_nodes(&self, on: &Watches, keys: fn(&Cache) -> Vec<Key>) {
         on.watches::<Node>(move |change, cache| match (&change.before, &change.after) {
             (Some(old), Some(new))
                 if old.spec == new.spec
@@ -401,7 +401,7 @@ impl Cluster {
     }
 
     /// Deletes an object, unless it has changed since it was read.
-    pub async fn delete<T: Kind>(&self, object: &T) -> Result<(), ControlError> {
+    pub(crate) async fn delete<T: Kind>(&self, object: &T) -> Result<(), ControlError> {
         let unchanged = Delete {
             resource_version: object.metadata().resource_version.as_deref(),
             ..Delete::default()
@@ -409,7 +409,7 @@ impl Cluster {
         self.objects.delete::<T>(&Key::of(object), &unchanged).await
     }
 
-    pub fn event<T: Kind>(&self, about: &T, kind: EventKind, reason: &'static str, message: impl Into<String>) {
+    pub(crate) fn event<T: Kind>(&self, about: &T, kind: EventKind, reason: &'static str, message: impl Into<String>) {
         let event = PlannedEvent {
             about: reference(about),
             kind,

@@ -51,7 +51,7 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    pub fn new(members: Arc<dyn Members>) -> Self {
+    pub(crate) fn new(members: Arc<dyn Members>) -> Self {
         let liveness = Self {
             members,
             counts_from: Instant::now() + TERM_GRACE,
@@ -63,7 +63,7 @@ impl Liveness {
         liveness
     }
 
-    pub fn of(&self, node: &str) -> Presence {
+    pub(crate) fn of(&self, node: &str) -> Presence {
         let all = self.outages.lock();
         match all.get(node) {
             Some(None) => Presence::Up,
@@ -75,17 +75,17 @@ impl Liveness {
         }
     }
 
-    pub fn standing(&self, node: &str) -> Standing {
+    pub(crate) fn standing(&self, node: &str) -> Standing {
         self.standings.lock().get(node).copied().unwrap_or_default()
     }
 
     /// Returns the names of all members, or none while the membership is unknown.
-    pub fn members(&self) -> Vec<String> {
+    pub(crate) fn members(&self) -> Vec<String> {
         self.outages.lock().keys().cloned().collect()
     }
 
     /// Calls `on_change` whenever a member comes or goes, or its standing changes.
-    pub fn subscribe(&self, on_change: impl Fn() + Send + 'static) {
+    pub(crate) fn subscribe(&self, on_change: impl Fn() + Send + 'static) {
         self.subscribers.lock().push(Box::new(on_change));
     }
 

@@ -90,7 +90,7 @@ fn unbound_copy(pod: &Pod) -> Pod {
 }
 
 impl Rollouts {
-    pub fn new(cluster: Arc<Cluster>) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self {
             cluster,
             waits: Mutex::default(),

@@ -23,12 +23,12 @@ use crate::translate::{Certificate, Cluster, Layout};
 /// Largest certificate chain or CA bundle.
 const PEM_BYTES_MAX: usize = 512 * 1024;
 /// The format level from which all members know the cluster-wide settings.
-pub const SETTINGS_LEVEL: u32 = 5;
+pub(crate) const SETTINGS_LEVEL: u32 = 5;
 
 /// The result of a check for each object, with its resourceVersion.
 type Checked<T> = Mutex<BTreeMap<Key, (Option<String>, Result<T, String>)>>;
 
-pub struct CachedCluster {
+pub(crate) struct CachedCluster {
     cache: Arc<Cache>,
     /// The kind and key of each object that was read. EndpointSlices are listed under their Service's key.
     reads: Mutex<BTreeSet<(&'static str, Key)>>,
@@ -44,7 +44,7 @@ pub struct CachedCluster {
 }
 
 /// Returns the key of a stored object if it is a NetworkPolicy.
-pub fn policy_key(storage_key: &str) -> Option<Key> {
+pub(crate) fn policy_key(storage_key: &str) -> Option<Key> {
     let (namespace, name) = storage_key
         .strip_prefix(storage_key::NETWORK_POLICIES)?
         .split_once('/')?;
@@ -52,7 +52,7 @@ pub fn policy_key(storage_key: &str) -> Option<Key> {
 }
 
 /// Returns the cluster's domain and CIDRs.
-pub fn layout(api: &ApiServer, pod_cidr: &str) -> Layout {
+pub(crate) fn layout(api: &ApiServer, pod_cidr: &str) -> Layout {
     let ranges = pod_cidr.split(',').chain(api.options().service_cidr.split(','));
     Layout {
         domain: api.options().cluster_domain.clone(),
@@ -61,7 +61,7 @@ pub fn layout(api: &ApiServer, pod_cidr: &str) -> Layout {
 }
 
 impl CachedCluster {
-    pub fn new(context: &ControllerContext, is_hardened: bool) -> Self {
+    pub(crate) fn new(context: &ControllerContext, is_hardened: bool) -> Self {
         Self {
             cache: Arc::clone(&context.cache),
             policies: Mutex::default(),
@@ -75,12 +75,12 @@ impl CachedCluster {
         }
     }
 
-    pub fn was_read<T: Kind>(&self, key: &Key) -> bool {
+    pub(crate) fn was_read<T: Kind>(&self, key: &Key) -> bool {
         self.reads.lock().contains(&(T::KIND, key.clone()))
     }
 
     /// Records the change of a NetworkPolicy. Returns whether that can change the plan.
-    pub fn note_policy(&self, key: &Key, exists: bool) -> bool {
+    pub(crate) fn note_policy(&self, key: &Key, exists: bool) -> bool {
         let is_changed = match exists {
             true => self.policies.lock().insert(key.clone()),
             false => self.policies.lock().remove(key),
@@ -93,12 +93,12 @@ impl CachedCluster {
     }
 
     /// Returns whether the last plan depends on a format level that the cluster had not reached.
-    pub fn awaits_upgrade(&self) -> bool {
+    pub(crate) fn awaits_upgrade(&self) -> bool {
         self.awaits_upgrade.load(Ordering::Relaxed)
     }
 
     /// Starts a new record of reads. Call it before a plan that uses no earlier results.
-    pub fn forget_reads(&self) {
+    pub(crate) fn forget_reads(&self) {
         self.awaits_upgrade.store(false, Ordering::Relaxed);
         let reads = std::mem::take(&mut *self.reads.lock());
         self.certificates
@@ -200,7 +200,7 @@ impl Cluster for CachedCluster {
     }
 }
 
-pub fn ca_bundle(config_map: &ConfigMap) -> Result<Arc<str>, String> {
+pub(crate) fn ca_bundle(config_map: &ConfigMap) -> Result<Arc<str>, String> {
     let pem = config_map
         .data
         .as_ref()
@@ -213,7 +213,7 @@ pub fn ca_bundle(config_map: &ConfigMap) -> Result<Arc<str>, String> {
     Ok(pem.filter(is_usable).ok_or("has no PEM certificate in ca.crt")?.into())
 }
 
-pub fn certificate(secret: &Secret) -> Result<Arc<Certificate>, String> {
+pub(crate) fn certificate(secret: &Secret) -> Result<Arc<Certificate>, String> {
     let pair = key_pair(secret)?;
     let leaf = CertificateDer::from_pem_slice(pair.chain_pem.as_bytes()).ok();
     let parsed = leaf

@@ -3,7 +3,7 @@
 //! Their names differ and keep changing, so they are recognised by the words in them.
 
 /// Prefix of the annotations of ingress-nginx.
-pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
+pub(crate) const NGINX: &str = "nginx.ingress.kubernetes.io/";
 
 /// Domains of proxies, besides those that contain `ingress`.
 const CONTROLLERS: &[&str] = &[
@@ -128,13 +128,13 @@ fn is_under(domain: &str, list: &[&str]) -> bool {
 }
 
 /// Returns whether an annotation is meant for a proxy.
-pub fn is_of_controller(key: &str) -> bool {
+pub(crate) fn is_of_controller(key: &str) -> bool {
     let (domain, _) = key.split_once('/').unwrap_or_default();
     (domain.contains("ingress") || is_under(domain, CONTROLLERS)) && !is_under(domain, BYSTANDERS)
 }
 
 /// Returns whether serving an object without this annotation could let in a client that it keeps out.
-pub fn restricts_access(key: &str, value: &str) -> bool {
+pub(crate) fn restricts_access(key: &str, value: &str) -> bool {
     let (domain, name) = key.split_once('/').unwrap_or(("", key));
     if is_under(domain, BYSTANDERS) {
         return false;

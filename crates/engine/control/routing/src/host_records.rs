@@ -26,7 +26,7 @@ const SHARES: &str = "shares";
 /// Pause after a write for each 100 kB of it, so that a burst of changes becomes few writes.
 const PAUSE: Duration = Duration::from_millis(500);
 
-pub struct Recorder {
+pub(crate) struct Recorder {
     cache: Arc<Cache>,
     objects: TypedClient,
     wanted: watch::Receiver<Option<Arc<Records>>>,
@@ -53,7 +53,7 @@ fn records_in(map: &ConfigMap) -> Records {
 }
 
 /// Returns the owners that a change of a ConfigMap has removed.
-pub fn removed(before: Option<&ConfigMap>, after: Option<&ConfigMap>) -> Records {
+pub(crate) fn removed(before: Option<&ConfigMap>, after: Option<&ConfigMap>) -> Records {
     let mut records = before.map(records_in).unwrap_or_default();
     let kept = after.map(records_in).unwrap_or_default();
     records.retain(|host, _| !kept.contains_key(host));
@@ -61,17 +61,17 @@ pub fn removed(before: Option<&ConfigMap>, after: Option<&ConfigMap>) -> Records
 }
 
 /// Returns the stored owners.
-pub fn read(cache: &Cache) -> Records {
+pub(crate) fn read(cache: &Cache) -> Records {
     parse(cache.in_namespace::<ConfigMap>(SYSTEM))
 }
 
 /// Returns the owners that the ConfigMaps of kube-system record.
-pub fn parse(maps: Vec<Arc<ConfigMap>>) -> Records {
+pub(crate) fn parse(maps: Vec<Arc<ConfigMap>>) -> Records {
     maps.iter().flat_map(|map| records_in(map)).collect()
 }
 
 impl Recorder {
-    pub fn new(context: &ControllerContext, wanted: watch::Receiver<Option<Arc<Records>>>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, wanted: watch::Receiver<Option<Arc<Records>>>) -> Self {
         let trigger = Trigger::default();
         trigger.on::<ConfigMap>(&context.cache, |map, _| namespace_of(map).is_some());
         Self {
@@ -83,7 +83,7 @@ impl Recorder {
     }
 
     /// Returns the task that wakes this controller when the owners change.
-    pub fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
         self.trigger
             .clone()
             .follow(self.wanted.clone(), self.wanted.clone(), stop)

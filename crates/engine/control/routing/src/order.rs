@@ -8,15 +8,15 @@ use engenho_controller_runtime::Key;
 use crate::api::Id;
 
 /// Asks for certificates on a Gateway, ListenerSet or Ingress. On a Secret, it holds the directory that issued it.
-pub const ANNOTATION: &str = "engenho.io/acme";
+pub(crate) const ANNOTATION: &str = "engenho.io/acme";
 
-pub fn is_wanted(annotations: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_wanted(annotations: &BTreeMap<String, String>) -> bool {
     annotations.get(ANNOTATION).is_some_and(|value| value == "true")
 }
 
 /// An object's request for a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order {
+pub(crate) struct Order {
     pub owner: Id,
     pub uid: Arc<str>,
     pub secret: Key,

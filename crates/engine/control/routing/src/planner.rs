@@ -35,7 +35,7 @@ use crate::{host_records, status};
 const LEVEL_CHECK: Duration = Duration::from_secs(2);
 
 /// The receivers of a plan.
-pub struct Outputs {
+pub(crate) struct Outputs {
     pub feed: Arc<Feed>,
     pub statuses: Arc<status::Wanted>,
     /// `None` until the first plan.
@@ -75,7 +75,7 @@ struct Shared {
     outputs: Outputs,
 }
 
-pub struct Planner {
+pub(crate) struct Planner {
     cache: Arc<Cache>,
     shared: Arc<Shared>,
 }
@@ -227,7 +227,7 @@ impl Shared {
 }
 
 impl Planner {
-    pub fn new(
+    pub(crate) fn new(
         context: &ControllerContext,
         hosts: watch::Receiver<Vec<Host>>,
         reports: watch::Receiver<MemberReports>,
@@ -254,7 +254,7 @@ impl Planner {
     }
 
     /// Returns the task that wakes this controller when the members, their reports or the allocations change.
-    pub fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
         let shared = Arc::clone(&self.shared);
         let (mut hosts, mut allocations) = (shared.hosts.clone(), shared.allocations.clone());
         let mut reports = shared.reports.clone();

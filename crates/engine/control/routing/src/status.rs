@@ -19,18 +19,18 @@ use crate::translate::report::{Report, Status};
 
 /// Warnings for one namespace in each period. All controllers share one queue of Events, which drops what does not fit.
 const EVENTS_MAX: u32 = 50;
-pub const EVENT_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const EVENT_PERIOD: Duration = Duration::from_secs(10);
 
 /// The warnings of each namespace in the current period.
 #[derive(Default)]
-pub struct EventQuota {
+pub(crate) struct EventQuota {
     ends: Option<Instant>,
     counts: BTreeMap<Arc<str>, u32>,
 }
 
 impl EventQuota {
     /// Counts an Event, and returns false if it must wait for the next period.
-    pub fn take(&mut self, namespace: &Arc<str>) -> bool {
+    pub(crate) fn take(&mut self, namespace: &Arc<str>) -> bool {
         if self.ends.is_none_or(|ends| ends <= Instant::now()) {
             (self.ends, self.counts) = (Some(Instant::now() + EVENT_PERIOD), BTreeMap::new());
         }
@@ -42,14 +42,14 @@ impl EventQuota {
 
 /// The latest reports.
 #[derive(Default)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     reports: Mutex<BTreeMap<Id, Arc<Report>>>,
     queue: OnceLock<Arc<WorkQueue>>,
 }
 
 impl Wanted {
     /// Replaces all reports, and queues the objects whose report changed.
-    pub fn set(&self, reports: BTreeMap<Id, Arc<Report>>) {
+    pub(crate) fn set(&self, reports: BTreeMap<Id, Arc<Report>>) {
         let mut known = self.reports.lock();
         let changed = reports
             .iter()
@@ -69,7 +69,7 @@ impl Wanted {
     }
 }
 
-pub struct Writer {
+pub(crate) struct Writer {
     context: ControllerContext,
     objects: TypedClient,
     recorder: EventRecorder,
@@ -80,7 +80,7 @@ pub struct Writer {
 }
 
 /// Returns the reference for an Event about an object.
-pub fn reference(id: &Id, uid: &str) -> ObjectReference {
+pub(crate) fn reference(id: &Id, uid: &str) -> ObjectReference {
     ObjectReference {
         api_version: Some(format!("{}/v1", id.kind.group())),
         kind: Some(id.kind.name().to_owned()),
@@ -96,7 +96,7 @@ fn has_addresses(report: &Report) -> bool {
 }
 
 impl Writer {
-    pub fn new(context: &ControllerContext, wanted: Arc<Wanted>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, wanted: Arc<Wanted>) -> Self {
         Self {
             context: context.clone(),
             objects: context.privileged_client(Self::NAME),

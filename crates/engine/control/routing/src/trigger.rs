@@ -6,15 +6,15 @@ use tokio_util::sync::CancellationToken;
 
 /// Wakes a singleton controller.
 #[derive(Clone, Default)]
-pub struct Trigger(pub watch::Sender<u64>);
+pub(crate) struct Trigger(pub watch::Sender<u64>);
 
 impl Trigger {
-    pub fn fire(&self) {
+    pub(crate) fn fire(&self) {
         self.0.send_modify(|count| *count += 1);
     }
 
     /// Fires when an object changes whose old or new state is relevant.
-    pub fn on<T: Kind>(&self, cache: &Cache, is_relevant: impl Fn(&T, &Cache) -> bool + Send + Sync + 'static) {
+    pub(crate) fn on<T: Kind>(&self, cache: &Cache, is_relevant: impl Fn(&T, &Cache) -> bool + Send + Sync + 'static) {
         let trigger = self.clone();
         cache.subscribe::<T>(move |change, cache| {
             if change.states().any(|object| is_relevant(object, cache)) {
@@ -24,7 +24,7 @@ impl Trigger {
     }
 
     /// Fires at each change of either channel, until `stop`.
-    pub async fn follow<A, B>(
+    pub(crate) async fn follow<A, B>(
         self,
         mut one: watch::Receiver<A>,
         mut other: watch::Receiver<B>,
@@ -41,7 +41,7 @@ impl Trigger {
 }
 
 /// Sets the value of a channel, and notifies its receivers only if the value differs.
-pub fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
+pub(crate) fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
     channel.send_if_modified(|current| {
         let differs = *current != value;
         *current = value;

@@ -251,7 +251,7 @@ fn host_ports(pod: &Pod) -> Vec<Port> {
 
 /// A PersistentVolumeClaim that a pod uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClaimUse {
+pub(crate) struct ClaimUse {
     /// Name of the claim, in the pod's namespace.
     pub name: String,
     /// Set for the claim of a generic ephemeral volume.
@@ -259,7 +259,7 @@ pub struct ClaimUse {
 }
 
 /// Returns the PersistentVolumeClaims of a pod's volumes.
-pub fn claims_of(pod: &Pod) -> Vec<ClaimUse> {
+pub(crate) fn claims_of(pod: &Pod) -> Vec<ClaimUse> {
     let volumes = pod
         .spec
         .as_ref()

@@ -11,7 +11,7 @@ use crate::plugins::{self, dynamic_resources::DeviceClaims};
 use crate::profile::Profile;
 
 /// A PreFilter rejection, which applies to all nodes.
-pub struct PreFilterFailure {
+pub(crate) struct PreFilterFailure {
     /// The plugins that rejected the pod.
     pub plugins: BTreeSet<Plugin>,
     /// The reasons.
@@ -21,7 +21,7 @@ pub struct PreFilterFailure {
 }
 
 /// The PreFilter results for one pod.
-pub struct CycleState {
+pub(crate) struct CycleState {
     filters: Vec<(Plugin, Box<dyn Filter>)>,
     /// If set, only these nodes are candidates.
     pub nodes: Option<BTreeSet<String>>,
@@ -34,7 +34,7 @@ pub struct CycleState {
 }
 
 /// Formats plugin names as a sorted Go slice: `[A B]`.
-pub fn listed(plugins: &BTreeSet<Plugin>) -> String {
+pub(crate) fn listed(plugins: &BTreeSet<Plugin>) -> String {
     let mut names: Vec<_> = plugins.iter().map(|plugin| plugin.name()).collect();
     names.sort_unstable();
     format!("[{}]", names.join(" "))
@@ -45,7 +45,7 @@ impl CycleState {
     ///
     /// # Errors
     /// The pod fits on no node.
-    pub fn new(cluster: &Cluster, profile: &Profile, pod: &IncomingPod<'_>) -> Result<Self, PreFilterFailure> {
+    pub(crate) fn new(cluster: &Cluster, profile: &Profile, pod: &IncomingPod<'_>) -> Result<Self, PreFilterFailure> {
         let mut state = Self {
             filters: Vec::new(),
             nodes: None,
@@ -106,7 +106,7 @@ impl CycleState {
     ///
     /// # Errors
     /// The first plugin that rejects the node, with its reasons.
-    pub fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), (Plugin, Rejection)> {
+    pub(crate) fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), (Plugin, Rejection)> {
         let nominees = cluster.nominees(&node.name);
         let counts = |nominee: &&NominatedPod| nominee.class.priority >= self.priority && nominee.uid != self.uid;
         if nominees.iter().any(|nominee| counts(&nominee)) {
@@ -120,7 +120,7 @@ impl CycleState {
     }
 
     /// Returns whether a filter [excludes](Filter::excludes) the node.
-    pub fn excludes(&self, node: &NodeInfo) -> bool {
+    pub(crate) fn excludes(&self, node: &NodeInfo) -> bool {
         self.filters.iter().any(|(_, filter)| filter.excludes(node))
     }
 }
@@ -137,7 +137,7 @@ fn check_all(
 }
 
 /// A copy of a node and the cycle state, for simulating added or removed pods.
-pub struct DryRun {
+pub(crate) struct DryRun {
     state: CycleState,
     /// The simulated node.
     pub node: NodeInfo,
@@ -145,7 +145,7 @@ pub struct DryRun {
 
 impl DryRun {
     /// Copies a node and the cycle state.
-    pub fn new(state: &CycleState, node: &NodeInfo) -> Self {
+    pub(crate) fn new(state: &CycleState, node: &NodeInfo) -> Self {
         let copy = |(plugin, filter): &(Plugin, Box<dyn Filter>)| (*plugin, filter.copy());
         Self {
             state: CycleState {
@@ -161,7 +161,7 @@ impl DryRun {
     }
 
     /// Adds a pod (`by` is 1) or removes it (-1).
-    pub fn change(&mut self, cluster: &Cluster, class: &Class, claims: &[Arc<str>], by: i64) {
+    pub(crate) fn change(&mut self, cluster: &Cluster, class: &Class, claims: &[Arc<str>], by: i64) {
         if by > 0 {
             self.node.add(class);
         } else {
@@ -176,7 +176,7 @@ impl DryRun {
     ///
     /// # Errors
     /// The node is infeasible.
-    pub fn check(&self, cluster: &Cluster) -> Result<(), (Plugin, Rejection)> {
+    pub(crate) fn check(&self, cluster: &Cluster) -> Result<(), (Plugin, Rejection)> {
         self.state.check(cluster, &self.node)
     }
 

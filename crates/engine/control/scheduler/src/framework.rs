@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, NodeId, NodeInfo};
 use crate::plugins::dynamic_resources::DeviceClaims;
 
 /// Maximum normalized score of a node.
-pub const SCORE_MAX: i64 = 100;
+pub(crate) const SCORE_MAX: i64 = 100;
 
 macro_rules! named {
     ($(#[$doc:meta])* $kind:ident { $($name:ident = $text:literal,)* }) => {
@@ -127,7 +127,7 @@ impl Plugin {
 
 /// A plugin's rejection of one node or of all nodes (upstream's `Status`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejection {
+pub(crate) struct Rejection {
     /// Set if preemption might make the node feasible.
     pub resolvable: bool,
     /// Human-readable reasons.
@@ -138,7 +138,7 @@ pub struct Rejection {
 
 impl Rejection {
     /// Creates an `Unschedulable` rejection: preemption might help.
-    pub fn unschedulable(reason: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn unschedulable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self {
             resolvable: true,
             reasons: vec![reason.into()],
@@ -147,7 +147,7 @@ impl Rejection {
     }
 
     /// Creates an `UnschedulableAndUnresolvable` rejection: preemption cannot help.
-    pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self {
             resolvable: false,
             reasons: vec![reason.into()],
@@ -156,7 +156,7 @@ impl Rejection {
     }
 
     /// Creates an `Error` status: the filter failed.
-    pub fn error(message: String) -> Self {
+    pub(crate) fn error(message: String) -> Self {
         Self {
             is_error: true,
             ..Self::unresolvable(message)
@@ -166,7 +166,7 @@ impl Rejection {
 
 /// The pod being scheduled.
 #[derive(Debug)]
-pub struct IncomingPod<'a> {
+pub(crate) struct IncomingPod<'a> {
     /// The Pod object.
     pub pod: &'a Pod,
     /// The pod's equivalence class.
@@ -177,7 +177,7 @@ pub struct IncomingPod<'a> {
 
 impl<'a> IncomingPod<'a> {
     /// Extracts the fields of a pod that plugins read.
-    pub fn new(pod: &'a Pod) -> Self {
+    pub(crate) fn new(pod: &'a Pod) -> Self {
         Self {
             pod,
             class: Class::new(pod),
@@ -186,14 +186,14 @@ impl<'a> IncomingPod<'a> {
     }
 
     /// Returns `namespace/name` of one of the pod's claims.
-    pub fn claim_key(&self, name: &str) -> String {
+    pub(crate) fn claim_key(&self, name: &str) -> String {
         format!("{}/{name}", self.class.namespace)
     }
 }
 
 /// A pod that is hypothetically added to or removed from a node, for preemption or as a nominated pod.
 #[derive(Debug, Clone, Copy)]
-pub struct OtherPod<'a> {
+pub(crate) struct OtherPod<'a> {
     /// The pod's equivalence class.
     pub class: &'a Class,
     /// The pod's PersistentVolumeClaims, as `namespace/name`.
@@ -201,7 +201,7 @@ pub struct OtherPod<'a> {
 }
 
 /// A filter plugin, prepared for one pod.
-pub trait Filter {
+pub(crate) trait Filter {
     /// Checks whether the pod fits on a node.
     ///
     /// # Errors
@@ -224,7 +224,7 @@ pub trait Filter {
 
 /// Result of a plugin's PreFilter.
 #[derive(Default)]
-pub struct PreFilterResult {
+pub(crate) struct PreFilterResult {
     /// The filter to run on each node; `None` skips the plugin.
     pub filter: Option<Box<dyn Filter>>,
     /// If set, only these nodes are candidates.
@@ -235,12 +235,12 @@ pub struct PreFilterResult {
 
 impl PreFilterResult {
     /// Skips the plugin: every node passes.
-    pub fn skip() -> Self {
+    pub(crate) fn skip() -> Self {
         Self::default()
     }
 
     /// Runs `filter` on each node.
-    pub fn filter(filter: impl Filter + 'static) -> Self {
+    pub(crate) fn filter(filter: impl Filter + 'static) -> Self {
         Self {
             filter: Some(Box::new(filter)),
             ..Self::default()
@@ -249,7 +249,7 @@ impl PreFilterResult {
 }
 
 /// A score plugin, prepared for one pod.
-pub trait Score {
+pub(crate) trait Score {
     /// Returns a node's raw score.
     fn score(&self, cluster: &Cluster, node: &NodeInfo) -> i64;
 
@@ -259,7 +259,7 @@ pub trait Score {
 
 /// Scales scores so that the largest is [`SCORE_MAX`], like upstream's `DefaultNormalizeScore`. With `reverse`, low raw
 /// scores are best.
-pub fn scale(scores: &mut [i64], reverse: bool) {
+pub(crate) fn scale(scores: &mut [i64], reverse: bool) {
     let most = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
         if most == 0 {

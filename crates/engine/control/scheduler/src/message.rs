@@ -7,18 +7,18 @@ use crate::framework::Rejection;
 
 /// Number of nodes by rejection reason.
 #[derive(Debug, Default)]
-pub struct Reasons(BTreeMap<Cow<'static, str>, usize>);
+pub(crate) struct Reasons(BTreeMap<Cow<'static, str>, usize>);
 
 impl Reasons {
     /// Counts the reasons of one node.
-    pub fn add(&mut self, rejection: &Rejection) {
+    pub(crate) fn add(&mut self, rejection: &Rejection) {
         for reason in &rejection.reasons {
             self.count(reason.clone(), 1);
         }
     }
 
     /// Counts one reason for several nodes.
-    pub fn count(&mut self, reason: impl Into<Cow<'static, str>>, nodes: usize) {
+    pub(crate) fn count(&mut self, reason: impl Into<Cow<'static, str>>, nodes: usize) {
         if nodes > 0 {
             *self.0.entry(reason.into()).or_default() += nodes;
         }
@@ -27,7 +27,7 @@ impl Reasons {
 
 /// Formats `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable.`, followed by the PostFilter
 /// message.
-pub fn unavailable(nodes: usize, reasons: &Reasons, after: &str) -> String {
+pub(crate) fn unavailable(nodes: usize, reasons: &Reasons, after: &str) -> String {
     let mut all: Vec<_> = reasons
         .0
         .iter()
@@ -38,7 +38,7 @@ pub fn unavailable(nodes: usize, reasons: &Reasons, after: &str) -> String {
 }
 
 /// Formats `0/3 nodes are available: REASON.`, followed by the PostFilter message.
-pub fn refused(nodes: usize, rejection: &Rejection, after: &str) -> String {
+pub(crate) fn refused(nodes: usize, rejection: &Rejection, after: &str) -> String {
     written(nodes, &rejection.reasons.join(", "), after)
 }
 

@@ -14,7 +14,7 @@ const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
 /// Result of a preemption attempt.
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// Preempting these victims makes the pod fit.
     Nominate(Nomination),
     /// The pod is not eligible to preempt others.
@@ -103,7 +103,7 @@ fn not_eligible(cluster: &Cluster, pod: &IncomingPod<'_>, resolvable: impl Fn(No
 }
 
 /// Returns the outcome for a pod that PreFilter rejected, so that preemption cannot help on any node.
-pub fn not_helpful(cluster: &Cluster, pod: &IncomingPod<'_>) -> Outcome {
+pub(crate) fn not_helpful(cluster: &Cluster, pod: &IncomingPod<'_>) -> Outcome {
     if let Some(reason) = not_eligible(cluster, pod, |_| false) {
         return Outcome::NotEligible(reason);
     }
@@ -113,7 +113,7 @@ pub fn not_helpful(cluster: &Cluster, pod: &IncomingPod<'_>) -> Outcome {
 }
 
 /// Finds the node on which preemption is least disruptive, and its victims.
-pub fn preempt(
+pub(crate) fn preempt(
     cluster: &Cluster,
     args: &Args,
     pod: &IncomingPod<'_>,

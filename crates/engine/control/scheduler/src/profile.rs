@@ -96,7 +96,7 @@ impl Default for Args {
 }
 
 /// The ordered plugins of each extension point, with their score weights.
-pub type Points = BTreeMap<ExtensionPoint, Vec<(Plugin, i64)>>;
+pub(crate) type Points = BTreeMap<ExtensionPoint, Vec<(Plugin, i64)>>;
 
 /// A scheduling profile.
 #[derive(Debug, Clone, PartialEq)]
@@ -148,7 +148,7 @@ impl Profile {
 }
 
 /// Removes DynamicResources from the score plugins, and returns its weight.
-pub fn take_device_score(points: &mut Points) -> Option<i64> {
+pub(crate) fn take_device_score(points: &mut Points) -> Option<i64> {
     let scores = points.get_mut(&ExtensionPoint::Score)?;
     let at = scores
         .iter()
@@ -157,7 +157,7 @@ pub fn take_device_score(points: &mut Points) -> Option<i64> {
 }
 
 /// Returns a plugin's default score weight.
-pub fn default_weight(plugin: Plugin) -> i64 {
+pub(crate) fn default_weight(plugin: Plugin) -> i64 {
     match plugin {
         Plugin::TaintToleration => 3,
         Plugin::NodeAffinity | Plugin::PodTopologySpread | Plugin::InterPodAffinity | Plugin::DynamicResources => 2,

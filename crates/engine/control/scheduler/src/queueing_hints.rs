@@ -50,7 +50,7 @@ pub enum Event<'a> {
 }
 
 /// The relevant content of an event, computed once for all queued pods.
-pub enum Change<'a> {
+pub(crate) enum Change<'a> {
     Node {
         before: Option<Box<NodeInfo>>,
         now: Box<NodeInfo>,
@@ -84,7 +84,7 @@ fn row(node: &Node) -> Box<NodeInfo> {
 
 impl<'a> Change<'a> {
     /// Returns `None` if the event changes nothing that a plugin reads.
-    pub fn new(event: Event<'a>) -> Option<Self> {
+    pub(crate) fn new(event: Event<'a>) -> Option<Self> {
         Some(match event {
             Event::Node { before, now } => {
                 let redeclared = before.map(declared_features) != Some(declared_features(now));
@@ -133,7 +133,7 @@ impl<'a> Change<'a> {
     }
 
     /// Returns whether a pod should be retried because DRA may now provide its extended resources, or no longer must.
-    pub fn may_provide_extended(&self, plugin: Plugin, pod: &Pod) -> bool {
+    pub(crate) fn may_provide_extended(&self, plugin: Plugin, pod: &Pod) -> bool {
         let is_relevant = match self {
             Self::Devices => true,
             Self::Node { before, now, .. } => before
@@ -145,7 +145,7 @@ impl<'a> Change<'a> {
     }
 
     /// Returns whether a pod that `plugin` rejected should be retried.
-    pub fn may_help(&self, plugin: Plugin, pod: &Pod) -> bool {
+    pub(crate) fn may_help(&self, plugin: Plugin, pod: &Pod) -> bool {
         match self {
             Self::Node { redeclared, .. } if plugin == Plugin::NodeDeclaredFeatures => *redeclared,
             Self::Node { reoffered, .. } if plugin == Plugin::VolumeRestrictions => *reoffered,

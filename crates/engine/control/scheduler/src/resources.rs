@@ -70,12 +70,12 @@ impl Resources {
 }
 
 /// Returns whether a resource other than CPU, memory and ephemeral storage is tracked.
-pub fn counts(name: &str) -> bool {
+pub(crate) fn counts(name: &str) -> bool {
     name.contains('/') || name.starts_with("hugepages-") || name.starts_with("attachable-volumes-")
 }
 
 /// Parses a resource list, skipping invalid quantities.
-pub fn read(written: Option<&BTreeMap<String, Written>>) -> Amounts {
+pub(crate) fn read(written: Option<&BTreeMap<String, Written>>) -> Amounts {
     let all = written.into_iter().flatten();
     all.filter_map(|(name, amount)| Some((name.clone(), Quantity::parse(&amount.0).ok()?)))
         .collect()

@@ -10,19 +10,19 @@ use k8s_openapi::{ClusterResourceScope, Metadata, NamespaceResourceScope, Resour
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub const GROUP: &str = "snapshot.storage.k8s.io";
-pub const API_VERSION: &str = "snapshot.storage.k8s.io/v1";
-pub const CLAIM_FINALIZER: &str = "snapshot.storage.kubernetes.io/pvc-as-source-protection";
-pub const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
-pub const SOURCE_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-as-source-protection";
-pub const BOUND_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";
+pub(crate) const GROUP: &str = "snapshot.storage.k8s.io";
+pub(crate) const API_VERSION: &str = "snapshot.storage.k8s.io/v1";
+pub(crate) const CLAIM_FINALIZER: &str = "snapshot.storage.kubernetes.io/pvc-as-source-protection";
+pub(crate) const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
+pub(crate) const SOURCE_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-as-source-protection";
+pub(crate) const BOUND_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";
 /// Annotation of a content whose VolumeSnapshot has released it.
-pub const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted";
-pub const IS_DEFAULT: &str = "snapshot.storage.kubernetes.io/is-default-class";
+pub(crate) const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted";
+pub(crate) const IS_DEFAULT: &str = "snapshot.storage.kubernetes.io/is-default-class";
 /// Name of the VolumeSnapshotClass that engenho creates.
-pub const BUILT_IN_CLASS: &str = "engenho";
+pub(crate) const BUILT_IN_CLASS: &str = "engenho";
 /// Storage key prefix of Volumes.
-pub const VOLUMES: &str = storage_key::VOLUMES;
+pub(crate) const VOLUMES: &str = storage_key::VOLUMES;
 
 macro_rules! kind {
     ($name:ident, $($rest:tt)*) => {
@@ -34,7 +34,7 @@ macro_rules! kind {
     ) => {
         #[derive(Debug, Clone, Default, Serialize, Deserialize)]
         #[serde(rename_all = "camelCase", default)]
-        pub struct $name {
+        pub(crate) struct $name {
             pub metadata: ObjectMeta,
             $(pub $field: Value,)*
         }
@@ -112,16 +112,16 @@ kind!(
 );
 
 impl Snapshot {
-    pub fn claim_name(&self) -> Option<&str> {
+    pub(crate) fn claim_name(&self) -> Option<&str> {
         self.spec["source"]["persistentVolumeClaimName"].as_str()
     }
 
-    pub fn claim_key(&self) -> Option<Key> {
+    pub(crate) fn claim_key(&self) -> Option<Key> {
         Some(Key::new(self.metadata.namespace.as_deref()?, self.claim_name()?))
     }
 
     /// Returns the key of the content, which need not exist. It never depends on the status.
-    pub fn content_key(&self) -> Key {
+    pub(crate) fn content_key(&self) -> Key {
         let dynamic = format!("snapcontent-{}", self.metadata.uid.as_deref().unwrap_or_default());
         Key::new(
             "",
@@ -133,53 +133,53 @@ impl Snapshot {
 }
 
 impl Content {
-    pub fn is_ours(&self) -> bool {
+    pub(crate) fn is_ours(&self) -> bool {
         engenho_volume_api::is_ours(text(&self.spec["driver"]))
     }
 
-    pub fn deletes_data(&self) -> bool {
+    pub(crate) fn deletes_data(&self) -> bool {
         self.spec["deletionPolicy"] == "Delete"
     }
 
     /// Returns the handle of a pre-provisioned snapshot.
-    pub fn given_handle(&self) -> Option<&str> {
+    pub(crate) fn given_handle(&self) -> Option<&str> {
         self.spec["source"]["snapshotHandle"].as_str()
     }
 
-    pub fn volume_name(&self) -> Option<&str> {
+    pub(crate) fn volume_name(&self) -> Option<&str> {
         self.spec["source"]["volumeHandle"]
             .as_str()
             .or_else(|| self.given_handle()?.split('/').next())
     }
 
-    pub fn snapshot_key(&self) -> Key {
+    pub(crate) fn snapshot_key(&self) -> Key {
         let reference = &self.spec["volumeSnapshotRef"];
         Key::new(text(&reference["namespace"]), text(&reference["name"]))
     }
 
     /// Returns the UID of the bound VolumeSnapshot, or "".
-    pub fn snapshot_uid(&self) -> &str {
+    pub(crate) fn snapshot_uid(&self) -> &str {
         text(&self.spec["volumeSnapshotRef"]["uid"])
     }
 
-    pub fn is_bound_to(&self, snapshot: &Snapshot) -> bool {
+    pub(crate) fn is_bound_to(&self, snapshot: &Snapshot) -> bool {
         self.snapshot_key() == Key::of(snapshot) && snapshot.metadata.uid.as_deref() == Some(self.snapshot_uid())
     }
 }
 
 impl Class {
-    pub fn is_ours(&self) -> bool {
+    pub(crate) fn is_ours(&self) -> bool {
         engenho_volume_api::is_ours(text(&self.driver))
     }
 }
 
 /// The reason and the message of a Warning Event. The message also goes into `status.error`.
 #[derive(Debug)]
-pub struct Failure(pub &'static str, pub String);
+pub(crate) struct Failure(pub &'static str, pub String);
 
 impl Failure {
     /// Stores the failure in the object's status and records its Event, unless the status already has it.
-    pub async fn report<T: Kind>(
+    pub(crate) async fn report<T: Kind>(
         self,
         context: &ControllerContext,
         component: &'static str,
@@ -197,16 +197,16 @@ impl Failure {
     }
 }
 
-pub fn text(value: &Value) -> &str {
+pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-pub fn has_finalizer(metadata: &ObjectMeta, name: &str) -> bool {
+pub(crate) fn has_finalizer(metadata: &ObjectMeta, name: &str) -> bool {
     metadata.finalizers.iter().flatten().any(|held| held == name)
 }
 
 /// Applies a merge patch, unless the object has changed since it was read.
-pub async fn patch<T: Kind>(
+pub(crate) async fn patch<T: Kind>(
     client: &TypedClient,
     object: &T,
     subresource: &str,
@@ -217,7 +217,7 @@ pub async fn patch<T: Kind>(
 }
 
 /// Writes the fields of `wanted` if one differs from `status`. A null removes its field.
-pub async fn set_status<T: Kind>(
+pub(crate) async fn set_status<T: Kind>(
     client: &TypedClient,
     object: &T,
     status: &Value,
@@ -235,7 +235,7 @@ pub async fn set_status<T: Kind>(
 }
 
 /// Adds a finalizer if it is missing, and returns the current object.
-pub async fn protect<T: Kind>(client: &TypedClient, object: &T, name: &str) -> Result<T, ControlError> {
+pub(crate) async fn protect<T: Kind>(client: &TypedClient, object: &T, name: &str) -> Result<T, ControlError> {
     if has_finalizer(object.metadata(), name) {
         return Ok(object.clone());
     }
@@ -245,7 +245,7 @@ pub async fn protect<T: Kind>(client: &TypedClient, object: &T, name: &str) -> R
 }
 
 /// Removes finalizers.
-pub async fn release<T: Kind>(client: &TypedClient, object: &T, names: &[&str]) -> Result<(), ControlError> {
+pub(crate) async fn release<T: Kind>(client: &TypedClient, object: &T, names: &[&str]) -> Result<(), ControlError> {
     if names.iter().any(|name| has_finalizer(object.metadata(), name)) {
         let mut finalizers = object.metadata().finalizers.clone().unwrap_or_default();
         finalizers.retain(|held| !names.contains(&held.as_str()));

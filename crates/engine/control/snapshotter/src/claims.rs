@@ -10,13 +10,13 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use crate::api::{CLAIM_FINALIZER, SOURCE_FINALIZER, Snapshot, has_finalizer, release};
 use crate::{external, source};
 
-pub struct SourceProtection {
+pub(crate) struct SourceProtection {
     context: ControllerContext,
     client: TypedClient,
 }
 
 impl SourceProtection {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME),

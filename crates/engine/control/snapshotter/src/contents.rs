@@ -17,7 +17,7 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Maximum size of the labels of a kept snapshot. Those of 64 must fit into one annotation.
 const KEPT_LABELS_BYTES_MAX: usize = 2048;
 
-pub struct Contents {
+pub(crate) struct Contents {
     context: ControllerContext,
     client: TypedClient,
 }
@@ -35,7 +35,7 @@ fn handle(content: &Content) -> Option<SnapshotHandle> {
 }
 
 impl Contents {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME),

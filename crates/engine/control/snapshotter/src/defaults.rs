@@ -20,7 +20,7 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 /// Interval of the check whether the objects are due. The format level cannot be watched.
 const POLL: Duration = Duration::from_secs(5);
 
-pub struct Defaults {
+pub(crate) struct Defaults {
     context: ControllerContext,
     client: TypedClient,
     /// Whether the classes had a CRD at the last reconcile. `None` until the objects have been created.
@@ -28,7 +28,7 @@ pub struct Defaults {
 }
 
 impl Defaults {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME),

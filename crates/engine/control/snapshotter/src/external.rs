@@ -18,23 +18,23 @@ const PROGRAM: &str = "snapshot-controller";
 /// Time after its last renewal for which the controller's Lease counts.
 const LEASE_AGE_MS_MAX: u64 = 150_000;
 /// The result of a reconcile that left its object to the user's controller, which may be uninstalled.
-pub const RECHECK: Requeue = Requeue::After(Duration::from_secs(30));
+pub(crate) const RECHECK: Requeue = Requeue::After(Duration::from_secs(30));
 
 /// Registers the informers that [`has_controller`] reads.
-pub fn register(on: &Watches) {
+pub(crate) fn register(on: &Watches) {
     on.reads::<Pod>().reads::<ClusterRole>().reads::<ClusterRoleBinding>();
 }
 
 /// Returns the storage key of the CRD of a snapshot resource.
-pub fn crd_key(plural: &str) -> String {
+pub(crate) fn crd_key(plural: &str) -> String {
     storage_key::cluster_scoped(storage_key::CRDS, &format!("{plural}.{GROUP}"))
 }
 
-pub fn has_crds(client: &Client) -> bool {
+pub(crate) fn has_crds(client: &Client) -> bool {
     client.revision_of(&crd_key("volumesnapshots")).is_some()
 }
 
-pub fn has_controller(context: &ControllerContext, client: &TypedClient) -> Result<bool, ControlError> {
+pub(crate) fn has_controller(context: &ControllerContext, client: &TypedClient) -> Result<bool, ControlError> {
     for namespace in trusted_namespaces(&context.cache) {
         let lease = client.stored::<Lease>(&Key::new(&namespace, &format!("{PROGRAM}-leader")))?;
         let renewed = lease.and_then(|lease| lease.spec?.renew_time);

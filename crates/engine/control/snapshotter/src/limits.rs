@@ -13,7 +13,7 @@ const NAMESPACE_SNAPSHOTS_MAX: usize = 256;
 const LAYERS_ROOM_BYTES: u64 = 3 << 30;
 
 /// Checks that `volume` may get another snapshot. The count is taken from all `volumes`, which a tenant cannot edit.
-pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), String> {
+pub(crate) fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), String> {
     if let Some(namespace) = volume.spec.claim.as_ref().map(|claim| claim.namespace.as_str()) {
         let object = cache.get::<Namespace>(&Key::new("", namespace));
         let limit = object
@@ -48,7 +48,7 @@ pub fn check(cache: &Cache, volume: &Volume, volumes: &[Value]) -> Result<(), St
 }
 
 /// Returns the likely reason why no node takes a requested snapshot.
-pub fn obstacle(cache: &Cache, volume: &Volume) -> String {
+pub(crate) fn obstacle(cache: &Cache, volume: &Volume) -> String {
     check_room(cache, volume, LAYERS_ROOM_BYTES)
         .err()
         .unwrap_or_else(|| "check the free space of its nodes, and `engenho volume status`".to_owned())

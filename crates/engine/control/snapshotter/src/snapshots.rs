@@ -21,7 +21,7 @@ use crate::source::{self, Source};
 /// Annotation that identifies our VolumeSnapshots after their content, class and claim are gone.
 const DRIVER_ANNOTATION: &str = "storage.engenho.io/driver";
 
-pub struct Snapshots {
+pub(crate) struct Snapshots {
     context: ControllerContext,
     client: TypedClient,
     events: EventRecorder,
@@ -38,7 +38,7 @@ fn restored_from(claim: &PersistentVolumeClaim) -> Option<Key> {
 }
 
 impl Snapshots {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME),

@@ -10,20 +10,20 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use crate::api::{BUILT_IN_CLASS, CLAIM_FINALIZER, Class, Failure, IS_DEFAULT, Snapshot, has_finalizer};
 
 /// The inputs of a new VolumeSnapshotContent.
-pub struct Source {
+pub(crate) struct Source {
     pub claim: Arc<PersistentVolumeClaim>,
     pub volume: Arc<PersistentVolume>,
     pub class: Arc<Class>,
 }
 
 /// Returns the PersistentVolume of a claim, if each is bound to the other.
-pub fn bound_volume(cache: &Cache, claim: &PersistentVolumeClaim) -> Option<Arc<PersistentVolume>> {
+pub(crate) fn bound_volume(cache: &Cache, claim: &PersistentVolumeClaim) -> Option<Arc<PersistentVolume>> {
     let volume = cache.get::<PersistentVolume>(&Key::new("", volume_name(claim)))?;
     (claim_phase(claim) == "Bound" && is_for(&volume, claim)).then_some(volume)
 }
 
 /// Returns whether the class, or else the claim, has the built-in driver. `None` if neither has a CSI driver.
-pub fn is_ours(cache: &Cache, snapshot: &Snapshot) -> Option<bool> {
+pub(crate) fn is_ours(cache: &Cache, snapshot: &Snapshot) -> Option<bool> {
     let named = snapshot.spec["volumeSnapshotClassName"].as_str();
     if let Some(class) = named.and_then(|name| cache.get::<Class>(&Key::new("", name))) {
         return Some(class.is_ours());
@@ -32,7 +32,7 @@ pub fn is_ours(cache: &Cache, snapshot: &Snapshot) -> Option<bool> {
     Some(volume.spec.as_ref()?.csi.as_ref()?.driver == DRIVER)
 }
 
-pub fn resolve(cache: &Cache, snapshot: &Snapshot, claim_key: &Key) -> Result<Source, Failure> {
+pub(crate) fn resolve(cache: &Cache, snapshot: &Snapshot, claim_key: &Key) -> Result<Source, Failure> {
     let failure = |why: &str| {
         Failure(
             "SnapshotContentCreationFailed",

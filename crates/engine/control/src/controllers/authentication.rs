@@ -18,12 +18,12 @@ pub(crate) struct ClusterAuthenticationTrust {
 }
 
 impl ClusterAuthenticationTrust {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         let deps = &context.deps;
         Self::publishing(context, entries(&deps.root_ca_pem, deps.front_proxy_ca_pem.as_deref()))
     }
 
-    pub fn publishing(context: &ControllerContext, entries: BTreeMap<String, String>) -> Self {
+    pub(crate) fn publishing(context: &ControllerContext, entries: BTreeMap<String, String>) -> Self {
         Self {
             client: context.privileged_client("kube-apiserver"),
             entries,

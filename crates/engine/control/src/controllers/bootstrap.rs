@@ -12,7 +12,7 @@ pub(crate) struct Bootstrap {
 }
 
 impl Bootstrap {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             api: deps.api.clone(),
             term: deps.term,

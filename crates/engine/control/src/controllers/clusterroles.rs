@@ -18,7 +18,7 @@ pub(crate) struct ClusterRoles {
 }
 
 impl ClusterRoles {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
         }

@@ -22,7 +22,7 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    pub fn new(deps: &ControlDeps, retention: Option<Duration>) -> Self {
+    pub(crate) fn new(deps: &ControlDeps, retention: Option<Duration>) -> Self {
         Self::within(deps.store.clone(), deps.term, retention.unwrap_or(COMPACTION_WINDOW))
     }
 

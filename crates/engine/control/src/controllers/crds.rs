@@ -32,7 +32,7 @@ pub(crate) struct Crds {
 }
 
 impl Crds {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::control(deps.api.clone(), deps.term, Self::NAME),
             clock: deps.clock.clone(),

@@ -32,7 +32,7 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             store: deps.store.clone(),
             term: deps.term,

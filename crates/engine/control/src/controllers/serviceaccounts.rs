@@ -17,7 +17,7 @@ pub(crate) struct ServiceAccounts {
 }
 
 impl ServiceAccounts {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             client: context.client(Self::NAME),
         }

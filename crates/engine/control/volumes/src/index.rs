@@ -20,7 +20,7 @@ impl<P: Ord> Default for Index<P> {
 
 impl<P: Ord> Index<P> {
     /// Replaces a key's index values.
-    pub fn change(&self, key: &Key, before: impl IntoIterator<Item = P>, after: impl IntoIterator<Item = P>) {
+    pub(crate) fn change(&self, key: &Key, before: impl IntoIterator<Item = P>, after: impl IntoIterator<Item = P>) {
         let (before, after): (BTreeSet<P>, BTreeSet<P>) = (before.into_iter().collect(), after.into_iter().collect());
         if before == after {
             return;
@@ -42,7 +42,7 @@ impl<P: Ord> Index<P> {
     }
 
     /// Returns the keys with this index value.
-    pub fn at(&self, value: &P) -> Vec<Key> {
+    pub(crate) fn at(&self, value: &P) -> Vec<Key> {
         self.entries.read().get(value).into_iter().flatten().cloned().collect()
     }
 }

@@ -58,7 +58,7 @@ fn sort<T: Kind>(
 
 impl<T: Kind> Claims<T> {
     /// Performs the adoptions and releases, and returns the objects that the workload then owns.
-    pub async fn settle<O: Kind>(self, objects: &TypedClient, owner: &O) -> Result<Vec<Arc<T>>, ControlError> {
+    pub(crate) async fn settle<O: Kind>(self, objects: &TypedClient, owner: &O) -> Result<Vec<Arc<T>>, ControlError> {
         let Self {
             mut mine,
             adopt,

@@ -23,7 +23,7 @@ pub(crate) struct PodControl {
 
 impl PodControl {
     /// Creates a `PodControl` that acts as the ServiceAccount `account` and records Events as `source`.
-    pub fn new(context: &ControllerContext, account: &'static str, source: &'static str) -> Self {
+    pub(crate) fn new(context: &ControllerContext, account: &'static str, source: &'static str) -> Self {
         Self {
             objects: context.client(account),
             recorder: context.recorder_as(source, account),
@@ -33,7 +33,7 @@ impl PodControl {
     /// Creates Pods with slow start. Returns the created Pods, with the stored metadata and the requested spec, and
     /// the first error. No further batch is tried after a failure, because its cause usually affects all Pods.
     /// Of large Pods, only as many are taken from `pods` as [`burst_max`] allows.
-    pub async fn create<O: Kind>(
+    pub(crate) async fn create<O: Kind>(
         &self,
         owner: &O,
         pods: impl Iterator<Item = Pod>,
@@ -68,7 +68,7 @@ impl PodControl {
     }
 
     /// Deletes Pods and returns the first error.
-    pub async fn delete<O: Kind>(&self, owner: &O, pods: &[Arc<Pod>]) -> Option<ControlError> {
+    pub(crate) async fn delete<O: Kind>(&self, owner: &O, pods: &[Arc<Pod>]) -> Option<ControlError> {
         let mut failure = None;
         for pods in pods.chunks(CONCURRENCY_MAX) {
             let outcomes = join_all(pods.iter().map(|pod| adoption::delete(&self.objects, &**pod))).await;

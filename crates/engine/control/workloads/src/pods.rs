@@ -58,7 +58,7 @@ pub(crate) enum Readiness {
 }
 
 impl Readiness {
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         ready(pod).map_or(Self::NotReady, |_| Self::Ready(ready_since(pod)))
     }
 
@@ -71,12 +71,12 @@ impl Readiness {
         }
     }
 
-    pub fn is_available(self, min_ready_s: i32, now_unix_ms: u64) -> bool {
+    pub(crate) fn is_available(self, min_ready_s: i32, now_unix_ms: u64) -> bool {
         self.available_at(min_ready_s).is_some_and(|at| at <= now_unix_ms)
     }
 
     /// Returns the milliseconds until a ready Pod becomes available, unless it already is.
-    pub fn available_in_ms(self, min_ready_s: i32, now_unix_ms: u64) -> Option<u64> {
+    pub(crate) fn available_in_ms(self, min_ready_s: i32, now_unix_ms: u64) -> Option<u64> {
         let wait = self.available_at(min_ready_s)?.checked_sub(now_unix_ms);
         wait.filter(|wait| *wait > 0)
     }

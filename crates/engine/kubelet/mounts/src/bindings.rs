@@ -143,7 +143,7 @@ pub(crate) struct History {
 
 impl History {
     /// Blocks.
-    pub fn read(records: &Records) -> Result<Self, VolumeError> {
+    pub(crate) fn read(records: &Records) -> Result<Self, VolumeError> {
         Ok(FORMAT.read(&records.history_file())?.unwrap_or_default())
     }
 
@@ -153,7 +153,7 @@ impl History {
     }
 
     /// Moves the part of a history that can hold a claim. An unreadable one stays. Blocks.
-    pub fn relocate(from: &Records, to: &Records) -> Result<(), VolumeError> {
+    pub(crate) fn relocate(from: &Records, to: &Records) -> Result<(), VolumeError> {
         let Ok(mut history) = Self::read(from) else {
             return Ok(());
         };
@@ -164,7 +164,7 @@ impl History {
         Ok(engenho_versioned::remove(&from.history_file())?)
     }
 
-    pub fn hold_of(&self, volume: &PersistentVolume) -> Option<Hold> {
+    pub(crate) fn hold_of(&self, volume: &PersistentVolume) -> Option<Hold> {
         let (claim, binding) = Binding::of(volume)?;
         let (latest, earlier) = self.claims.get(&claim)?.bindings.split_last()?;
         let accepted = volume.metadata.annotations.as_ref().and_then(|all| all.get(SUPERSEDES));

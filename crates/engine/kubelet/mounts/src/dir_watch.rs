@@ -19,7 +19,7 @@ pub(crate) struct DirWatcher {
 
 impl DirWatcher {
     /// Starts watching. If inotify fails, no change is ever signalled, so callers must also poll.
-    pub fn of(dir: &Path) -> Self {
+    pub(crate) fn of(dir: &Path) -> Self {
         let events = watch(dir);
         if let Err(error) = &events {
             tracing::warn!(
@@ -32,7 +32,7 @@ impl DirWatcher {
     }
 
     /// Waits for a change. The caller rescans the directory.
-    pub async fn next(&self) {
+    pub(crate) async fn next(&self) {
         let Some(events) = &self.events else {
             return std::future::pending().await;
         };

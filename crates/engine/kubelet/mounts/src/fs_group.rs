@@ -27,7 +27,7 @@ pub(crate) struct FsGroup {
 }
 
 impl FsGroup {
-    pub fn new(layout: &Layout, pod: &Pod, dir: &PodLayout, volume: &str, ownership: Ownership) -> Self {
+    pub(crate) fn new(layout: &Layout, pod: &Pod, dir: &PodLayout, volume: &str, ownership: Ownership) -> Self {
         Self {
             layout: layout.clone(),
             volume: volume.to_owned(),
@@ -38,7 +38,7 @@ impl FsGroup {
     }
 
     /// Applies the group to the volume at `path`, unless a pod already uses it with that group.
-    pub async fn apply_once(
+    pub(crate) async fn apply_once(
         self,
         path: &Path,
         pod: &Pod,
@@ -64,7 +64,7 @@ impl FsGroup {
     }
 
     /// Returns the request, unless the pod already uses a mount at `target`. Call it before the volume is mounted.
-    pub fn for_mount(self, target: &Path) -> Result<Option<Self>, VolumeError> {
+    pub(crate) fn for_mount(self, target: &Path) -> Result<Option<Self>, VolumeError> {
         let has_mark = self.mark.exists();
         if (self.has_started || has_mark) && is_mounted(target)? {
             return Ok(None);
@@ -76,7 +76,12 @@ impl FsGroup {
     }
 
     /// Applies the group to the volume at `path`. The pod gets an Event if that is slow, or if the volume refuses.
-    pub async fn apply(self, path: &Path, pod: &Pod, events: &mpsc::Sender<VolumeEvent>) -> Result<(), VolumeError> {
+    pub(crate) async fn apply(
+        self,
+        path: &Path,
+        pod: &Pod,
+        events: &mpsc::Sender<VolumeEvent>,
+    ) -> Result<(), VolumeError> {
         let warn = |reason, message| VolumeEvent::warning(pod, reason, message).record(events);
         let (path, volume, group) = (path.to_owned(), self.volume.clone(), self.ownership.group);
         let applying = blocking(move || {

@@ -36,7 +36,7 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    pub fn new(options: VolumesSetup, layout: Layout) -> Arc<Self> {
+    pub(crate) fn new(options: VolumesSetup, layout: Layout) -> Arc<Self> {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let client = options.client;
         let tokens = Arc::new(Tokens::new(client.clone()));
@@ -71,24 +71,24 @@ impl Inner {
     }
 
     /// Returns a pod's entry, creating an empty one if necessary.
-    pub fn pod(&self, uid: &str) -> Arc<PodSlot> {
+    pub(crate) fn pod(&self, uid: &str) -> Arc<PodSlot> {
         let mut pods = self.pods.lock();
         let slot = pods.entry(uid.to_owned());
         slot.or_insert_with(|| Arc::new(PodSlot::new(&self.stop))).clone()
     }
 
     /// Returns a pod's entry if there is one.
-    pub fn known_pod(&self, uid: &str) -> Option<Arc<PodSlot>> {
+    pub(crate) fn known_pod(&self, uid: &str) -> Option<Arc<PodSlot>> {
         self.pods.lock().get(uid).cloned()
     }
 
-    pub fn forget_pod(&self, uid: &str) {
+    pub(crate) fn forget_pod(&self, uid: &str) {
         self.pods.lock().remove(uid);
         self.origins.tokens.forget(uid);
     }
 
     /// Sends an Event for a pod, and logs it if it is a warning.
-    pub fn record_event(&self, event: VolumeEvent) {
+    pub(crate) fn record_event(&self, event: VolumeEvent) {
         event.record(&self.events);
     }
 }

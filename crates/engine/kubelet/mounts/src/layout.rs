@@ -24,57 +24,57 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    pub fn new(root: PathBuf) -> Self {
+    pub(crate) fn new(root: PathBuf) -> Self {
         Self { root }
     }
 
-    pub fn pods(&self) -> PathBuf {
+    pub(crate) fn pods(&self) -> PathBuf {
         self.root.join("pods")
     }
 
     /// Returns the directory of plugin registration sockets.
-    pub fn registry(&self) -> PathBuf {
+    pub(crate) fn registry(&self) -> PathBuf {
         self.root.join("plugins_registry")
     }
 
     /// Returns the directory with one record per local-path volume on this node.
-    pub fn local_paths(&self) -> PathBuf {
+    pub(crate) fn local_paths(&self) -> PathBuf {
         self.root.join("plugins/engenho.io~local-path")
     }
 
     /// Returns the directory with the emptyDirs of pods that failover has deleted.
-    pub fn kept_empty_dirs(&self) -> PathBuf {
+    pub(crate) fn kept_empty_dirs(&self) -> PathBuf {
         self.root.join("kept-empty-dirs")
     }
 
-    pub fn csi(&self) -> PathBuf {
+    pub(crate) fn csi(&self) -> PathBuf {
         self.root.join("plugins/kubernetes.io/csi")
     }
 
-    pub fn pod(&self, uid: &str) -> PodLayout {
+    pub(crate) fn pod(&self, uid: &str) -> PodLayout {
         PodLayout {
             dir: self.pods().join(uid),
         }
     }
 
     /// Returns the NodeStageVolume path of a filesystem volume, shared by all pods on this node.
-    pub fn staging(&self, driver: &str, handle: &str) -> PathBuf {
+    pub(crate) fn staging(&self, driver: &str, handle: &str) -> PathBuf {
         let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(handle));
         self.csi().join(driver).join(digest).join("globalmount")
     }
 
     /// Returns the NodeStageVolume path of a block volume.
-    pub fn device_staging(&self, spec_name: &str) -> PathBuf {
+    pub(crate) fn device_staging(&self, spec_name: &str) -> PathBuf {
         self.csi().join("volumeDevices/staging").join(spec_name)
     }
 
     /// Returns the NodePublishVolume path of a block volume for a pod.
-    pub fn device_publish(&self, spec_name: &str, uid: &str) -> PathBuf {
+    pub(crate) fn device_publish(&self, spec_name: &str, uid: &str) -> PathBuf {
         self.csi().join("volumeDevices/publish").join(spec_name).join(uid)
     }
 
     /// Returns the directory of a block volume's `vol_data.json`.
-    pub fn device_data(&self, spec_name: &str) -> PathBuf {
+    pub(crate) fn device_data(&self, spec_name: &str) -> PathBuf {
         self.csi().join("volumeDevices").join(spec_name).join("data")
     }
 }
@@ -86,42 +86,42 @@ pub(crate) struct PodLayout {
 }
 
 impl PodLayout {
-    pub fn volumes(&self) -> PathBuf {
+    pub(crate) fn volumes(&self) -> PathBuf {
         self.dir.join("volumes")
     }
 
-    pub fn volume(&self, plugin: &str, spec_name: &str) -> PathBuf {
+    pub(crate) fn volume(&self, plugin: &str, spec_name: &str) -> PathBuf {
         self.volumes().join(plugin).join(spec_name)
     }
 
-    pub fn devices(&self) -> PathBuf {
+    pub(crate) fn devices(&self) -> PathBuf {
         self.dir.join("volumeDevices")
     }
 
-    pub fn device(&self, plugin: &str, spec_name: &str) -> PathBuf {
+    pub(crate) fn device(&self, plugin: &str, spec_name: &str) -> PathBuf {
         self.devices().join(plugin).join(spec_name)
     }
 
-    pub fn sub_paths(&self) -> PathBuf {
+    pub(crate) fn sub_paths(&self) -> PathBuf {
         self.dir.join("volume-subpaths")
     }
 
-    pub fn plugins(&self) -> PathBuf {
+    pub(crate) fn plugins(&self) -> PathBuf {
         self.dir.join("plugins")
     }
 
     /// Returns the directory that marks a local-path volume as used by the pod, even while no container runs.
-    pub fn local_path_mark(&self, name: &str) -> PathBuf {
+    pub(crate) fn local_path_mark(&self, name: &str) -> PathBuf {
         self.plugins().join("engenho.io~local-path").join(name)
     }
 
     /// Returns the directory that marks a PersistentVolume as used by the pod with this `fsGroup`.
-    pub fn fs_group_mark(&self, name: &str, group: u32) -> PathBuf {
+    pub(crate) fn fs_group_mark(&self, name: &str, group: u32) -> PathBuf {
         self.plugins().join(format!("engenho.io~fs-group-{group}")).join(name)
     }
 
     /// Returns the directory whose `ready` file marks an emptyDir as set up.
-    pub fn ready_dir(&self, name: &str) -> PathBuf {
+    pub(crate) fn ready_dir(&self, name: &str) -> PathBuf {
         self.plugins().join(EMPTY_DIR).join(name)
     }
 }

@@ -101,7 +101,7 @@ pub(crate) struct Owners {
 }
 
 impl Owners {
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let for_all = context.and_then(|context| context.run_as_user);
         let users = pods::containers(pod).map(|container| {
@@ -125,7 +125,7 @@ impl Owners {
     }
 
     /// Returns the ownership to apply, if the pod sets `fsGroup`.
-    pub fn ownership(self, is_read_only: bool) -> Option<Ownership> {
+    pub(crate) fn ownership(self, is_read_only: bool) -> Option<Ownership> {
         self.group.map(|group| Ownership {
             group,
             is_read_only,
@@ -134,7 +134,7 @@ impl Owners {
     }
 
     /// Like `ownership`, for pod-private volumes, which ignore `fsGroupChangePolicy`.
-    pub fn ownership_always(self, is_read_only: bool) -> Option<Ownership> {
+    pub(crate) fn ownership_always(self, is_read_only: bool) -> Option<Ownership> {
         let always = Self {
             only_on_mismatch: false,
             ..self

@@ -39,7 +39,7 @@ pub(crate) struct PodSlot {
 
 impl PodSlot {
     /// Creates an entry whose work is also cancelled by `stop`.
-    pub fn new(stop: &CancellationToken) -> Self {
+    pub(crate) fn new(stop: &CancellationToken) -> Self {
         let over = stop.child_token();
         Self {
             state: tokio::sync::Mutex::default(),
@@ -77,7 +77,7 @@ pub(crate) struct ReadyVolume {
 
 impl PodState {
     /// Returns the cached result if the pod's spec, labels and annotations are unchanged.
-    pub fn current(&self, pod: &Pod) -> Option<Arc<PodVolumes>> {
+    pub(crate) fn current(&self, pod: &Pod) -> Option<Arc<PodVolumes>> {
         let known = self.pod.as_deref()?;
         let is_same = known.metadata.labels == pod.metadata.labels
             && known.metadata.annotations == pod.metadata.annotations
@@ -86,14 +86,14 @@ impl PodState {
     }
 
     /// Makes the next setup include the volumes of a CSI driver.
-    pub fn forget_driver(&mut self, driver: &str) {
+    pub(crate) fn forget_driver(&mut self, driver: &str) {
         self.ready = None;
         self.up
             .retain(|_, up| !matches!(&up.planned.kind, Kind::Csi(volume) if volume.driver == driver));
     }
 
     /// Sets up the volumes that the pod uses, and refreshes its downward API files.
-    pub async fn set_up(
+    pub(crate) async fn set_up(
         &mut self,
         inner: &Inner,
         pod: &Arc<Pod>,

@@ -51,7 +51,7 @@ pub(crate) struct UsedVolumes {
 }
 
 impl UsedVolumes {
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         let mut used = Self::default();
         for container in containers(pod) {
             used.add(container.volume_mounts.as_deref(), container.volume_devices.as_deref());
@@ -71,7 +71,7 @@ impl UsedVolumes {
         self.devices.extend(devices.map(|device| device.name.clone()));
     }
 
-    pub fn has(&self, volume: &str) -> bool {
+    pub(crate) fn has(&self, volume: &str) -> bool {
         self.mounted.contains(volume) || self.devices.contains(volume)
     }
 }

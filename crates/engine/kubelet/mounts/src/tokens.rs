@@ -53,7 +53,7 @@ pub(crate) struct Tokens {
 }
 
 impl Tokens {
-    pub fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self {
             client,
             jitter: RandomState::new(),
@@ -79,7 +79,7 @@ impl Tokens {
     ///
     /// # Errors
     /// The TokenRequest failed and no valid token is cached.
-    pub async fn get(&self, pod: &Pod, audience: &str, seconds: Option<i64>) -> Result<Token, VolumeError> {
+    pub(crate) async fn get(&self, pod: &Pod, audience: &str, seconds: Option<i64>) -> Result<Token, VolumeError> {
         let key = Key {
             pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
             audience: audience.to_owned(),
@@ -161,7 +161,7 @@ impl Tokens {
     }
 
     /// Drops the tokens of a terminated pod.
-    pub fn forget(&self, pod_uid: &str) {
+    pub(crate) fn forget(&self, pod_uid: &str) {
         self.held.lock().retain(|key, _| key.pod_uid != pod_uid);
     }
 }

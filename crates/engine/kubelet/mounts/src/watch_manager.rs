@@ -81,7 +81,7 @@ pub(crate) struct ObjectWatch<K> {
 }
 
 impl<K: Kind> WatchManager<K> {
-    pub fn new(client: Client, stop: CancellationToken, tasks: TaskTracker) -> Self {
+    pub(crate) fn new(client: Client, stop: CancellationToken, tasks: TaskTracker) -> Self {
         Self {
             client,
             stop,
@@ -91,7 +91,7 @@ impl<K: Kind> WatchManager<K> {
     }
 
     /// Returns the watch of an object, starting it if necessary. `namespace` is empty for a cluster-scoped kind.
-    pub fn hold(&self, namespace: &str, name: &str) -> Arc<ObjectWatch<K>> {
+    pub(crate) fn hold(&self, namespace: &str, name: &str) -> Arc<ObjectWatch<K>> {
         let mut held = self.held.lock();
         let key = (namespace.to_owned(), name.to_owned());
         if let Some(found) = held.get(&key).and_then(Weak::upgrade) {
@@ -124,7 +124,7 @@ impl<K: Kind> ObjectWatch<K> {
     ///
     /// # Errors
     /// The initial sync timed out.
-    pub async fn get(&self) -> Result<Option<Arc<K>>, VolumeError> {
+    pub(crate) async fn get(&self) -> Result<Option<Arc<K>>, VolumeError> {
         match self.state().await? {
             State::Present(object) => Ok(Some(object)),
             _ => Ok(None),
@@ -135,7 +135,7 @@ impl<K: Kind> ObjectWatch<K> {
     ///
     /// # Errors
     /// As [`ObjectWatch::get`].
-    pub async fn state(&self) -> Result<State<K>, VolumeError> {
+    pub(crate) async fn state(&self) -> Result<State<K>, VolumeError> {
         let mut state = self.state.clone();
         let known = timeout(
             SYNC_TIMEOUT,
@@ -160,13 +160,13 @@ impl<K: Kind> ObjectWatch<K> {
     }
 
     /// Waits until the object exists or is no longer watched.
-    pub async fn exists(&self) {
+    pub(crate) async fn exists(&self) {
         let mut state = self.state.clone();
         let _ = state.wait_for(|state| matches!(state, State::Present(_))).await;
     }
 
     /// Subscribes to changes. The channel closes once the object is immutable.
-    pub fn changes(&self) -> watch::Receiver<State<K>> {
+    pub(crate) fn changes(&self) -> watch::Receiver<State<K>> {
         self.state.clone()
     }
 }

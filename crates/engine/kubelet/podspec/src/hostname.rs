@@ -28,7 +28,7 @@ pub(crate) struct PodHostname {
 
 impl PodHostname {
     /// Uses `hostnameOverride` or `hostname` if set, and otherwise the pod's name truncated to 63 characters.
-    pub fn new(context: &PodContext<'_>) -> Result<Self, SpecError> {
+    pub(crate) fn new(context: &PodContext<'_>) -> Result<Self, SpecError> {
         let spec = pods::spec(context.pod);
         if let Some(name) = &spec.hostname_override
             && context.node.features.enabled(Feature::HostnameOverride)
@@ -61,7 +61,7 @@ impl PodHostname {
     }
 
     /// Returns the hostname for the UTS namespace: the FQDN if `setHostnameAsFQDN` is set.
-    pub fn for_kernel(self, with_domain: Option<bool>) -> Result<String, SpecError> {
+    pub(crate) fn for_kernel(self, with_domain: Option<bool>) -> Result<String, SpecError> {
         if with_domain != Some(true) || self.domain.is_empty() {
             return Ok(self.host);
         }

@@ -30,7 +30,7 @@ pub(crate) enum List {
 }
 
 impl List {
-    pub fn of(self, resources: Option<&ResourceRequirements>) -> Amounts {
+    pub(crate) fn of(self, resources: Option<&ResourceRequirements>) -> Amounts {
         read(resources.and_then(|resources| match self {
             Self::Requests => resources.requests.as_ref(),
             Self::Limits => resources.limits.as_ref(),

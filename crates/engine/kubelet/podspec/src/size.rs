@@ -127,24 +127,24 @@ impl Budget {
     }
 
     /// Returns the budget of one of the pod's containers.
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         let spec = pods::spec(pod);
         let containers = spec.containers.len() + count(spec.init_containers.as_deref());
         Self::new(PROCESS_BYTES_MAX.min(POD_PROCESS_BYTES_MAX / containers.max(1)))
     }
 
-    pub fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.left
     }
 
     /// Deducts one variable or argument of this size.
-    pub fn take(&mut self, bytes: usize) -> Result<(), SpecError> {
+    pub(crate) fn take(&mut self, bytes: usize) -> Result<(), SpecError> {
         let left = self.left.checked_sub(bytes.saturating_add(ENTRY_BYTES));
         self.left = left.ok_or_else(|| self.exceeded())?;
         Ok(())
     }
 
-    pub fn exceeded(&self) -> SpecError {
+    pub(crate) fn exceeded(&self) -> SpecError {
         SpecError::ProcessTooLarge(self.bytes_max)
     }
 }

@@ -2,7 +2,7 @@
 
 /// A failed allocation or device plugin call. The messages appear in a pod's status and events.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DeviceError {
+pub(crate) enum DeviceError {
     #[error("cannot allocate unregistered device {resource}")]
     Unregistered { resource: String },
     #[error("no healthy devices present; cannot allocate unhealthy devices {resource}")]

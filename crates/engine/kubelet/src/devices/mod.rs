@@ -81,7 +81,7 @@ pub(crate) struct DeviceManager {
 
 impl DeviceManager {
     /// Creates a manager for the device plugin directory `dir`. It is idle until [`DeviceManager::run`].
-    pub fn new(dir: PathBuf, stop: CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(dir: PathBuf, stop: CancellationToken) -> Arc<Self> {
         let known = input::read(dir.join(RESOURCES), input::FILE_BYTES_MAX).ok();
         let known: BTreeSet<String> = known
             .and_then(|text| serde_json::from_slice(&text).ok())
@@ -103,17 +103,17 @@ impl DeviceManager {
     }
 
     /// Watches the device counts by resource name.
-    pub fn counts(&self) -> watch::Receiver<BTreeMap<String, DeviceCount>> {
+    pub(crate) fn counts(&self) -> watch::Receiver<BTreeMap<String, DeviceCount>> {
         self.counts.subscribe()
     }
 
     /// Returns the IDs of the healthy devices, in use or not, by resource.
-    pub fn healthy(&self) -> BTreeMap<String, Vec<String>> {
+    pub(crate) fn healthy(&self) -> BTreeMap<String, Vec<String>> {
         self.pool.lock().healthy()
     }
 
     /// Serves plugin registration until the kubelet stops.
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let known = self.pool.lock().resources();
         for resource in known {
             task::isolated("device plugin expiry", self.clone().remove_later(resource)).spawn();
@@ -190,7 +190,7 @@ impl DeviceManager {
     ///
     /// # Errors
     /// The devices are unavailable. The messages are upstream's.
-    pub async fn allocate(&self, pod: &Pod) -> Result<bool, DeviceError> {
+    pub(crate) async fn allocate(&self, pod: &Pod) -> Result<bool, DeviceError> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let requests = {
             let pool = self.pool.lock();
@@ -255,29 +255,29 @@ impl DeviceManager {
     }
 
     /// Returns a pod's allocations, for its checkpoint.
-    pub fn held(&self, uid: &str) -> PodDevices {
+    pub(crate) fn held(&self, uid: &str) -> PodDevices {
         self.pool.lock().held(uid).cloned().unwrap_or_default()
     }
 
     /// Restores a pod's allocations from its checkpoint.
-    pub fn restore(&self, uid: &str, held: &PodDevices) {
+    pub(crate) fn restore(&self, uid: &str, held: &PodDevices) {
         self.pool.lock().hold(uid, held.clone());
     }
 
     /// Releases the devices of a terminated pod.
-    pub fn release(&self, uid: &str) {
+    pub(crate) fn release(&self, uid: &str) {
         self.pool.lock().release(uid);
     }
 
     /// Returns the allocations of one container.
-    pub fn of(&self, uid: &str, container: &str) -> Vec<Allocation> {
+    pub(crate) fn of(&self, uid: &str, container: &str) -> Vec<Allocation> {
         let pool = self.pool.lock();
         let own = pool.held(uid).and_then(|held| held.get(container));
         own.cloned().unwrap_or_default()
     }
 
     /// Returns the health of a container's devices, for `allocatedResourcesStatus`.
-    pub fn health(&self, uid: &str, container: &str) -> Vec<ResourceStatus> {
+    pub(crate) fn health(&self, uid: &str, container: &str) -> Vec<ResourceStatus> {
         self.pool.lock().health(uid, container)
     }
 
@@ -285,7 +285,7 @@ impl DeviceManager {
     ///
     /// # Errors
     /// A call failed.
-    pub async fn prepare(&self, allocations: &[Allocation]) -> Result<(), DeviceError> {
+    pub(crate) async fn prepare(&self, allocations: &[Allocation]) -> Result<(), DeviceError> {
         for allocation in allocations {
             let plugin = self
                 .plugins

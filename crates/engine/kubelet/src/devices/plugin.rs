@@ -45,7 +45,7 @@ async fn call_with_timeout<T>(call: impl Future<Output = Result<Response<T>, Sta
 
 impl Plugin {
     /// Connects to a plugin. Calls GetDevicePluginOptions unless the registration included the options.
-    pub async fn new(socket: &Path, options: Option<DevicePluginOptions>) -> Result<Self, DeviceError> {
+    pub(crate) async fn new(socket: &Path, options: Option<DevicePluginOptions>) -> Result<Self, DeviceError> {
         let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display()))
             .map_err(|error| DeviceError::Endpoint(error.to_string()))?;
         let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy();
@@ -58,12 +58,17 @@ impl Plugin {
     }
 
     /// Starts the ListAndWatch stream.
-    pub async fn watch(&self) -> Result<tonic::Streaming<ListAndWatchResponse>, DeviceError> {
+    pub(crate) async fn watch(&self) -> Result<tonic::Streaming<ListAndWatchResponse>, DeviceError> {
         call_with_timeout(self.client.clone().list_and_watch(Empty {})).await
     }
 
     /// Calls GetPreferredAllocation. Returns an empty list if the plugin does not support the call or fails.
-    pub async fn preferred(&self, free: &BTreeSet<String>, must: &BTreeSet<String>, count: usize) -> Vec<String> {
+    pub(crate) async fn preferred(
+        &self,
+        free: &BTreeSet<String>,
+        must: &BTreeSet<String>,
+        count: usize,
+    ) -> Vec<String> {
         if !self.options.get_preferred_allocation_available {
             return Vec::new();
         }
@@ -91,7 +96,7 @@ impl Plugin {
     }
 
     /// Calls Allocate for one container.
-    pub async fn allocate(&self, ids: &BTreeSet<String>) -> Result<ContainerAllocateResponse, DeviceError> {
+    pub(crate) async fn allocate(&self, ids: &BTreeSet<String>) -> Result<ContainerAllocateResponse, DeviceError> {
         let request = AllocateRequest {
             container_requests: vec![ContainerAllocateRequest {
                 device_ids: ids.iter().cloned().collect(),
@@ -103,7 +108,7 @@ impl Plugin {
     }
 
     /// Calls PreStartContainer if the plugin requires it.
-    pub async fn prepare(&self, ids: &BTreeSet<String>) -> Result<(), DeviceError> {
+    pub(crate) async fn prepare(&self, ids: &BTreeSet<String>) -> Result<(), DeviceError> {
         if !self.options.pre_start_required {
             return Ok(());
         }

@@ -57,7 +57,7 @@ pub(super) struct DevicePool {
 
 impl DevicePool {
     /// Returns the IDs of the healthy devices by resource.
-    pub fn healthy(&self) -> BTreeMap<String, Vec<String>> {
+    pub(crate) fn healthy(&self) -> BTreeMap<String, Vec<String>> {
         let ids = |devices: &BTreeMap<String, bool>| {
             let healthy = devices.iter().filter(|(_, is_healthy)| **is_healthy);
             healthy.map(|(id, _)| id.clone()).collect()
@@ -69,37 +69,37 @@ impl DevicePool {
     }
 
     /// Replaces the devices of a resource.
-    pub fn set(&mut self, resource: &str, devices: BTreeMap<String, bool>) {
+    pub(crate) fn set(&mut self, resource: &str, devices: BTreeMap<String, bool>) {
         self.former.remove(resource);
         self.devices.insert(resource.to_owned(), devices);
     }
 
     /// Marks all devices of a resource unhealthy, because their plugin disconnected.
-    pub fn mark_unhealthy(&mut self, resource: &str) {
+    pub(crate) fn mark_unhealthy(&mut self, resource: &str) {
         let devices = self.devices.get_mut(resource).into_iter().flatten();
         devices.for_each(|(_, is_healthy)| *is_healthy = false);
     }
 
     /// Removes a resource. Containers keep their allocations.
-    pub fn remove(&mut self, resource: &str) {
+    pub(crate) fn remove(&mut self, resource: &str) {
         if self.devices.remove(resource).is_some() {
             self.former.insert(resource.to_owned());
         }
     }
 
     /// Returns the resources that have a plugin, or had one recently.
-    pub fn resources(&self) -> BTreeSet<String> {
+    pub(crate) fn resources(&self) -> BTreeSet<String> {
         self.devices.keys().cloned().collect()
     }
 
     /// Returns true if a resource has at least one healthy device.
-    pub fn has_healthy(&self, resource: &str) -> bool {
+    pub(crate) fn has_healthy(&self, resource: &str) -> bool {
         let devices = self.devices.get(resource);
         devices.is_some_and(|devices| devices.values().any(|is_healthy| *is_healthy))
     }
 
     /// Returns the device counts for the Node status.
-    pub fn counts(&self) -> BTreeMap<String, DeviceCount> {
+    pub(crate) fn counts(&self) -> BTreeMap<String, DeviceCount> {
         let count = |(resource, devices): (&String, &BTreeMap<String, bool>)| {
             let count = DeviceCount {
                 capacity: devices.len() as u64,
@@ -112,7 +112,7 @@ impl DevicePool {
     }
 
     /// Returns the device requests of a pod's containers, in start order.
-    pub fn requests(&self, pod: &Pod) -> Vec<DeviceRequest> {
+    pub(crate) fn requests(&self, pod: &Pod) -> Vec<DeviceRequest> {
         let Some(spec) = &pod.spec else { return Vec::new() };
         let inits = spec.init_containers.iter().flatten();
         let inits = inits.map(|container| (container, !is_sidecar(container)));
@@ -140,7 +140,7 @@ impl DevicePool {
     ///
     /// # Errors
     /// The resource is unregistered or has no healthy device. The messages are upstream's.
-    pub fn free(&self, resource: &str, also: &PodDevices) -> Result<BTreeSet<String>, DeviceError> {
+    pub(crate) fn free(&self, resource: &str, also: &PodDevices) -> Result<BTreeSet<String>, DeviceError> {
         let devices = self.devices.get(resource);
         let devices = devices.ok_or_else(|| DeviceError::Unregistered {
             resource: resource.to_owned(),
@@ -163,19 +163,19 @@ impl DevicePool {
     }
 
     /// Records a pod's allocations.
-    pub fn hold(&mut self, uid: &str, held: PodDevices) {
+    pub(crate) fn hold(&mut self, uid: &str, held: PodDevices) {
         if !held.is_empty() {
             self.held.insert(uid.to_owned(), held);
         }
     }
 
     /// Returns a pod's allocations.
-    pub fn held(&self, uid: &str) -> Option<&PodDevices> {
+    pub(crate) fn held(&self, uid: &str) -> Option<&PodDevices> {
         self.held.get(uid)
     }
 
     /// Returns the health of a container's devices. As upstream, one that its plugin does not list counts as healthy.
-    pub fn health(&self, uid: &str, container: &str) -> Vec<ResourceStatus> {
+    pub(crate) fn health(&self, uid: &str, container: &str) -> Vec<ResourceStatus> {
         let status = |allocation: &Allocation| {
             let devices = self.devices.get(&allocation.resource);
             let resources = allocation.ids.iter().map(|id| {
@@ -199,7 +199,7 @@ impl DevicePool {
     }
 
     /// Releases a pod's allocations.
-    pub fn release(&mut self, uid: &str) {
+    pub(crate) fn release(&mut self, uid: &str) {
         self.held.remove(uid);
     }
 }

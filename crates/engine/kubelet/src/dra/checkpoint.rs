@@ -26,7 +26,7 @@ pub(super) struct Checkpoint {
 impl Checkpoint {
     /// Reads the checkpoint in `dir`. An unreadable one is renamed and ignored, because it must not stop the whole
     /// member.
-    pub fn load(dir: &Path) -> Arc<Self> {
+    pub(crate) fn load(dir: &Path) -> Arc<Self> {
         let path = dir.join(FILE);
         let claims = read(&path).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
@@ -43,12 +43,12 @@ impl Checkpoint {
     }
 
     /// The claims in memory. Changes reach the disk with the next [`Checkpoint::save`].
-    pub fn claims(&self) -> MutexGuard<'_, Claims> {
+    pub(crate) fn claims(&self) -> MutexGuard<'_, Claims> {
         self.claims.lock()
     }
 
     /// Writes the current claims, unless the file already has them.
-    pub async fn save(self: &Arc<Self>) -> Result<(), DraError> {
+    pub(crate) async fn save(self: &Arc<Self>) -> Result<(), DraError> {
         let this = self.clone();
         let written = tokio::task::spawn_blocking(move || this.write()).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));

@@ -110,7 +110,7 @@ pub(super) struct ClaimUse {
 
 impl ClaimUse {
     /// Checks that a claim is allocated, reserved for the pod and, if generated, owned by it.
-    pub fn check(pod: &Pod, reference: Reference, claim: &ResourceClaim) -> Result<Self, DraError> {
+    pub(crate) fn check(pod: &Pod, reference: Reference, claim: &ResourceClaim) -> Result<Self, DraError> {
         let ClaimKey { namespace, name } = &reference.key;
         let (pod_name, pod_uid, uid) = (
             text(&pod.metadata.name),
@@ -205,11 +205,11 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    pub fn of_pod<'a>(&'a self, pod: &'a str) -> impl Iterator<Item = &'a Claim> {
+    pub(crate) fn of_pod<'a>(&'a self, pod: &'a str) -> impl Iterator<Item = &'a Claim> {
         self.claims.iter().filter(move |claim| claim.pods.contains_key(pod))
     }
 
-    pub fn pods(&self) -> BTreeSet<String> {
+    pub(crate) fn pods(&self) -> BTreeSet<String> {
         self.claims
             .iter()
             .flat_map(|claim| claim.pods.keys().cloned())
@@ -217,7 +217,7 @@ impl Claims {
     }
 
     /// Records that a pod uses these claims, or changes nothing if one has replaced a claim that is still in use.
-    pub fn add_pod(&mut self, pod: &str, uses: Vec<ClaimUse>) -> Result<(), DraError> {
+    pub(crate) fn add_pod(&mut self, pod: &str, uses: Vec<ClaimUse>) -> Result<(), DraError> {
         for new in &uses {
             if let Some(old) = self
                 .claims
@@ -261,14 +261,18 @@ impl Claims {
     }
 
     /// Returns the NodePrepareResources calls that a pod still needs.
-    pub fn to_prepare(&self, pod: &str) -> Batches {
+    pub(crate) fn to_prepare(&self, pod: &str) -> Batches {
         let mut batches = Batches::new();
         self.of_pod(pod).for_each(|claim| claim.add_to(&mut batches));
         batches
     }
 
     /// Stores a driver's successful results, which are keyed by claim UID.
-    pub fn set_prepared(&mut self, driver: &str, mut results: BTreeMap<String, v1::NodePrepareResourceResponse>) {
+    pub(crate) fn set_prepared(
+        &mut self,
+        driver: &str,
+        mut results: BTreeMap<String, v1::NodePrepareResourceResponse>,
+    ) {
         for claim in &mut self.claims {
             let Some(result) = results.remove(&claim.uid) else {
                 continue;
@@ -286,7 +290,7 @@ impl Claims {
     }
 
     /// Returns whether a pod has claims, and every driver has reported its devices for them.
-    pub fn has_devices(&self, pod: &str) -> bool {
+    pub(crate) fn has_devices(&self, pod: &str) -> bool {
         let mut claims = self.of_pod(pod).peekable();
         claims.peek().is_some() && claims.all(|claim| claim.devices.values().all(Option::is_some))
     }
@@ -303,7 +307,7 @@ impl Claims {
     }
 
     /// Returns the status of an entry of `resources.claims`. `health` looks a device up by driver, pool and name.
-    pub fn status(
+    pub(crate) fn status(
         &self,
         pod: &str,
         wanted: &ContainerClaim,
@@ -333,7 +337,7 @@ impl Claims {
     }
 
     /// Returns the CDI device IDs for a container's `resources.claims`, without duplicates.
-    pub fn cdi_devices(&self, pod: &str, wanted: &[ContainerClaim]) -> Vec<String> {
+    pub(crate) fn cdi_devices(&self, pod: &str, wanted: &[ContainerClaim]) -> Vec<String> {
         let mut ids = Vec::new();
         for (_, device) in wanted.iter().flat_map(|one| self.devices(pod, one)) {
             for id in &device.cdi_ids {
@@ -346,7 +350,7 @@ impl Claims {
     }
 
     /// Returns the claims that a container references, with their devices, for the pod resources API.
-    pub fn resources(&self, pod: &str, wanted: &[ContainerClaim]) -> Vec<DynamicResource> {
+    pub(crate) fn resources(&self, pod: &str, wanted: &[ContainerClaim]) -> Vec<DynamicResource> {
         let is_wanted = |claim: &&Claim| wanted.iter().any(|one| claim.pods[pod].contains(&one.name));
         let resource = |driver: &String, device: &Device| ClaimResource {
             cdi_devices: device.cdi_ids.iter().cloned().map(|name| CdiDevice { name }).collect(),
@@ -367,7 +371,7 @@ impl Claims {
 
     /// Returns the NodeUnprepareResources calls for the claims that only this pod uses. They count as unprepared from
     /// now on, since even a failed call may have undone some of the work.
-    pub fn begin_unprepare(&mut self, pod: &str) -> Batches {
+    pub(crate) fn begin_unprepare(&mut self, pod: &str) -> Batches {
         let mut batches = Batches::new();
         for claim in self.claims.iter_mut().filter(|claim| claim.pods.keys().eq([pod])) {
             claim.prepared.clear();
@@ -377,7 +381,7 @@ impl Claims {
     }
 
     /// Forgets a pod, and the claims that no other pod uses.
-    pub fn remove_pod(&mut self, pod: &str) {
+    pub(crate) fn remove_pod(&mut self, pod: &str) {
         self.claims.retain_mut(|claim| {
             claim.pods.remove(pod);
             !claim.pods.is_empty()
@@ -385,7 +389,7 @@ impl Claims {
     }
 
     /// Counts the claims of each driver, and all claims under `<any>`.
-    pub fn count_by_driver(&self) -> BTreeMap<String, usize> {
+    pub(crate) fn count_by_driver(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::from([(ANY_DRIVER.to_owned(), self.claims.len())]);
         for driver in self.claims.iter().flat_map(|claim| claim.devices.keys()) {
             *counts.entry(driver.clone()).or_default() += 1;

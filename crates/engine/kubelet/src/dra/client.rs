@@ -56,7 +56,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub fn new(info: &PluginInfo) -> Result<Self, String> {
+    pub(crate) fn new(info: &PluginInfo) -> Result<Self, String> {
         let (driver, path) = (info.name.clone(), info.endpoint.display());
         let version = Version::negotiate(&info.versions).map_err(|error| {
             format!("invalid supported gRPC versions of DRA driver plugin {driver} at endpoint {path}: {error}")
@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Calls NodePrepareResources. Returns the results by claim UID if all claims were prepared.
-    pub async fn prepare(
+    pub(crate) async fn prepare(
         &self,
         claims: Vec<v1::Claim>,
         metrics: &Metrics,
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// Calls NodeUnprepareResources. Succeeds if all claims were unprepared.
-    pub async fn unprepare(&self, claims: Vec<v1::Claim>, metrics: &Metrics) -> Result<(), DraError> {
+    pub(crate) async fn unprepare(&self, claims: Vec<v1::Claim>, metrics: &Metrics) -> Result<(), DraError> {
         const METHOD: &str = "NodeUnprepareResources";
         let request = request(v1::NodeUnprepareResourcesRequest { claims: claims.clone() });
         let channel = self.channel.clone();
@@ -122,7 +122,7 @@ impl Client {
     }
 
     /// Calls NodeWatchResources. There is no timeout, because a driver may respond only with its first report.
-    pub async fn watch_health(&self) -> Result<Streaming<v1alpha1::NodeWatchResourcesResponse>, Status> {
+    pub(crate) async fn watch_health(&self) -> Result<Streaming<v1alpha1::NodeWatchResourcesResponse>, Status> {
         let mut client = DraResourceHealthClient::new(self.channel.clone());
         let response = client
             .node_watch_resources(v1alpha1::NodeWatchResourcesRequest {})

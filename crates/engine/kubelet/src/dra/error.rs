@@ -2,7 +2,7 @@
 
 /// A failure to prepare or unprepare a pod's ResourceClaims. The messages appear in pod events.
 #[derive(Debug, thiserror::Error)]
-pub enum DraError {
+pub(crate) enum DraError {
     #[error("prepare dynamic resources: {error}")]
     Prepare { error: Box<DraError> },
     #[error("unprepare dynamic resources: {error}")]

@@ -22,7 +22,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    pub const UNKNOWN: Self = Self {
+    pub(crate) const UNKNOWN: Self = Self {
         status: "Unknown",
         message: None,
     };
@@ -33,23 +33,23 @@ impl Health {
 pub(super) struct HealthReports(BTreeMap<(String, String), (Health, Instant)>);
 
 impl HealthReports {
-    pub fn get(&self, pool: &str, device: &str) -> Option<Health> {
+    pub(crate) fn get(&self, pool: &str, device: &str) -> Option<Health> {
         self.0
             .get(&(pool.to_owned(), device.to_owned()))
             .map(|(health, _)| health.clone())
     }
 
-    pub fn next_expiry(&self) -> Option<Instant> {
+    pub(crate) fn next_expiry(&self) -> Option<Instant> {
         self.0.values().map(|(_, expiry)| *expiry).min()
     }
 
     /// Drops all reports. Returns true if there were any.
-    pub fn clear(&mut self) -> bool {
+    pub(crate) fn clear(&mut self) -> bool {
         !std::mem::take(&mut self.0).is_empty()
     }
 
     /// Drops the expired reports and adds new ones. Returns true if the health of any device changed.
-    pub fn update(&mut self, devices: Vec<DeviceHealth>, now: Instant) -> bool {
+    pub(crate) fn update(&mut self, devices: Vec<DeviceHealth>, now: Instant) -> bool {
         let before = self.0.len();
         self.0.retain(|_, (_, expiry)| *expiry > now);
         let mut is_changed = self.0.len() != before;

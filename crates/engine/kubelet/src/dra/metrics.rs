@@ -12,7 +12,7 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    pub fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
+    pub(crate) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         // 15 buckets from 0.1 to 40 seconds.
         let buckets = prometheus::exponential_buckets(0.1, 400_f64.powf(1.0 / 14.0), 15)?;
         let seconds = |name: &str, help: &str, labels: &[&str]| {
@@ -43,21 +43,21 @@ impl Metrics {
         Ok(metrics)
     }
 
-    pub fn observe_operation(&self, operation: &str, is_error: bool, duration: Duration) {
+    pub(crate) fn observe_operation(&self, operation: &str, is_error: bool, duration: Duration) {
         let labels = [operation, if is_error { "true" } else { "false" }];
         self.operations
             .with_label_values(&labels)
             .observe(duration.as_secs_f64());
     }
 
-    pub fn observe_call(&self, driver: &str, method: &str, code: &str, duration: Duration) {
+    pub(crate) fn observe_call(&self, driver: &str, method: &str, code: &str, duration: Duration) {
         self.calls
             .with_label_values(&[driver, method, code])
             .observe(duration.as_secs_f64());
     }
 
     /// Replaces all series, so that drivers without claims disappear.
-    pub fn set_in_use(&self, counts: &BTreeMap<String, usize>) {
+    pub(crate) fn set_in_use(&self, counts: &BTreeMap<String, usize>) {
         self.in_use.reset();
         for (driver, count) in counts {
             self.in_use.with_label_values(&[driver.as_str()]).set(*count as f64);

@@ -89,7 +89,7 @@ impl Dra {
     ///
     /// # Errors
     /// A metric is already registered.
-    pub fn start(options: DraOptions<'_>) -> Result<Arc<Self>, prometheus::Error> {
+    pub(crate) fn start(options: DraOptions<'_>) -> Result<Arc<Self>, prometheus::Error> {
         let DraOptions {
             client, tasks, stop, ..
         } = options;
@@ -118,17 +118,17 @@ impl Dra {
     }
 
     /// The handler of `DRAPlugin` registration sockets.
-    pub fn plugin_handler(&self) -> &dyn engenho_mounts::PluginHandler {
+    pub(crate) fn plugin_handler(&self) -> &dyn engenho_mounts::PluginHandler {
         &*self.plugins
     }
 
     /// Returns whether a pod has claims that still have to be unprepared.
-    pub fn has_claims(&self, pod_uid: &str) -> bool {
+    pub(crate) fn has_claims(&self, pod_uid: &str) -> bool {
         self.checkpoint.claims().of_pod(pod_uid).next().is_some()
     }
 
     /// Returns the UIDs of all pods with claims that still have to be unprepared.
-    pub fn pods(&self) -> BTreeSet<String> {
+    pub(crate) fn pods(&self) -> BTreeSet<String> {
         self.checkpoint.claims().pods()
     }
 
@@ -136,7 +136,7 @@ impl Dra {
     ///
     /// # Errors
     /// A claim is not reserved for the pod, or a driver is missing or failed. The caller retries.
-    pub async fn prepare(self: &Arc<Self>, pod: &Pod) -> Result<(), DraError> {
+    pub(crate) async fn prepare(self: &Arc<Self>, pod: &Pod) -> Result<(), DraError> {
         let started = Instant::now();
         let result = match claims::references(pod) {
             Ok(references) if references.is_empty() => return Ok(()),
@@ -181,7 +181,11 @@ impl Dra {
     ///
     /// # Errors
     /// The pod's claims were not prepared, and cannot be now.
-    pub async fn cdi_devices(self: &Arc<Self>, pod: &Pod, container: &Container) -> Result<Vec<String>, DraError> {
+    pub(crate) async fn cdi_devices(
+        self: &Arc<Self>,
+        pod: &Pod,
+        container: &Container,
+    ) -> Result<Vec<String>, DraError> {
         let wanted = claims::of_container(pod, container);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         // The sandbox can be older than the checkpoint, if that was lost or the sandbox is from a release without DRA.
@@ -192,13 +196,17 @@ impl Dra {
     }
 
     /// Returns the claims that a container references, with their devices.
-    pub fn resources(&self, pod_uid: &str, container: &Container) -> Vec<crate::pod_resources_v1::DynamicResource> {
+    pub(crate) fn resources(
+        &self,
+        pod_uid: &str,
+        container: &Container,
+    ) -> Vec<crate::pod_resources_v1::DynamicResource> {
         let wanted = container.resources.as_ref().and_then(|all| all.claims.as_deref());
         self.checkpoint.claims().resources(pod_uid, wanted.unwrap_or_default())
     }
 
     /// Returns the health of the devices of a container's claims, for `allocatedResourcesStatus`.
-    pub fn health(&self, pod_uid: &str, container: &Container) -> Vec<ResourceStatus> {
+    pub(crate) fn health(&self, pod_uid: &str, container: &Container) -> Vec<ResourceStatus> {
         let has_messages = self.features.enabled(Feature::ResourceHealthStatusMessage);
         let lookup = |driver: &str, pool: &str, device: &str| {
             let mut health = self.plugins.health(driver, pool, device);
@@ -212,7 +220,7 @@ impl Dra {
     }
 
     /// Waits until the health of a device has changed. Supports one caller.
-    pub async fn health_changed(&self) {
+    pub(crate) async fn health_changed(&self) {
         self.plugins.health_changed.notified().await;
     }
 
@@ -221,7 +229,7 @@ impl Dra {
     ///
     /// # Errors
     /// A driver is missing or failed. The caller retries.
-    pub async fn unprepare(self: &Arc<Self>, pod_uid: &str) -> Result<(), DraError> {
+    pub(crate) async fn unprepare(self: &Arc<Self>, pod_uid: &str) -> Result<(), DraError> {
         let keys: BTreeSet<ClaimKey> = self
             .checkpoint
             .claims()

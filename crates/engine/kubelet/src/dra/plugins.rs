@@ -62,7 +62,7 @@ pub(super) struct Plugins {
 }
 
 impl Plugins {
-    pub fn new(
+    pub(crate) fn new(
         wiper: SliceWiper,
         wipe_delay: Duration,
         watches_health: bool,
@@ -82,7 +82,7 @@ impl Plugins {
     }
 
     /// Returns the client of a driver's newest connected instance, or of its newest one if none is connected.
-    pub fn get(&self, driver: &str) -> Result<Client, DraError> {
+    pub(crate) fn get(&self, driver: &str) -> Result<Client, DraError> {
         let state = self.state.lock();
         let chosen = state.choose(driver).map(|instance| instance.client.clone());
         chosen.ok_or_else(|| DraError::Unregistered {
@@ -91,7 +91,7 @@ impl Plugins {
     }
 
     /// Returns the health of a device, from the driver's newest instance that reports it.
-    pub fn health(&self, driver: &str, pool: &str, device: &str) -> Health {
+    pub(crate) fn health(&self, driver: &str, pool: &str, device: &str) -> Health {
         let state = self.state.lock();
         let mut instances = state
             .instances

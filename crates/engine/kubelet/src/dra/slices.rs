@@ -22,12 +22,12 @@ pub(super) struct SliceWiper {
 }
 
 impl SliceWiper {
-    pub fn new(client: Client, node: watch::Receiver<Option<Arc<Node>>>) -> Self {
+    pub(crate) fn new(client: Client, node: watch::Receiver<Option<Arc<Node>>>) -> Self {
         Self { client, node }
     }
 
     /// Deletes the slices of one driver, or of all. Waits for the Node to exist, and retries with backoff.
-    pub async fn wipe(&self, driver: Option<&str>) {
+    pub(crate) async fn wipe(&self, driver: Option<&str>) {
         let mut node = self.node.clone();
         let node = node.wait_for(Option::is_some).await.ok().and_then(|node| node.clone());
         let Some(name) = node.and_then(|node| node.metadata.name.clone()) else {

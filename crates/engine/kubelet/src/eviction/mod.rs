@@ -56,7 +56,7 @@ pub(crate) struct EvictionManager {
 
 impl EvictionManager {
     /// Monitors the thresholds and evicts pods until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut ticks = interval(PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut history = ThresholdHistory::default();

@@ -141,7 +141,7 @@ pub(super) struct MetThreshold {
 
 impl MetThreshold {
     /// Returns the amount that must be freed.
-    pub fn shortfall(&self) -> u64 {
+    pub(crate) fn shortfall(&self) -> u64 {
         self.value - self.available
     }
 
@@ -149,12 +149,12 @@ impl MetThreshold {
     /// beyond their requests.
     ///
     /// Pods that are spared leave half of the threshold free. Beyond that they go first, because a snapshot is data.
-    pub fn is_due_to_volumes(&self, volume_bytes: u64, pod_bytes: u64) -> bool {
+    pub(crate) fn is_due_to_volumes(&self, volume_bytes: u64, pod_bytes: u64) -> bool {
         volume_bytes >= self.shortfall() && pod_bytes < self.value / 2
     }
 
     /// Returns true if less is free than volumes ever leave, so that something else is filling the disk.
-    pub fn is_disk_exhausted(&self) -> bool {
+    pub(crate) fn is_disk_exhausted(&self) -> bool {
         self.available < (self.value / 4).min(512 << 20)
     }
 }
@@ -174,7 +174,7 @@ impl RecentUse {
     const PERIODS: usize = 9;
 
     /// Adds this period's use, and returns its growth over the lowest recent one.
-    pub fn growth_to(&mut self, used_bytes: u64) -> u64 {
+    pub(crate) fn growth_to(&mut self, used_bytes: u64) -> u64 {
         self.0.truncate(Self::PERIODS);
         self.0.push_front(used_bytes);
         used_bytes - self.0.iter().fold(used_bytes, |lowest, bytes| lowest.min(*bytes))
@@ -224,7 +224,7 @@ pub(super) struct ThresholdHistory {
 
 impl ThresholdHistory {
     /// Records the thresholds that are met now, and returns the Node's pressure conditions.
-    pub fn record(&mut self, met: &[MetThreshold], transition_ms: u64, now_ms: u64) -> Pressure {
+    pub(crate) fn record(&mut self, met: &[MetThreshold], transition_ms: u64, now_ms: u64) -> Pressure {
         let soft = met.iter().filter(|threshold| threshold.grace_period_ms.is_some());
         let since = |signal| (signal, self.soft_since_ms.get(&signal).copied().unwrap_or(now_ms));
         self.soft_since_ms = soft.map(|threshold| since(threshold.signal)).collect();
@@ -245,7 +245,7 @@ impl ThresholdHistory {
     }
 
     /// Returns the first of the thresholds just recorded whose grace period has elapsed.
-    pub fn due(&self, met: &[MetThreshold], now_ms: u64) -> Option<MetThreshold> {
+    pub(crate) fn due(&self, met: &[MetThreshold], now_ms: u64) -> Option<MetThreshold> {
         let is_due = |threshold: &MetThreshold| {
             let since_ms = self.soft_since_ms.get(&threshold.signal).copied().unwrap_or(now_ms);
             now_ms.saturating_sub(since_ms) >= threshold.grace_period_ms.unwrap_or(0)

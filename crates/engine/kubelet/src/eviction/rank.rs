@@ -50,7 +50,7 @@ impl Usage {
 
 impl Candidate {
     /// Returns whether the pod takes enough of a disk for its eviction to matter at this threshold.
-    pub fn adds_to(&self, signal: Signal, threshold: u64) -> bool {
+    pub(crate) fn adds_to(&self, signal: Signal, threshold: u64) -> bool {
         match signal {
             Signal::NodefsInodesFree | Signal::ImagefsInodesFree => self.inodes > (threshold / 8).min(10_000),
             _ => self.disk.excess() > i128::from((threshold / 8).min(256 << 20)),
@@ -58,7 +58,7 @@ impl Candidate {
     }
 
     /// Builds a candidate from a pod and its stats, if any.
-    pub fn new(pod: &Pod, stats: Option<&PodStats>) -> Self {
+    pub(crate) fn new(pod: &Pod, stats: Option<&PodStats>) -> Self {
         let requested = requests(pod);
         let memory = stats.and_then(|stats| stats.memory.as_ref()?.working_set_bytes);
         let ephemeral = stats.and_then(|stats| stats.ephemeral_storage.as_ref());

@@ -81,7 +81,7 @@ impl SharedDisk {
         blocking::run("volume disk lookup", find).await?
     }
 
-    pub async fn share(&self) -> DiskShare {
+    pub(crate) async fn share(&self) -> DiskShare {
         let Some(place) = self.place().await else {
             return DiskShare::default();
         };
@@ -95,7 +95,7 @@ impl SharedDisk {
         share
     }
 
-    pub async fn remove_images(&self, bytes: u64) {
+    pub(crate) async fn remove_images(&self, bytes: u64) {
         if self.place().await.is_some_and(|place| place.has_images) {
             self.image_gc.make_room(bytes).await;
         }

@@ -16,7 +16,7 @@ use crate::api_objects::ApiObjects;
 impl ImageManager {
     /// Fails unless the pod may use the image that [`ImageManager::ensure`] has returned. The check goes by the image's
     /// ID, however the pod has named it. `secrets` is awaited only if the registry must be asked.
-    pub async fn check_access(
+    pub(crate) async fn check_access(
         &self,
         request: &ImageRequest<'_>,
         id: &str,

@@ -30,24 +30,24 @@ pub(crate) struct ImageGc {
 
 impl ImageGc {
     /// Removes expired images, and other unused images if disk usage is above the high threshold.
-    pub async fn collect(&self) {
+    pub(crate) async fn collect(&self) {
         self.run(None).await;
     }
 
     /// Removes all unused images that have the minimum age, to relieve disk pressure.
-    pub async fn remove_unused(&self) {
+    pub(crate) async fn remove_unused(&self) {
         self.run(Some(u64::MAX)).await;
     }
 
     /// Removes unused images of `bytes` for a volume, unless the policy turns image GC off.
-    pub async fn make_room(&self, bytes: u64) {
+    pub(crate) async fn make_room(&self, bytes: u64) {
         if self.policy.high_percent < 100 {
             self.run(Some(bytes)).await;
         }
     }
 
     /// Returns the size of the images that [`Self::make_room`] would remove. A shared layer counts for each image.
-    pub async fn unused_bytes(&self) -> u64 {
+    pub(crate) async fn unused_bytes(&self) -> u64 {
         let Some((images, used)) = self.list().await.filter(|_| self.policy.high_percent < 100) else {
             return 0;
         };

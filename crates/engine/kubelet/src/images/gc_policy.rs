@@ -14,7 +14,7 @@ pub(crate) struct ImageRecord {
 
 impl ImageRecord {
     /// Returns true if the image has been unused for longer than `age_ms_max`.
-    pub fn is_expired(self, age_ms_max: Option<u64>, now_ms: u64) -> bool {
+    pub(crate) fn is_expired(self, age_ms_max: Option<u64>, now_ms: u64) -> bool {
         age_ms_max.is_some_and(|most| now_ms.saturating_sub(self.first_ms.max(self.used_ms)) > most)
     }
 }

@@ -99,7 +99,7 @@ struct PullFailures {
 impl ImageManager {
     /// Creates a manager that runs at most `parallel` pulls at once. `config` is the path of an optional file in the
     /// format of Docker's `config.json`.
-    pub fn new(runtime: Arc<dyn Runtime>, recorder: Recorder, config: PathBuf, parallel: usize) -> Self {
+    pub(crate) fn new(runtime: Arc<dyn Runtime>, recorder: Recorder, config: PathBuf, parallel: usize) -> Self {
         Self {
             runtime,
             keyring: Keyring::new(config, Vec::new()),
@@ -113,23 +113,23 @@ impl ImageManager {
     }
 
     /// Adds image credential provider plugins.
-    pub fn with_providers(self, providers: Vec<providers::CredentialProvider>) -> Self {
+    pub(crate) fn with_providers(self, providers: Vec<providers::CredentialProvider>) -> Self {
         let keyring = Keyring::new(self.keyring.config, providers);
         Self { keyring, ..self }
     }
 
     /// Makes tags follow the cluster's latest build.
-    pub fn with_store(self, store: ImageStoreLookup) -> Self {
+    pub(crate) fn with_store(self, store: ImageStoreLookup) -> Self {
         Self { store, ..self }
     }
 
     /// Makes pods prove their access to cached images.
-    pub fn with_verifier(self, verifier: Option<Arc<Verifier>>) -> Self {
+    pub(crate) fn with_verifier(self, verifier: Option<Arc<Verifier>>) -> Self {
         Self { verifier, ..self }
     }
 
     /// Resets the image pull back-off of a pod.
-    pub fn forget(&self, uid: &str) {
+    pub(crate) fn forget(&self, uid: &str) {
         let mut failed = self.failed.lock();
         let prefix = format!("{uid}_");
         let keys: Vec<String> = failed
@@ -146,7 +146,7 @@ impl ImageManager {
 
     /// Ensures that an image is present, according to the pull policy. `secrets` yields the pod's image pull secrets,
     /// and is awaited only if credentials are needed.
-    pub async fn ensure(
+    pub(crate) async fn ensure(
         &self,
         request: &ImageRequest<'_>,
         secrets: impl Future<Output = Vec<Arc<Secret>>> + Send,

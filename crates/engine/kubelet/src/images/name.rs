@@ -15,7 +15,7 @@ pub(super) struct ImageName {
 
 impl ImageName {
     /// Returns the repository with its registry, such as `docker.io/library/busybox`.
-    pub fn qualified(&self) -> String {
+    pub(crate) fn qualified(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
     }
 }

@@ -161,7 +161,7 @@ type Cache = BTreeMap<String, (Instant, Entries)>;
 pub(super) struct Providers(Vec<(CredentialProvider, Mutex<Cache>)>);
 
 impl Providers {
-    pub fn new(providers: Vec<CredentialProvider>) -> Self {
+    pub(crate) fn new(providers: Vec<CredentialProvider>) -> Self {
         Self(
             providers
                 .into_iter()
@@ -171,7 +171,7 @@ impl Providers {
     }
 
     /// Returns the credentials of every plugin that matches an image. One that fails is logged and left out.
-    pub async fn provide(&self, registry: &str, repository: &str) -> Vec<Entries> {
+    pub(crate) async fn provide(&self, registry: &str, repository: &str) -> Vec<Entries> {
         let mut all = Vec::new();
         for (provider, cache) in &self.0 {
             let mut patterns = provider.match_images.iter();

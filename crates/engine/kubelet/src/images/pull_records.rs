@@ -29,7 +29,7 @@ pub(super) struct PullSecret {
 
 impl PullSecret {
     /// Returns the credentials that a pod's Secrets have for an image.
-    pub fn all(secrets: &[Arc<Secret>], named: &ImageName) -> Vec<Self> {
+    pub(crate) fn all(secrets: &[Arc<Secret>], named: &ImageName) -> Vec<Self> {
         let mut all = Vec::new();
         for secret in secrets {
             let metadata = &secret.metadata;
@@ -45,7 +45,7 @@ impl PullSecret {
         all
     }
 
-    pub fn provides(&self, auth: &AuthConfig) -> bool {
+    pub(crate) fn provides(&self, auth: &AuthConfig) -> bool {
         self.hash == hash(auth)
     }
 }
@@ -109,7 +109,7 @@ pub(super) struct PullRecords {
 
 impl PullRecords {
     /// Returns the replacement of unreadable records, in which any image may be private.
-    pub fn lost() -> Self {
+    pub(crate) fn lost() -> Self {
         Self {
             images: BTreeMap::new(),
             intents: vec![Intent {
@@ -120,7 +120,7 @@ impl PullRecords {
     }
 
     /// Records the intent to pull. `images` are the images on the node.
-    pub fn begin(&mut self, repository: &str, images: &[Image]) -> RunningPull {
+    pub(crate) fn begin(&mut self, repository: &str, images: &[Image]) -> RunningPull {
         let running = Arc::new(());
         let present = images.iter().filter(|image| is_from(image, repository));
         self.intents.push(Intent {
@@ -133,13 +133,13 @@ impl PullRecords {
     }
 
     /// Removes the intent of a pull that failed, or whose result is recorded.
-    pub fn end(&mut self, pull: &RunningPull) {
+    pub(crate) fn end(&mut self, pull: &RunningPull) {
         let running = Arc::downgrade(&pull.0);
         self.intents.retain(|intent| !intent.running.ptr_eq(&running));
     }
 
     /// Records a successful pull, and the pod's Secret if it used one.
-    pub fn pulled(&mut self, id: &str, repository: &str, secret: Option<&PullSecret>) {
+    pub(crate) fn pulled(&mut self, id: &str, repository: &str, secret: Option<&PullSecret>) {
         let record = self.images.entry(id.to_owned()).or_default();
         record.is_stale = false;
         let access = record.repositories.entry(repository.to_owned()).or_default();
@@ -155,19 +155,19 @@ impl PullRecords {
     }
 
     /// Returns true if the kubelet has recorded a pull of the image.
-    pub fn knows(&self, id: &str) -> bool {
+    pub(crate) fn knows(&self, id: &str) -> bool {
         self.images.contains_key(id)
     }
 
     /// Returns true if an image may have needed a pod's credentials.
-    pub fn is_restricted(&self, image: &Image) -> bool {
+    pub(crate) fn is_restricted(&self, image: &Image) -> bool {
         let record = self.images.get(&image.id);
         record.is_some_and(|record| record.repositories.values().any(|access| !access.all_pods))
             || self.intents.iter().any(|intent| intent.covers(image))
     }
 
     /// Returns true if a pod with these Secrets may use an image. A copied or rotated Secret is accepted and recorded.
-    pub fn admit(&mut self, id: &str, repository: &str, secrets: &[PullSecret]) -> bool {
+    pub(crate) fn admit(&mut self, id: &str, repository: &str, secrets: &[PullSecret]) -> bool {
         let record = self.images.get_mut(id);
         let Some(access) = record.and_then(|record| record.repositories.get_mut(repository)) else {
             return false;
@@ -189,7 +189,7 @@ impl PullRecords {
 
     /// Drops the records of removed images, and turns interrupted pulls into records without credentials. Both take
     /// two calls, because a pull may have ended since `images` was listed.
-    pub fn prune(&mut self, images: &[Image]) {
+    pub(crate) fn prune(&mut self, images: &[Image]) {
         self.images.retain(|id, record| {
             let is_missing = !images.iter().any(|image| image.id == *id);
             let was_missing = std::mem::replace(&mut record.is_stale, is_missing);

@@ -27,7 +27,7 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     /// Reads the pull records in the kubelet's root directory.
-    pub fn load(dir: &Path, policy: PullVerification) -> Arc<Self> {
+    pub(crate) fn load(dir: &Path, policy: PullVerification) -> Arc<Self> {
         let path = dir.join(FILE);
         let records = match read(&path) {
             Ok(records) => records,
@@ -117,7 +117,7 @@ pub(super) struct RecordedPull {
 
 impl RecordedPull {
     /// Pulls with one credential, and returns the image reference. Cancel-safe.
-    pub async fn attempt(
+    pub(crate) async fn attempt(
         &self,
         runtime: &Arc<dyn Runtime>,
         spec: &v1::ImageSpec,

@@ -63,7 +63,7 @@ pub(crate) struct LogRotator {
 
 impl LogRotator {
     /// Runs until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut seen = Seen::new();
         loop {
             // Sleep a full period after each pass, because rotated files are named by the second.

@@ -24,7 +24,7 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub fn new(node: Arc<NodeState>, objects: Arc<ApiObjects>, pod_cache: Arc<PodCache>) -> Self {
+    pub(crate) fn new(node: Arc<NodeState>, objects: Arc<ApiObjects>, pod_cache: Arc<PodCache>) -> Self {
         Self {
             node,
             objects,
@@ -37,7 +37,7 @@ impl Admission {
     ///
     /// # Errors
     /// The pod is rejected.
-    pub async fn admit(&self, pod: &Pod) -> Result<Vec<Pod>, AdmissionError> {
+    pub(crate) async fn admit(&self, pod: &Pod) -> Result<Vec<Pod>, AdmissionError> {
         if self.node.is_shutting_down() {
             return Err(AdmissionError {
                 reason: "NodeShutdown".to_owned(),

@@ -11,31 +11,31 @@ pub(super) struct Deadline(watch::Sender<Instant>);
 
 impl Deadline {
     /// Returns the deadline of a grace period that starts now.
-    pub fn after(grace_s: u64) -> Self {
+    pub(crate) fn after(grace_s: u64) -> Self {
         Self(watch::Sender::new(from_now(grace_s)))
     }
 
     /// Moves the deadline to `grace_s` from now, if that is earlier.
-    pub fn shorten(&self, grace_s: u64) {
+    pub(crate) fn shorten(&self, grace_s: u64) {
         self.0.send_modify(|at| *at = from_now(grace_s).min(*at));
     }
 
-    pub fn at(&self) -> Instant {
+    pub(crate) fn at(&self) -> Instant {
         *self.0.borrow()
     }
 
-    pub fn left(&self) -> Duration {
+    pub(crate) fn left(&self) -> Duration {
         self.at().saturating_duration_since(Instant::now())
     }
 
     /// Waits until the deadline is earlier than `time`.
-    pub async fn moved_before(&self, time: Instant) {
+    pub(crate) async fn moved_before(&self, time: Instant) {
         // The channel cannot close, because `self` is a sender.
         let _ = self.0.subscribe().wait_for(|at| *at < time).await.map(drop);
     }
 
     /// Waits until the deadline has passed.
-    pub async fn reached(&self) {
+    pub(crate) async fn reached(&self) {
         loop {
             let at = self.at();
             tokio::select! {
@@ -46,7 +46,7 @@ impl Deadline {
     }
 
     /// Awaits an operation. Returns `None` if the deadline passes first.
-    pub async fn bound<T>(&self, operation: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn bound<T>(&self, operation: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             done = operation => Some(done),

@@ -85,7 +85,7 @@ pub(super) struct KillRequest {
 
 impl KillRequest {
     /// Returns the request to kill one container of a pod that keeps running.
-    pub fn new(
+    pub(crate) fn new(
         pod: &Arc<Pod>,
         spec: &Container,
         instance: ContainerInstance,

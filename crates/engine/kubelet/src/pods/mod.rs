@@ -79,7 +79,7 @@ struct WorkerHandle {
 
 impl PodWorkers {
     /// Creates an empty set of workers. `checkpoints` are the pods from before the restart.
-    pub fn new(
+    pub(crate) fn new(
         deps: Arc<WorkerDeps>,
         admission: Admission,
         checkpoints: Vec<PodCheckpoint>,
@@ -99,7 +99,7 @@ impl PodWorkers {
 
     /// Starts workers for the checkpointed pods, so that they keep running, or start again after a reboot, without the
     /// API server. Static pods are restored from their manifests instead.
-    pub async fn restore(self: &Arc<Self>) {
+    pub(crate) async fn restore(self: &Arc<Self>) {
         let mut pods = Vec::new();
         for (uid, checkpoint) in &*self.checkpoints.lock() {
             // Restore all allocations first, so that no other pod gets them.
@@ -118,12 +118,12 @@ impl PodWorkers {
     }
 
     /// Drops the checkpoints that no worker has claimed, and returns their pod UIDs.
-    pub fn take_unclaimed_checkpoints(&self) -> Vec<String> {
+    pub(crate) fn take_unclaimed_checkpoints(&self) -> Vec<String> {
         std::mem::take(&mut *self.checkpoints.lock()).into_keys().collect()
     }
 
     /// Adds or updates a pod. A new pod goes through admission.
-    pub async fn apply(self: &Arc<Self>, pod: Arc<Pod>) {
+    pub(crate) async fn apply(self: &Arc<Self>, pod: Arc<Pod>) {
         let Some(uid) = pod.metadata.uid.clone() else { return };
         if self.update(&uid, &pod) {
             return;
@@ -265,7 +265,7 @@ impl PodWorkers {
     }
 
     /// Retries the deferred resizes in upstream's order whenever a pod frees resources, until the future is dropped.
-    pub async fn retry_deferred_resizes(self: Arc<Self>) {
+    pub(crate) async fn retry_deferred_resizes(self: Arc<Self>) {
         loop {
             self.deps.resize.capacity_freed.notified().await;
             for uid in self.deps.resize.pending_pods() {
@@ -279,7 +279,7 @@ impl PodWorkers {
     }
 
     /// Wakes the workers of pods with devices whenever the health of a device may have changed.
-    pub async fn follow_device_health(self: Arc<Self>) {
+    pub(crate) async fn follow_device_health(self: Arc<Self>) {
         let (devices, dra) = (&self.deps.devices, &self.deps.status.dra);
         let mut counts = devices.counts();
         loop {
@@ -299,7 +299,7 @@ impl PodWorkers {
     ///
     /// A static pod gets its grace period. A pod that is gone from the API has none left, whatever its last known state
     /// says: the API server removes a pod only then, and the pod's replacement may already be running.
-    pub fn remove(&self, uid: &str, last: Option<Arc<Pod>>) {
+    pub(crate) fn remove(&self, uid: &str, last: Option<Arc<Pod>>) {
         if let Some(worker) = self.workers.lock().get_mut(uid) {
             worker.next = None;
             self.deps.status.pod_cache.mark_removed(uid);
@@ -321,7 +321,7 @@ impl PodWorkers {
 
     /// Terminates and cleans up a pod that was found in the runtime or on disk, unless it has a worker. As upstream, it
     /// gets no grace period.
-    pub async fn terminate_if_orphaned(self: &Arc<Self>, mut pod: Pod) {
+    pub(crate) async fn terminate_if_orphaned(self: &Arc<Self>, mut pod: Pod) {
         let Some(uid) = pod.metadata.uid.clone() else { return };
         let has_worker = || self.workers.lock().contains_key(&uid);
         // Most pods have one, and must not make the caller wait for another pod's admission.
@@ -345,7 +345,7 @@ impl PodWorkers {
     }
 
     /// Terminates a pod for eviction, preemption or node shutdown. Returns false if the pod has no worker.
-    pub fn terminate(&self, uid: &str, termination: Termination) -> bool {
+    pub(crate) fn terminate(&self, uid: &str, termination: Termination) -> bool {
         let workers = self.workers.lock();
         let Some(worker) = workers.get(uid) else {
             return false;
@@ -357,7 +357,7 @@ impl PodWorkers {
     }
 
     /// Stops a pod's containers until the kubelet starts again.
-    pub fn suspend(&self, uid: &str, grace_s: u32) {
+    pub(crate) fn suspend(&self, uid: &str, grace_s: u32) {
         if let Some(worker) = self.workers.lock().get(uid) {
             worker
                 .updates
@@ -366,14 +366,14 @@ impl PodWorkers {
     }
 
     /// Restarts a pod on new mounts of a CSI driver's volumes.
-    pub fn remount(&self, uid: &str, driver: &str) {
+    pub(crate) fn remount(&self, uid: &str, driver: &str) {
         if let Some(worker) = self.workers.lock().get(uid) {
             worker.wakeup.set_remount(Some(driver));
         }
     }
 
     /// Returns true once [`PodWorkers::suspend`] has taken effect.
-    pub fn is_suspended(&self, uid: &str) -> bool {
+    pub(crate) fn is_suspended(&self, uid: &str) -> bool {
         self.workers
             .lock()
             .get(uid)
@@ -381,19 +381,19 @@ impl PodWorkers {
     }
 
     /// From now on, a pod that fails admission stays `Pending`, and is admitted anew when the kubelet starts again.
-    pub fn defer_rejections(&self) {
+    pub(crate) fn defer_rejections(&self) {
         self.defers_rejections.store(true, Ordering::Release);
     }
 
     /// Wakes the pod's worker, if it has one, because its sandboxes or containers changed.
-    pub fn runtime_changed(&self, uid: &str) {
+    pub(crate) fn runtime_changed(&self, uid: &str) {
         if let Some(worker) = self.workers.lock().get(uid) {
             worker.wakeup.runtime_changed();
         }
     }
 
     /// Returns the pods that have a worker and are still in their source, by UID.
-    pub fn desired_pods(&self) -> BTreeMap<String, Arc<Pod>> {
+    pub(crate) fn desired_pods(&self) -> BTreeMap<String, Arc<Pod>> {
         let workers = self.workers.lock();
         let desired = workers.iter().filter_map(|(uid, worker)| {
             let update = worker.updates.borrow();
@@ -403,7 +403,7 @@ impl PodWorkers {
     }
 
     /// Returns true if another pod with the same namespace and name is still terminating.
-    pub fn has_predecessor(&self, pod: &Pod) -> bool {
+    pub(crate) fn has_predecessor(&self, pod: &Pod) -> bool {
         self.deps.status.pod_cache.active().iter().any(|view| {
             let (own, other) = (&pod.metadata, &view.pod.metadata);
             let is_namesake = (&own.namespace, &own.name) == (&other.namespace, &other.name) && own.uid != other.uid;
@@ -419,7 +419,7 @@ impl PodWorkers {
     }
 
     /// Removes all pods of one source except those in `uids`.
-    pub fn retain(&self, uids: &BTreeSet<String>, is_from_source: impl Fn(&Pod) -> bool) {
+    pub(crate) fn retain(&self, uids: &BTreeSet<String>, is_from_source: impl Fn(&Pod) -> bool) {
         for (uid, pod) in self.desired_pods() {
             if is_from_source(&pod) && !uids.contains(&uid) {
                 self.remove(&uid, None);

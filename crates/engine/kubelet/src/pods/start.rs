@@ -50,7 +50,7 @@ pub(super) struct StartError {
 }
 
 impl StartError {
-    pub fn new(reason: &'static str, message: impl ToString) -> Self {
+    pub(crate) fn new(reason: &'static str, message: impl ToString) -> Self {
         Self {
             reason,
             message: message.to_string(),
@@ -59,7 +59,7 @@ impl StartError {
     }
 
     /// Returns a `CreateContainerConfigError`.
-    pub fn config(message: impl ToString) -> Self {
+    pub(crate) fn config(message: impl ToString) -> Self {
         Self::new("CreateContainerConfigError", message)
     }
 }

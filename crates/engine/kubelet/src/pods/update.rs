@@ -27,7 +27,7 @@ pub(crate) struct PodUpdate {
 
 impl PodUpdate {
     /// Returns true if the pod must terminate: it is evicted, deleted, removed or already in a terminal phase.
-    pub fn requires_termination(&self) -> bool {
+    pub(crate) fn requires_termination(&self) -> bool {
         self.termination.is_some()
             || self.is_removed
             || self.pod.metadata.deletion_timestamp.is_some()
@@ -50,45 +50,45 @@ pub(crate) struct Wakeup {
 
 impl Wakeup {
     /// Returns the CSI driver whose volumes must be mounted anew.
-    pub fn remount(&self) -> Option<String> {
+    pub(crate) fn remount(&self) -> Option<String> {
         self.remount.lock().clone()
     }
 
     /// Requests a remount, or records that it is done.
-    pub fn set_remount(&self, driver: Option<&str>) {
+    pub(crate) fn set_remount(&self, driver: Option<&str>) {
         *self.remount.lock() = driver.map(str::to_owned);
         self.notify.notify_one();
     }
 
     /// Records that the worker has suspended its pod.
-    pub fn mark_suspended(&self) {
+    pub(crate) fn mark_suspended(&self) {
         self.is_suspended.store(true, Ordering::Release);
     }
 
     /// Returns true after [`Wakeup::mark_suspended`].
-    pub fn is_suspended(&self) -> bool {
+    pub(crate) fn is_suspended(&self) -> bool {
         self.is_suspended.load(Ordering::Acquire)
     }
 
     /// Signals that the pod's sandboxes or containers changed.
-    pub fn runtime_changed(&self) {
+    pub(crate) fn runtime_changed(&self) {
         self.has_runtime_changed.store(true, Ordering::Release);
         self.notify.notify_one();
     }
 
     /// Signals that another pod freed resources, so that a deferred resize is retried.
-    pub fn capacity_freed(&self) {
+    pub(crate) fn capacity_freed(&self) {
         self.is_capacity_freed.store(true, Ordering::Release);
         self.notify.notify_one();
     }
 
     /// Returns and clears the flag set by [`Wakeup::runtime_changed`].
-    pub fn take_runtime_changed(&self) -> bool {
+    pub(crate) fn take_runtime_changed(&self) -> bool {
         self.has_runtime_changed.swap(false, Ordering::AcqRel)
     }
 
     /// Returns and clears the flag set by [`Wakeup::capacity_freed`].
-    pub fn take_capacity_freed(&self) -> bool {
+    pub(crate) fn take_capacity_freed(&self) -> bool {
         self.is_capacity_freed.swap(false, Ordering::AcqRel)
     }
 }

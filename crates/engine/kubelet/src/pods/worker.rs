@@ -80,7 +80,7 @@ enum Next {
 
 impl PodWorker {
     /// Creates a worker and publishes the pod at once, so that the admission of the next pod counts its resources.
-    pub fn new(
+    pub(crate) fn new(
         deps: Arc<WorkerDeps>,
         mut updates: watch::Receiver<PodUpdate>,
         wakeup: Arc<Wakeup>,
@@ -123,7 +123,7 @@ impl PodWorker {
     }
 
     /// Syncs the pod until it is cleaned up or the kubelet stops.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         self.allocate_devices().await;
         while !self.deps.stop.is_cancelled() {
             let timer = self

@@ -15,7 +15,7 @@ pub(crate) struct Excuses(Mutex<BTreeMap<String, Instant>>);
 
 impl Excuses {
     /// Excuses the probes of a pod that start before `time` has passed, in place of an earlier excuse.
-    pub fn set(&self, uid: &str, time: Duration) {
+    pub(crate) fn set(&self, uid: &str, time: Duration) {
         let now = Instant::now();
         let mut ends = self.0.lock();
         ends.retain(|_, end| *end + RETENTION > now);
@@ -23,7 +23,7 @@ impl Excuses {
     }
 
     /// Returns whether a probe that has just ended may have run during a pause.
-    pub fn covers(&self, uid: &str, started: Instant) -> bool {
+    pub(crate) fn covers(&self, uid: &str, started: Instant) -> bool {
         self.0.lock().get(uid).is_some_and(|end| started <= *end)
     }
 }

@@ -18,7 +18,7 @@ pub(crate) use self::worker::{Context, ProbedContainer, Prober};
 
 /// The result of a probe, after its thresholds are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProbeResult {
+pub(crate) enum ProbeResult {
     /// `successThreshold` was reached.
     Success,
     /// `failureThreshold` was reached.
@@ -27,7 +27,7 @@ pub enum ProbeResult {
 
 /// The probe results of one container. `None` means that the probe is not defined or has no result yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Health {
+pub(crate) struct Health {
     /// Result of the startup probe.
     pub startup: Option<ProbeResult>,
     /// Result of the liveness probe.

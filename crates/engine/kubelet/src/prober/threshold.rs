@@ -24,7 +24,7 @@ pub(super) enum Next {
 
 impl ThresholdCounter {
     /// Counts one result.
-    pub fn take(&mut self, kind: Kind, probe: &Probe, result: ProbeResult) -> Next {
+    pub(crate) fn take(&mut self, kind: Kind, probe: &Probe, result: ProbeResult) -> Next {
         if self.last == Some(result) {
             self.run = self.run.saturating_add(1);
         } else {

@@ -74,7 +74,7 @@ pub(crate) struct Prober {
 
 impl Prober {
     /// Creates a prober without workers.
-    pub fn new(context: Arc<Context>, wake: Arc<Notify>) -> Self {
+    pub(crate) fn new(context: Arc<Context>, wake: Arc<Notify>) -> Self {
         Self {
             context,
             wake,
@@ -83,7 +83,7 @@ impl Prober {
     }
 
     /// Starts probing these containers, and stops probing all others.
-    pub fn set_containers(&mut self, pod: &Arc<Pod>, address: Option<IpAddr>, containers: Vec<ProbedContainer>) {
+    pub(crate) fn set_containers(&mut self, pod: &Arc<Pod>, address: Option<IpAddr>, containers: Vec<ProbedContainer>) {
         self.running
             .retain(|id, _| containers.iter().any(|probed| probed.id == *id));
         for probed in containers {
@@ -96,14 +96,14 @@ impl Prober {
     }
 
     /// Stops the startup and liveness probes of a terminating pod. Readiness probes continue.
-    pub fn stop_startup_and_liveness(&mut self) {
+    pub(crate) fn stop_startup_and_liveness(&mut self) {
         for running in self.running.values() {
             running.stop_on_termination.cancel();
         }
     }
 
     /// Returns the probe results by container ID.
-    pub fn health(&self) -> BTreeMap<String, Health> {
+    pub(crate) fn health(&self) -> BTreeMap<String, Health> {
         let health = |(id, running): (&String, &Running)| (id.clone(), *running.health.borrow());
         self.running.iter().map(health).collect()
     }

@@ -91,7 +91,7 @@ pub(super) struct Auth {
 
 impl Auth {
     /// `client` must be allowed to create TokenReviews and SubjectAccessReviews, as nodes are.
-    pub fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self {
             client,
             tokens: review_cache(),
@@ -103,7 +103,7 @@ impl Auth {
     ///
     /// # Errors
     /// 401 if the user is not authenticated, 403 if the request is denied, 500 if the SubjectAccessReview fails.
-    pub async fn check<B>(
+    pub(crate) async fn check<B>(
         &self,
         node: &str,
         request: &Request<B>,
@@ -145,7 +145,7 @@ impl Auth {
     }
 
     /// Like [`Self::check`], for a request to a non-resource URL.
-    pub async fn check_path(
+    pub(crate) async fn check_path(
         &self,
         request: &http::request::Parts,
         certificate: Option<&CertificateDer<'static>>,

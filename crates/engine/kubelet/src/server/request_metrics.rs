@@ -56,7 +56,7 @@ impl Drop for InFlight {
 
 impl RequestMetrics {
     /// Registers the metrics.
-    pub fn new() -> Result<Self, prometheus::Error> {
+    pub(crate) fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         let requests = Opts::new("kubelet_http_requests_total", "Number of HTTP requests to the kubelet");
         let requests = IntCounterVec::new(requests, &LABELS)?;
@@ -89,7 +89,7 @@ impl RequestMetrics {
     }
 
     /// Counts a streaming request if it is a WebSocket handshake.
-    pub fn websocket<B>(&self, request: &Request<B>) {
+    pub(crate) fn websocket<B>(&self, request: &Request<B>) {
         let path = bucket(request.uri().path());
         let upgrade = request.headers().get(header::UPGRADE);
         if LONG_RUNNING.contains(&path) && upgrade.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket")) {
@@ -98,7 +98,7 @@ impl RequestMetrics {
     }
 
     /// Counts a request.
-    pub fn request<B>(&self, request: &Request<B>, is_trusted: bool) -> InFlight {
+    pub(crate) fn request<B>(&self, request: &Request<B>, is_trusted: bool) -> InFlight {
         let known = [Method::GET, Method::POST, Method::PUT, Method::DELETE, Method::HEAD];
         let method = known.iter().find(|known| *known == request.method());
         let path = bucket(request.uri().path());

@@ -28,19 +28,19 @@ pub(super) enum RequestError {
 }
 
 impl RequestError {
-    pub fn not_found(message: impl Into<String>) -> Self {
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
         Self::Plain(StatusCode::NOT_FOUND, message.into())
     }
 
-    pub fn bad_request(message: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Self::Plain(StatusCode::BAD_REQUEST, message.into())
     }
 
-    pub fn internal(message: impl Into<String>) -> Self {
+    pub(crate) fn internal(message: impl Into<String>) -> Self {
         Self::Plain(StatusCode::INTERNAL_SERVER_ERROR, message.into())
     }
 
-    pub fn into_response(self) -> Response<Body> {
+    pub(crate) fn into_response(self) -> Response<Body> {
         match self {
             Self::Plain(status, message) => text(status, message),
             Self::Upgrade(rejection) => rejection.into_response().map(full),

@@ -48,7 +48,7 @@ impl Route {
     ///
     /// # Errors
     /// The path is unknown (404) or not UTF-8 (400), or the method is not allowed (405).
-    pub fn read(method: &Method, path: &str) -> Result<Self, RequestError> {
+    pub(crate) fn read(method: &Method, path: &str) -> Result<Self, RequestError> {
         let (read, written) = (*method == Method::GET, *method == Method::POST);
         if let Some(file) = path.strip_prefix("/logs")
             && (file.is_empty() || file.starts_with('/'))

@@ -31,7 +31,7 @@ pub(crate) struct ApiSource {
 
 impl ApiSource {
     /// Passes pod updates to the pod workers until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let selector = Selector::fields(&format!("spec.nodeName={}", self.node_name));
         let mut events = self.client.all::<Pod>().watch(Watch::new(selector.clone()).uncached());
         loop {

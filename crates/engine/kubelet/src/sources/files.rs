@@ -41,7 +41,7 @@ pub(crate) struct FileSource {
 
 impl FileSource {
     /// Passes the static pods to the pod workers until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut known: BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)> = BTreeMap::new();
         let Some(dir) = &self.dir else {
             self.progress.send_modify(|synced| synced.files = true);

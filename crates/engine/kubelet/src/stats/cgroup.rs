@@ -35,7 +35,7 @@ pub(crate) struct CgroupStats {
 
 impl CgroupStats {
     /// Reads the cgroup `name`.
-    pub fn read(cgroups: &Cgroups, version: CgroupVersion, name: &str) -> Self {
+    pub(crate) fn read(cgroups: &Cgroups, version: CgroupVersion, name: &str) -> Self {
         let file = |file: &str| {
             let controller = file.split('.').next().unwrap_or_default();
             std::fs::read_to_string(cgroups.folder(controller, name).join(file)).unwrap_or_default()

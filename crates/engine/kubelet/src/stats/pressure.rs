@@ -24,7 +24,7 @@ pub(crate) struct Stalls {
 
 impl Psi {
     /// Reads the pressure on `cpu`, `memory` or `io`.
-    pub fn read(cgroups: &Cgroups, group: &str, resource: &str) -> Option<Self> {
+    pub(crate) fn read(cgroups: &Cgroups, group: &str, resource: &str) -> Option<Self> {
         let path = cgroups.folder(resource, group).join(format!("{resource}.pressure"));
         Self::parse(&std::fs::read_to_string(path).ok()?)
     }

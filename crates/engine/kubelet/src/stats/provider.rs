@@ -51,7 +51,7 @@ impl CpuRates {
     }
 
     /// Records a sample, and returns the usage since the previous one in nanocores.
-    pub fn rate(&mut self, name: &str, time_ns: u64, used_ns: u64) -> Option<u64> {
+    pub(crate) fn rate(&mut self, name: &str, time_ns: u64, used_ns: u64) -> Option<u64> {
         let Some(&(then_ns, then_used_ns, rate)) = self.last.get(name) else {
             self.last.insert(name.to_owned(), (time_ns, used_ns, None));
             self.has_first_sample = true;
@@ -93,7 +93,7 @@ pub(crate) struct StatsProvider {
 }
 
 impl StatsProvider {
-    pub fn new(
+    pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
         node: Arc<NodeState>,
         pod_cache: Arc<PodCache>,
@@ -114,12 +114,12 @@ impl StatsProvider {
     }
 
     /// Returns the directory whose file system is the node's.
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// Returns the current summary. Concurrent callers share one collection.
-    pub async fn summary(&self) -> Arc<Summary> {
+    pub(crate) async fn summary(&self) -> Arc<Summary> {
         let mut last = self.last.lock().await;
         if let Some((at, summary)) = &*last
             && at.elapsed() < AGE_MAX
@@ -138,7 +138,7 @@ impl StatsProvider {
     }
 
     /// Returns the node stats that eviction signals need, without collecting pod stats.
-    pub async fn node_stats(&self) -> NodeStats {
+    pub(crate) async fn node_stats(&self) -> NodeStats {
         let images = self.images_dir().await;
         let mut node = node::brief(&self.node.settings(), &self.dir);
         node.runtime = images.map(|path| RuntimeStats {

@@ -65,7 +65,7 @@ pub(crate) struct StatusManager {
 
 impl StatusManager {
     /// Creates the manager. Statuses of static pods are written to their mirror pods.
-    pub fn new(client: Client, mirrors: Arc<MirrorPods>) -> Self {
+    pub(crate) fn new(client: Client, mirrors: Arc<MirrorPods>) -> Self {
         Self {
             client,
             mirrors,
@@ -76,36 +76,36 @@ impl StatusManager {
     }
 
     /// Queues a status. `pod` is the pod as its source has it.
-    pub fn set(&self, pod: &Arc<Pod>, status: PodStatus) {
+    pub(crate) fn set(&self, pod: &Arc<Pod>, status: PodStatus) {
         self.set_after(pod, status, 0);
     }
 
     /// Writes a status, but not before `not_before_ms`. A newer status replaces it meanwhile.
-    pub fn set_after(&self, pod: &Arc<Pod>, status: PodStatus, not_before_ms: u64) {
+    pub(crate) fn set_after(&self, pod: &Arc<Pod>, status: PodStatus, not_before_ms: u64) {
         let due_ms = is_urgent(&status).then_some(not_before_ms);
         self.change(pod, due_ms, |entry| entry.status = Some(status));
     }
 
     /// Queues the deletion of a terminated pod, after its final status.
-    pub fn delete(&self, pod: &Arc<Pod>) {
+    pub(crate) fn delete(&self, pod: &Arc<Pod>) {
         self.change(pod, Some(0), |entry| entry.is_last = true);
     }
 
     /// Drops all state of a removed pod.
-    pub fn forget(&self, uid: &str) {
+    pub(crate) fn forget(&self, uid: &str) {
         self.waiting.lock().remove(uid);
         self.versions.lock().remove(uid);
     }
 
     /// Returns true if no write is pending.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.waiting.lock().is_empty()
     }
 
     /// Queues `own` again if another writer has changed the status since the last write, as the node lifecycle
     /// controller does for an unreachable node. `observed` is the pod, or its mirror pod, as just received from the API
     /// server.
-    pub fn compare(&self, pod: &Arc<Pod>, observed: &Pod, own: &PodStatus) {
+    pub(crate) fn compare(&self, pod: &Arc<Pod>, observed: &Pod, own: &PodStatus) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let is_old =
             self.waiting.lock().contains_key(uid) || version(observed) < self.versions.lock().get(uid).copied();
@@ -137,7 +137,7 @@ impl StatusManager {
     }
 
     /// Writes statuses until `stop` is cancelled.
-    pub async fn run(&self, stop: CancellationToken) {
+    pub(crate) async fn run(&self, stop: CancellationToken) {
         let mut writes = FuturesUnordered::new();
         loop {
             let (due, next_ms) = self.due(PARALLEL_MAX - writes.len());

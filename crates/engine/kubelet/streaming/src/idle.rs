@@ -12,7 +12,7 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             begun: Instant::now(),
             last_ms: AtomicU64::new(0),
@@ -20,13 +20,13 @@ impl Activity {
     }
 
     /// Records activity.
-    pub fn note(&self) {
+    pub(crate) fn note(&self) {
         let since = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.last_ms.store(since, Ordering::Relaxed);
     }
 
     /// Resolves once there has been no activity for `limit`.
-    pub async fn none_for(&self, limit: Duration) {
+    pub(crate) async fn none_for(&self, limit: Duration) {
         loop {
             let until = self.begun + Duration::from_millis(self.last_ms.load(Ordering::Relaxed)) + limit;
             if Instant::now() >= until {

@@ -57,7 +57,7 @@ pub(crate) struct Output {
 pub(crate) struct Disconnected;
 
 impl Output {
-    pub fn new(stream: u32, out: mpsc::Sender<Outgoing>) -> Self {
+    pub(crate) fn new(stream: u32, out: mpsc::Sender<Outgoing>) -> Self {
         Self { stream, out }
     }
 
@@ -66,23 +66,23 @@ impl Output {
     }
 
     /// Accepts the stream. Must precede any other message.
-    pub async fn accept(&self) {
+    pub(crate) async fn accept(&self) {
         // If the client has disconnected, the next send reports it.
         let _ = self.put(Outgoing::Accept(self.stream)).await;
     }
 
     /// Sends a chunk, waiting for room in the queue.
-    pub async fn send(&self, data: Bytes) -> Result<(), Disconnected> {
+    pub(crate) async fn send(&self, data: Bytes) -> Result<(), Disconnected> {
         self.put(Outgoing::Data(self.stream, data)).await
     }
 
     /// Half-closes the stream.
-    pub async fn end(&self) {
+    pub(crate) async fn end(&self) {
         let _ = self.put(Outgoing::End(self.stream)).await;
     }
 
     /// Aborts the stream in both directions.
-    pub async fn reset(&self, reason: Reason) {
+    pub(crate) async fn reset(&self, reason: Reason) {
         let _ = self.put(Outgoing::Reset(self.stream, reason)).await;
     }
 
@@ -90,7 +90,7 @@ impl Output {
     ///
     /// # Errors
     /// The reader failed. A disconnected client is not an error.
-    pub async fn send_all(&self, from: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    pub(crate) async fn send_all(&self, from: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
         let mut buffer = BytesMut::new();
         while let Some(data) = read(from, &mut buffer).await? {
             if self.send(data).await.is_err() {
@@ -125,7 +125,7 @@ pub(crate) struct Input {
 
 impl Input {
     /// Returns the next chunk, or `None` once the client has half-closed the stream.
-    pub async fn next(&mut self) -> Option<Bytes> {
+    pub(crate) async fn next(&mut self) -> Option<Bytes> {
         let piece = self.pieces.recv().await;
         if piece.is_none() {
             self.unread = None;
@@ -134,7 +134,7 @@ impl Input {
     }
 
     /// Returns a token that is cancelled when the client resets the stream, even if data is still queued.
-    pub fn given_up(&self) -> CancellationToken {
+    pub(crate) fn given_up(&self) -> CancellationToken {
         self.given_up.clone()
     }
 }
@@ -149,7 +149,7 @@ pub(crate) struct Source {
 
 impl Source {
     /// Queues data, split into chunks so that the queue bounds memory. Waits for room.
-    pub async fn put(&self, mut data: Bytes) -> Result<(), Disconnected> {
+    pub(crate) async fn put(&self, mut data: Bytes) -> Result<(), Disconnected> {
         while data.len() > CHUNK_BYTES {
             let piece = data.split_to(CHUNK_BYTES);
             self.pieces.send(piece).await.map_err(|_| Disconnected)?;
@@ -158,12 +158,12 @@ impl Source {
     }
 
     /// Returns whether the [`Input`] has been dropped.
-    pub fn is_unwanted(&self) -> bool {
+    pub(crate) fn is_unwanted(&self) -> bool {
         self.pieces.is_closed()
     }
 
     /// Signals that the client reset the stream.
-    pub fn give_up(self) {
+    pub(crate) fn give_up(self) {
         self.given_up.cancel();
     }
 }

@@ -25,7 +25,7 @@ impl ResizeDecoder {
     ///
     /// # Errors
     /// The input is not a resize message. The stream cannot be decoded further.
-    pub fn take(&mut self, data: &[u8]) -> Result<Option<TerminalSize>, serde_json::Error> {
+    pub(crate) fn take(&mut self, data: &[u8]) -> Result<Option<TerminalSize>, serde_json::Error> {
         self.rest.extend_from_slice(data);
         let mut sizes = serde_json::Deserializer::from_slice(&self.rest).into_iter::<Size>();
         let mut last = None;

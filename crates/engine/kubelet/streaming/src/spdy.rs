@@ -28,13 +28,13 @@ pub(crate) struct Opened {
 
 impl Opened {
     /// Accepts the stream. The client sends no data before this.
-    pub async fn accept(self) -> (Input, Output) {
+    pub(crate) async fn accept(self) -> (Input, Output) {
         self.output.accept().await;
         (self.input, self.output)
     }
 
     /// Refuses the stream.
-    pub async fn refuse(self) {
+    pub(crate) async fn refuse(self) {
         self.output.reset(Reason::Refused).await;
     }
 }

@@ -31,7 +31,7 @@ struct State {
 }
 
 /// The fake API server.
-pub struct Api {
+pub(crate) struct Api {
     state: Mutex<State>,
     /// Resource and watch event. An empty resource closes all watches.
     events: broadcast::Sender<(String, Value)>,
@@ -39,7 +39,7 @@ pub struct Api {
 }
 
 impl Api {
-    pub fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::default(),
             events: broadcast::channel(1024).0,
@@ -47,7 +47,7 @@ impl Api {
         })
     }
 
-    pub fn client(self: &Arc<Self>) -> kube::Client {
+    pub(crate) fn client(self: &Arc<Self>) -> kube::Client {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
@@ -57,7 +57,7 @@ impl Api {
     }
 
     /// Starts or ends an outage, during which all requests fail with 503.
-    pub fn set_unavailable(&self, is_unavailable: bool) {
+    pub(crate) fn set_unavailable(&self, is_unavailable: bool) {
         self.is_unavailable.store(is_unavailable, Ordering::SeqCst);
         if is_unavailable {
             let _ = self.events.send((String::new(), Value::Null));
@@ -65,12 +65,12 @@ impl Api {
     }
 
     /// Omits an object from streaming lists, as a replica that is behind does.
-    pub fn omit_from_streaming_lists(&self, key: &str) {
+    pub(crate) fn omit_from_streaming_lists(&self, key: &str) {
         self.state.lock().unlisted = Some(key.to_owned());
     }
 
     /// Responds to the next pod lists as a replica of engenho 0.4.0 without a quorum does.
-    pub fn serve_stale_lists(&self, count: usize) {
+    pub(crate) fn serve_stale_lists(&self, count: usize) {
         self.state.lock().stale_lists = count;
     }
 
@@ -90,7 +90,7 @@ impl Api {
     }
 
     /// Creates or replaces an object.
-    pub fn put(&self, kind: &str, object: Value) {
+    pub(crate) fn put(&self, kind: &str, object: Value) {
         self.store(&mut self.state.lock(), kind, object);
     }
 
@@ -105,7 +105,7 @@ impl Api {
             .send((kind.to_owned(), json!({"type": what, "object": object})));
     }
 
-    pub fn get(&self, kind: &str, key: &str) -> Option<Value> {
+    pub(crate) fn get(&self, kind: &str, key: &str) -> Option<Value> {
         self.state
             .lock()
             .objects
@@ -113,14 +113,14 @@ impl Api {
             .cloned()
     }
 
-    pub fn all(&self, kind: &str) -> Vec<Value> {
+    pub(crate) fn all(&self, kind: &str) -> Vec<Value> {
         let state = self.state.lock();
         let those = state.objects.iter().filter(|((own, _), _)| own == kind);
         those.map(|(_, object)| object.clone()).collect()
     }
 
     /// Changes an object in place.
-    pub fn change(&self, kind: &str, key: &str, how: impl FnOnce(&mut Value)) {
+    pub(crate) fn change(&self, kind: &str, key: &str, how: impl FnOnce(&mut Value)) {
         self.update(kind, key, how).unwrap();
     }
 
@@ -133,7 +133,7 @@ impl Api {
         Some(object)
     }
 
-    pub fn remove(&self, kind: &str, key: &str) -> Option<Value> {
+    pub(crate) fn remove(&self, kind: &str, key: &str) -> Option<Value> {
         let mut state = self.state.lock();
         let object = state.objects.remove(&(kind.to_owned(), key.to_owned()))?;
         let _ = self

@@ -33,7 +33,7 @@ struct State {
 }
 
 /// The fake runtime. Pulls of images named `missing...` fail.
-pub struct FakeRuntime {
+pub(crate) struct FakeRuntime {
     state: Mutex<State>,
     events: broadcast::Sender<v1::ContainerEventResponse>,
 }
@@ -52,7 +52,7 @@ fn missing(id: &str) -> RuntimeError {
 }
 
 impl FakeRuntime {
-    pub fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::default(),
             events: broadcast::channel(256).0,
@@ -60,22 +60,22 @@ impl FakeRuntime {
     }
 
     /// Returns the calls so far, such as `start web#0`.
-    pub fn calls(&self) -> Vec<String> {
+    pub(crate) fn calls(&self) -> Vec<String> {
         self.state.lock().calls.clone()
     }
 
     /// Returns a container's value of `NVIDIA_VISIBLE_DEVICES`.
-    pub fn gpus(&self, container: &str) -> Option<String> {
+    pub(crate) fn gpus(&self, container: &str) -> Option<String> {
         self.state.lock().gpus.get(container).cloned()
     }
 
     /// Makes the kubelet take this for the embedded runtime.
-    pub fn pass_for_embedded(&self) {
+    pub(crate) fn pass_for_embedded(&self) {
         self.state.lock().name = Some("engenho");
     }
 
     /// Adds an image under a name.
-    pub fn add_image(&self, name: &str, id: String) {
+    pub(crate) fn add_image(&self, name: &str, id: String) {
         let image = v1::Image {
             id,
             ..v1::Image::default()
@@ -84,17 +84,17 @@ impl FakeRuntime {
     }
 
     /// Makes all containers run until their grace period is over.
-    pub fn ignore_stop_signal(&self) {
+    pub(crate) fn ignore_stop_signal(&self) {
         self.state.lock().ignores_signal = true;
     }
 
     /// Sets the exit code of an exec command.
-    pub fn set_exit_code(&self, command: &str, code: i32) {
+    pub(crate) fn set_exit_code(&self, command: &str, code: i32) {
         self.state.lock().codes.insert(command.to_owned(), code);
     }
 
     /// Returns the IDs of the running containers, by `NAME#ATTEMPT`.
-    pub fn running(&self) -> BTreeMap<String, String> {
+    pub(crate) fn running(&self) -> BTreeMap<String, String> {
         let state = self.state.lock();
         let running = state
             .containers
@@ -104,7 +104,7 @@ impl FakeRuntime {
     }
 
     /// Makes a container exit by itself.
-    pub fn exit(&self, id: &str, code: i32) {
+    pub(crate) fn exit(&self, id: &str, code: i32) {
         self.end(id, code);
     }
 

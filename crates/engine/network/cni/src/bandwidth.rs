@@ -40,7 +40,7 @@ pub(crate) struct Limit {
 impl Limit {
     /// Creates a limit of `rate` bits per second. A `burst` (in bits) above one second of traffic is ignored: callers
     /// use such values to mean "unspecified", and it would defeat the limit.
-    pub fn new(rate: u64, burst: Option<u64>) -> Self {
+    pub(crate) fn new(rate: u64, burst: Option<u64>) -> Self {
         let rate = (rate / 8).max(1);
         let usual = (rate / 10).max(BURST_BYTES_MIN);
         let asked = burst.map(|bits| bits / 8).filter(|bytes| (1..=rate).contains(bytes));
@@ -57,7 +57,7 @@ impl Limit {
 
 impl Bandwidth {
     /// Parses the limits in a pod's annotations.
-    pub fn of_annotations(annotations: &BTreeMap<String, String>) -> Result<Self, Error> {
+    pub(crate) fn of_annotations(annotations: &BTreeMap<String, String>) -> Result<Self, Error> {
         let limit = |key: &'static str| match annotations.get(key) {
             Some(text) => match Quantity::parse(text).map(Quantity::value) {
                 Ok(rate) if RATE_BITS.contains(&rate) => Ok(Some(Limit::new(rate.unsigned_abs(), None))),

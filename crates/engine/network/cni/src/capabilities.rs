@@ -40,7 +40,7 @@ pub(crate) struct BandwidthEntry {
 
 impl PortMappingEntry {
     /// Converts the entry to a port mapping. Returns `None` if it has no host port.
-    pub fn read(self) -> Result<Option<PortMapping>, Error> {
+    pub(crate) fn read(self) -> Result<Option<PortMapping>, Error> {
         if self.host_port == 0 {
             return Ok(None);
         }

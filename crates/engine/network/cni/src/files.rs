@@ -68,7 +68,7 @@ pub(crate) struct Lock {
 
 impl Lock {
     /// Takes the lock at `path`. Blocks the thread for up to ten seconds.
-    pub fn take(path: PathBuf) -> Result<Self, Error> {
+    pub(crate) fn take(path: PathBuf) -> Result<Self, Error> {
         let file = OpenOptions::new()
             .write(true)
             .create(true)

@@ -33,7 +33,7 @@ impl Settings {
     }
 
     /// Loads the settings from `dir`, if they exist.
-    pub fn load(dir: &Path) -> Result<Option<Self>, Error> {
+    pub(crate) fn load(dir: &Path) -> Result<Option<Self>, Error> {
         let path = Self::path(dir);
         let Some(content) = files::read(&path, FILE_BYTES_MAX)? else {
             return Ok(None);
@@ -48,7 +48,7 @@ impl Settings {
     }
 
     /// Saves the settings in `dir`.
-    pub fn store(&self, dir: &Path) -> Result<(), Error> {
+    pub(crate) fn store(&self, dir: &Path) -> Result<(), Error> {
         let path = Self::path(dir);
         let content = serde_json::to_vec_pretty(self).map_err(|error| Error::Content {
             path: path.clone(),
@@ -58,7 +58,7 @@ impl Settings {
     }
 
     /// Removes the settings from `dir`. No pod can be attached afterwards.
-    pub fn remove(dir: &Path) -> Result<(), Error> {
+    pub(crate) fn remove(dir: &Path) -> Result<(), Error> {
         files::remove(&Self::path(dir))
     }
 }

@@ -38,7 +38,7 @@ struct TlsClient {
 
 impl Connector {
     /// The first one that trusts the host's CAs blocks briefly to read them.
-    pub fn new(tls: Option<&Tls>) -> Self {
+    pub(crate) fn new(tls: Option<&Tls>) -> Self {
         let client = |tls: &Tls| TlsClient {
             connector: engenho_http::tls_config(&tls.trust, tls.identity.as_ref())
                 .map(|config| TlsConnector::from(Arc::new(config)))
@@ -53,7 +53,7 @@ impl Connector {
     }
 
     /// Returns the reason that the last TLS connection failed, if it did.
-    pub fn fault(&self) -> Option<String> {
+    pub(crate) fn fault(&self) -> Option<String> {
         self.tls.as_ref()?.fault.lock().clone()
     }
 }

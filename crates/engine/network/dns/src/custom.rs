@@ -25,7 +25,7 @@ fn servers(texts: &[String]) -> Result<Vec<SocketAddr>, String> {
 
 impl Custom {
     /// Parses the ConfigMap's data. Also returns the validation errors.
-    pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
+    pub(crate) fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut custom, mut errors) = (Self::default(), Vec::new());
         for (key, text) in data.iter().filter(|(_, text)| !text.trim().is_empty()) {
             let read = match key.as_str() {
@@ -91,7 +91,7 @@ impl Custom {
     }
 
     /// Returns the records of a name that `hosts` lists. Such a name is never forwarded, whatever the type.
-    pub fn host_records(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
+    pub(crate) fn host_records(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
         self.hosts.records(name, kind, TTL)
     }
 }

@@ -14,14 +14,14 @@ pub(crate) struct Reply {
 
 impl Reply {
     /// Returns a response without records.
-    pub fn code(code: ResponseCode) -> Self {
+    pub(crate) fn code(code: ResponseCode) -> Self {
         Self {
             code,
             ..Self::default()
         }
     }
 
-    pub fn authoritative(answers: Vec<Record>) -> Self {
+    pub(crate) fn authoritative(answers: Vec<Record>) -> Self {
         Self {
             authoritative: true,
             answers,
@@ -29,7 +29,7 @@ impl Reply {
         }
     }
 
-    pub fn records_mut(&mut self) -> impl Iterator<Item = &mut Record> {
+    pub(crate) fn records_mut(&mut self) -> impl Iterator<Item = &mut Record> {
         let others = self.authorities.iter_mut().chain(&mut self.additionals);
         self.answers.iter_mut().chain(others)
     }

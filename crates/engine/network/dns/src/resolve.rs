@@ -21,7 +21,7 @@ pub(crate) struct Resolution<'a> {
 }
 
 impl Resolution<'_> {
-    pub async fn resolve(&self, asked: &Name, kind: RecordType, depth: usize) -> Reply {
+    pub(crate) async fn resolve(&self, asked: &Name, kind: RecordType, depth: usize) -> Reply {
         let (zone, server) = self.routing.corefile.server(asked);
         let is_closed = {
             let records = self.shared.zone.read();

@@ -70,7 +70,7 @@ impl Settings {
     }
 
     /// Puts the settings in force. A change of the ConfigMaps empties the caches.
-    pub fn apply(&self, shared: &Shared, before: Option<&Self>) {
+    pub(crate) fn apply(&self, shared: &Shared, before: Option<&Self>) {
         let mut nodes = HostTable::default();
         for (name, addresses) in &self.nodes {
             if let Ok(name) = corefile::name(name) {

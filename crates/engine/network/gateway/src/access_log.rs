@@ -21,7 +21,7 @@ const TEXT_BYTES_MAX: usize = 2_048;
 /// One request, connection or UDP flow.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub(crate) struct Record {
     pub route: Arc<str>,
     pub client: SocketAddr,
     #[serde(flatten)]
@@ -37,7 +37,7 @@ pub struct Record {
 /// The request of a record. The query is left out, because it often holds credentials.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct RequestLine {
+pub(crate) struct RequestLine {
     method: String,
     host: String,
     path: String,
@@ -45,7 +45,7 @@ pub struct RequestLine {
 }
 
 impl RequestLine {
-    pub fn of(head: &http::request::Parts) -> Self {
+    pub(crate) fn of(head: &http::request::Parts) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]).into_owned();
         let header = |name| head.headers.get(name).map(|value| text(value.as_bytes()));
         let authority = head
@@ -69,10 +69,10 @@ struct Line {
 }
 
 /// The handle of the writer thread, which ends when this is dropped.
-pub struct AccessLog(SyncSender<(jiff::Timestamp, Record)>);
+pub(crate) struct AccessLog(SyncSender<(jiff::Timestamp, Record)>);
 
 impl AccessLog {
-    pub fn start(path: PathBuf) -> io::Result<Self> {
+    pub(crate) fn start(path: PathBuf) -> io::Result<Self> {
         let (sender, records) = sync_channel(QUEUE_MAX);
         let writer = move || {
             // After a failure, the next record opens the file again.
@@ -84,7 +84,7 @@ impl AccessLog {
         Ok(Self(sender))
     }
 
-    pub fn write(&self, record: Record) {
+    pub(crate) fn write(&self, record: Record) {
         let _ = self.0.try_send((jiff::Timestamp::now(), record));
     }
 }

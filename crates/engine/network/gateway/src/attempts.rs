@@ -20,7 +20,7 @@ const AFFINITY_PATIENCE: Duration = CONNECT_TIMEOUT;
 /// Further attempts after which silence starts no more.
 const ALTERNATIVES_MAX: usize = 5;
 
-pub struct Attempts<'a> {
+pub(crate) struct Attempts<'a> {
     endpoints: &'a [SocketAddr],
     avoided: &'a Avoided,
     /// The index of the first attempt's endpoint.
@@ -32,7 +32,7 @@ pub struct Attempts<'a> {
 
 impl<'a> Attempts<'a> {
     /// Selects the first endpoint with [`Backend::pick`]. Returns `None` if the backend has none.
-    pub fn new(backend: &'a Backend, preferred: Option<&str>, avoided: &'a Avoided) -> Option<Self> {
+    pub(crate) fn new(backend: &'a Backend, preferred: Option<&str>, avoided: &'a Avoided) -> Option<Self> {
         let (first, has_affinity) = backend.pick(preferred, &avoided.ranks())?;
         Some(Self {
             endpoints: backend.endpoints(),
@@ -43,12 +43,12 @@ impl<'a> Attempts<'a> {
         })
     }
 
-    pub fn first(&self) -> SocketAddr {
+    pub(crate) fn first(&self) -> SocketAddr {
         self.endpoints[self.first]
     }
 
     /// Returns the endpoint for one more attempt.
-    pub fn advance(&mut self) -> SocketAddr {
+    pub(crate) fn advance(&mut self) -> SocketAddr {
         let (endpoint, _) = self.upcoming();
         self.later.push(endpoint);
         endpoint
@@ -77,7 +77,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Returns whether a request that is safe to repeat should stop waiting on this connection.
-    pub fn should_leave(&self, endpoint: SocketAddr, link: &Link) -> bool {
+    pub(crate) fn should_leave(&self, endpoint: SocketAddr, link: &Link) -> bool {
         link.silence().is_some_and(|silence| {
             (silence.is_repeated() || self.avoided.ranks().of(endpoint) == Rank::Unreachable)
                 && self.has_waited_enough(endpoint, silence.lasted)
@@ -86,7 +86,7 @@ impl<'a> Attempts<'a> {
 
     /// Connects to `endpoint`. While that takes long, it also tries others, as RFC 8305 does. Returns the first
     /// success, or the last failure.
-    pub async fn connect<T, F: Future<Output = io::Result<T>>>(
+    pub(crate) async fn connect<T, F: Future<Output = io::Result<T>>>(
         &mut self,
         endpoint: SocketAddr,
         dial: impl Fn(SocketAddr) -> F,

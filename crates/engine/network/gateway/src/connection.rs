@@ -29,7 +29,7 @@ use crate::tcp::{allow_stall, configure, connect};
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
 /// Serves one connection. A failure only closes it.
-pub async fn serve(
+pub(crate) async fn serve(
     worker: Arc<Worker>,
     socket: Socket,
     stream: std::net::TcpStream,
@@ -154,7 +154,7 @@ async fn read_preface(stream: &mut TcpStream) -> io::Result<Bytes> {
 }
 
 /// Reads the ClientHello, and returns its bytes and its server name.
-pub async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes, String)> {
+pub(crate) async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes, String)> {
     let (mut acceptor, mut read) = (Box::new(rustls::server::Acceptor::default()), BytesMut::new());
     loop {
         let known = read.len();
@@ -179,7 +179,7 @@ pub async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(By
 }
 
 /// Returns the route of a TLS, TCP or UDP listener, and the key of one of its backends.
-pub fn select(tables: &Tables, listener: &Key, server_name: &str) -> Option<(Arc<Route>, Option<Key>)> {
+pub(crate) fn select(tables: &Tables, listener: &Key, server_name: &str) -> Option<(Arc<Route>, Option<Key>)> {
     let mut hosts = tables.routes.get(listener)?.lookup(server_name, false);
     let owned = OwnedHost::find(tables, server_name);
     let is_admitted = |route: &&Arc<Route>| owned.as_ref().is_none_or(|owned| owned.admits(route));

@@ -19,11 +19,11 @@ use crate::stats::RouteStats;
 const MESSAGE_BYTES_MAX: u32 = 256 << 20;
 
 /// Listening sockets with their addresses.
-pub type Sockets = Vec<(Socket, OwnedFd)>;
+pub(crate) type Sockets = Vec<(Socket, OwnedFd)>;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Request {
+pub(crate) enum Request {
     /// The response carries the listening sockets.
     Hello,
     /// The request carries the new sockets.
@@ -48,7 +48,7 @@ pub enum Request {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Response {
+pub(crate) struct Response {
     /// The data plane's [`foundation::helper::binary`].
     pub binary: (u64, u64),
     pub stats: Vec<RouteStats>,
@@ -57,7 +57,7 @@ pub struct Response {
     pub error: Option<String>,
 }
 
-pub fn send(mut stream: &UnixStream, message: &impl Serialize, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
+pub(crate) fn send(mut stream: &UnixStream, message: &impl Serialize, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
     let listed: Vec<&Socket> = sockets.iter().map(|(socket, _)| socket).collect();
     let json = serde_json::to_vec(&(message, listed))?;
     stream.write_all(&u32::try_from(json.len()).map_err(io::Error::other)?.to_le_bytes())?;
@@ -65,7 +65,7 @@ pub fn send(mut stream: &UnixStream, message: &impl Serialize, sockets: &[(Socke
     sockets.iter().try_for_each(|(_, fd)| os::send_fd(stream, fd))
 }
 
-pub fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<(T, Sockets)> {
+pub(crate) fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<(T, Sockets)> {
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
     let length = u32::from_le_bytes(length);

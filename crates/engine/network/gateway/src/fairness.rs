@@ -88,10 +88,10 @@ impl Default for Window {
 type WindowHandle = Handle<(IpAddr, Arc<str>), Window>;
 
 /// Counts as a request at an authentication server.
-pub struct Asking(Option<(WindowHandle, OwnedSemaphorePermit)>);
+pub(crate) struct Asking(Option<(WindowHandle, OwnedSemaphorePermit)>);
 
 impl Asking {
-    pub fn answered(mut self, is_admitted: bool) {
+    pub(crate) fn answered(mut self, is_admitted: bool) {
         if let Some((window, _permit)) = self.0.take() {
             window.is_admitted.store(is_admitted, Ordering::Relaxed);
         }
@@ -114,7 +114,7 @@ impl Drop for Asking {
 
 /// The queues of all clients.
 #[derive(Default)]
-pub struct LoginQueues {
+pub(crate) struct LoginQueues {
     by_user: Arc<Keyed<(IpAddr, blake3::Hash), Mutex<()>>>,
     by_client: Arc<Keyed<IpAddr, Mutex<()>>>,
     windows: Arc<Keyed<(IpAddr, Arc<str>), Window>>,
@@ -122,7 +122,12 @@ pub struct LoginQueues {
 
 impl LoginQueues {
     /// Runs `check` once the client has no other in progress. The users behind one address take turns too.
-    pub async fn check_password<T>(&self, client: IpAddr, user: blake3::Hash, check: impl Future<Output = T>) -> T {
+    pub(crate) async fn check_password<T>(
+        &self,
+        client: IpAddr,
+        user: blake3::Hash,
+        check: impl Future<Output = T>,
+    ) -> T {
         let client = client_key(client);
         let of_user = self.by_user.get((client, user));
         let _user_guard = of_user.lock().await;
@@ -132,7 +137,7 @@ impl LoginQueues {
     }
 
     /// Waits until the client may send another request to an authentication server.
-    pub async fn ask(&self, client: IpAddr, server: Arc<str>) -> Option<Asking> {
+    pub(crate) async fn ask(&self, client: IpAddr, server: Arc<str>) -> Option<Asking> {
         let window = self.windows.get((client_key(client), server));
         let head = window.head.lock().await;
         let weight = match window.is_admitted.load(Ordering::Relaxed) {

@@ -12,28 +12,28 @@ const CONNECTIONS_MAX: usize = 32_768;
 const CONNECTIONS_PER_ADDRESS_MAX: usize = 8_192;
 
 /// Size of a request's line and headers.
-pub const HEAD_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Size of a response's status line and headers.
-pub const RESPONSE_HEAD_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
+pub(crate) const RESPONSE_HEAD_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
 /// Worst-case work on the conditions of routes for one request. A worker serves the routes of all namespaces.
-pub const MATCH_STEPS_MAX: usize = 64 << 20;
+pub(crate) const MATCH_STEPS_MAX: usize = 64 << 20;
 /// Time for a TLS handshake, or for the first bytes of a connection.
-pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a request's headers to arrive, which includes the wait on an idle connection.
-pub const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a peer may acknowledge or accept no data.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for a connection to one endpoint.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of endpoints that are tried for one request or connection.
-pub const ENDPOINTS_MAX: usize = 3;
+pub(crate) const ENDPOINTS_MAX: usize = 3;
 /// Concurrent streams on an HTTP/2 connection.
-pub const STREAMS_MAX: u32 = 128;
+pub(crate) const STREAMS_MAX: u32 = 128;
 /// Number of requests that a client may cancel in [`HEAD_TIMEOUT`], beyond the number that it lets finish.
-pub const CANCELS_MAX: u32 = 256;
+pub(crate) const CANCELS_MAX: u32 = 256;
 
 /// Returns the address under which a client is counted. One IPv6 client has a whole /64.
-pub fn client_key(client: IpAddr) -> IpAddr {
+pub(crate) fn client_key(client: IpAddr) -> IpAddr {
     match client {
         IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
         ip => ip,
@@ -42,14 +42,14 @@ pub fn client_key(client: IpAddr) -> IpAddr {
 
 /// The number of open connections, by client address.
 #[derive(Default)]
-pub struct Connections(Mutex<(usize, HashMap<IpAddr, usize>)>);
+pub(crate) struct Connections(Mutex<(usize, HashMap<IpAddr, usize>)>);
 
 /// Counts as one connection until it is dropped.
-pub struct Permit(Arc<Connections>, IpAddr);
+pub(crate) struct Permit(Arc<Connections>, IpAddr);
 
 impl Connections {
     /// Counts a new connection, unless that would exceed a limit.
-    pub fn admit(self: &Arc<Self>, client: IpAddr) -> Option<Permit> {
+    pub(crate) fn admit(self: &Arc<Self>, client: IpAddr) -> Option<Permit> {
         let client = client_key(client);
         let (total, by_address) = &mut *self.0.lock();
         if *total >= CONNECTIONS_MAX || by_address.get(&client) >= Some(&CONNECTIONS_PER_ADDRESS_MAX) {
@@ -60,7 +60,7 @@ impl Connections {
         Some(Permit(Arc::clone(self), client))
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.lock().0
     }
 }

@@ -22,7 +22,7 @@ use crate::tables::avoided::{Avoided, Rank};
 use crate::{os, tcp};
 
 /// Interval at which waits and doubtful connections are checked.
-pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Checks that a connection skips while there is no doubt about it.
 const SKIPS_MAX: u8 = 3;
 /// Silence that ends a connection, if the member cannot reach the endpoint either.
@@ -32,7 +32,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// A period in which the kernel has asked the peer for an answer, and received nothing.
 #[derive(Debug, Clone, Copy)]
-pub struct Silence {
+pub(crate) struct Silence {
     since: Instant,
     /// The count of received segments, which stands still meanwhile.
     received: u32,
@@ -55,7 +55,7 @@ impl Silence {
     }
 
     /// Returns whether one lost packet cannot explain it.
-    pub fn is_repeated(self) -> bool {
+    pub(crate) fn is_repeated(self) -> bool {
         self.unanswered >= 2
     }
 
@@ -67,7 +67,7 @@ impl Silence {
 
 /// A TCP connection to an endpoint. Only one worker uses it, so its lock is never contended.
 #[derive(Default)]
-pub struct Link {
+pub(crate) struct Link {
     state: Mutex<State>,
     is_silent: AtomicBool,
 }
@@ -84,7 +84,7 @@ struct State {
 
 impl Link {
     /// Asks the kernel whether the peer still answers.
-    pub fn silence(&self) -> Option<Silence> {
+    pub(crate) fn silence(&self) -> Option<Silence> {
         let mut state = self.state.lock();
         let info = os::tcp_info(state.socket.as_ref()?).ok()?;
         let unanswered = info.tcpi_retransmits.max(info.tcpi_probes);
@@ -95,12 +95,12 @@ impl Link {
     }
 
     /// Returns whether the last check found the peer silent. The connection should then get no new request.
-    pub fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.is_silent.load(Ordering::Relaxed)
     }
 
     /// Fails the stream's reads and writes. Closing it then discards unsent data, which must not arrive later.
-    pub fn abort(&self) {
+    pub(crate) fn abort(&self) {
         let mut state = self.state.lock();
         state.is_aborted = true;
         if let Some(socket) = state.socket.as_ref().map(SockRef::from) {
@@ -134,14 +134,14 @@ impl Link {
 
 /// One worker's connections to endpoints.
 #[derive(Default)]
-pub struct Links {
+pub(crate) struct Links {
     all: Mutex<Vec<(SocketAddr, Arc<Link>)>>,
     has_first: Notify,
 }
 
 impl Links {
     /// Adds a connection that [`tcp::connect`] has opened.
-    pub fn watch(&self, endpoint: SocketAddr, socket: TcpStream) -> Watched {
+    pub(crate) fn watch(&self, endpoint: SocketAddr, socket: TcpStream) -> Watched {
         let link = Arc::<Link>::default();
         link.state.lock().socket = Some(socket);
         let mut all = self.all.lock();
@@ -153,7 +153,7 @@ impl Links {
     }
 
     /// Aborts the connections whose peers are gone. Never returns.
-    pub async fn abort_dead(&self, avoided: &Avoided) {
+    pub(crate) async fn abort_dead(&self, avoided: &Avoided) {
         loop {
             if self.all.lock().is_empty() {
                 self.has_first.notified().await;
@@ -166,10 +166,10 @@ impl Links {
 }
 
 /// The stream of a [`Link`]. Dropping it closes the socket.
-pub struct Watched(Arc<Link>);
+pub(crate) struct Watched(Arc<Link>);
 
 impl Watched {
-    pub fn link(&self) -> Arc<Link> {
+    pub(crate) fn link(&self) -> Arc<Link> {
         Arc::clone(&self.0)
     }
 

@@ -9,7 +9,7 @@ use nix::libc;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
 /// Returns the kernel's counters of a TCP connection. Fields that an older kernel does not fill are 0.
-pub fn tcp_info(socket: &impl AsRawFd) -> io::Result<libc::tcp_info> {
+pub(crate) fn tcp_info(socket: &impl AsRawFd) -> io::Result<libc::tcp_info> {
     // SAFETY: `tcp_info` contains only integers, for which zero is valid.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let (target, mut bytes) = ((&raw mut info).cast(), size_of::<libc::tcp_info>() as libc::socklen_t);
@@ -27,13 +27,13 @@ pub fn tcp_info(socket: &impl AsRawFd) -> io::Result<libc::tcp_info> {
     Ok(info)
 }
 
-pub fn send_fd(stream: &UnixStream, fd: &OwnedFd) -> io::Result<()> {
+pub(crate) fn send_fd(stream: &UnixStream, fd: &OwnedFd) -> io::Result<()> {
     let (byte, rights) = ([IoSlice::new(&[0])], [ControlMessage::ScmRights(&[fd.as_raw_fd()])]);
     sendmsg::<()>(stream.as_raw_fd(), &byte, &rights, MsgFlags::MSG_NOSIGNAL, None)?;
     Ok(())
 }
 
-pub fn receive_fd(stream: &UnixStream) -> io::Result<OwnedFd> {
+pub(crate) fn receive_fd(stream: &UnixStream) -> io::Result<OwnedFd> {
     let (mut byte, mut space) = ([0], nix::cmsg_space!(RawFd));
     let mut slices = [IoSliceMut::new(&mut byte)];
     let message = recvmsg::<()>(

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 /// Decodes escaped unreserved characters, merges slashes and resolves dot segments.
-pub fn normalize(path: &str) -> Cow<'_, str> {
+pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     let is_odd = |pair: &[u8]| matches!(pair, [b'%', _] | [b'/', b'/' | b'.']);
     if !path.as_bytes().windows(2).any(is_odd) {
         return Cow::Borrowed(path);
@@ -26,7 +26,7 @@ pub fn normalize(path: &str) -> Cow<'_, str> {
 }
 
 /// Returns whether a path has a `.` or `..` segment. Backends disagree on those, so they get the normalised path.
-pub fn has_dot_segments(path: &str) -> bool {
+pub(crate) fn has_dot_segments(path: &str) -> bool {
     decode_unreserved(path)
         .split('/')
         .any(|segment| matches!(segment, "." | ".."))
@@ -34,7 +34,7 @@ pub fn has_dot_segments(path: &str) -> bool {
 
 /// Returns whether a path has a `..` that only some backends see, such as in `/..%2Fadmin`, `/..\admin` or `/..;/admin`.
 /// No route can be chosen safely for it.
-pub fn has_hidden_parent(normalized: &str) -> bool {
+pub(crate) fn has_hidden_parent(normalized: &str) -> bool {
     if !normalized.contains("..") {
         return false;
     }
@@ -46,7 +46,7 @@ pub fn has_hidden_parent(normalized: &str) -> bool {
 
 /// Returns the path as a backend reads it that decodes `%2F`, takes `\` for `/` or strips `;` parameters, if that
 /// differs.
-pub fn lenient_form(normalized: &str) -> Option<String> {
+pub(crate) fn lenient_form(normalized: &str) -> Option<String> {
     if !normalized.contains(['%', '\\', ';']) {
         return None;
     }

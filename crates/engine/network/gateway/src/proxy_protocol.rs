@@ -12,7 +12,7 @@ const LINE_BYTES_MAX: usize = 107;
 type Announced = Option<(SocketAddr, u16)>;
 
 /// Reads the header, and nothing after it.
-pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Announced> {
+pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Announced> {
     let mut bytes = vec![0_u8; SIGNATURE.len()];
     stream.read_exact(&mut bytes).await?;
     let parsed = if bytes == SIGNATURE {

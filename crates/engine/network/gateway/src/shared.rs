@@ -14,7 +14,7 @@ use crate::tables::Tables;
 use crate::tables::avoided::Avoided;
 
 #[derive(Default)]
-pub struct Shared {
+pub(crate) struct Shared {
     pub tables: ArcSwap<Tables>,
     pub avoided: Arc<Avoided>,
     pub access_log: ArcSwapOption<AccessLog>,
@@ -30,12 +30,12 @@ pub struct Shared {
 
 impl Shared {
     /// Asks all connections to close after their current requests.
-    pub fn drain(&self) {
+    pub(crate) fn drain(&self) {
         self.is_draining.store(true, Ordering::Relaxed);
         self.draining.cancel();
     }
 
-    pub fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.is_draining.load(Ordering::Relaxed)
     }
 }

@@ -13,7 +13,7 @@ pub const DURATION_BOUNDS_MS: [u64; 7] = [5, 25, 100, 250, 1_000, 5_000, 30_000]
 
 /// The counters of one route. They survive changes of the route.
 #[derive(Default)]
-pub struct RouteCounters {
+pub(crate) struct RouteCounters {
     responses: [AtomicU64; 5],
     durations: [AtomicU64; DURATION_BOUNDS_MS.len() + 1],
     duration_us: AtomicU64,
@@ -38,7 +38,7 @@ pub struct RouteStats {
 }
 
 impl RouteCounters {
-    pub fn response(&self, status: u16, took: Duration) {
+    pub(crate) fn response(&self, status: u16, took: Duration) {
         let (class, took_us) = (usize::from(status / 100).clamp(1, 5), took.as_micros() as u64);
         let bucket = DURATION_BOUNDS_MS.partition_point(|bound| bound * 1_000 < took_us);
         self.responses[class - 1].fetch_add(1, Ordering::Relaxed);
@@ -46,12 +46,12 @@ impl RouteCounters {
         self.duration_us.fetch_add(took_us, Ordering::Relaxed);
     }
 
-    pub fn connection(&self) {
+    pub(crate) fn connection(&self) {
         self.connections.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns `None` for a route that has had no traffic.
-    pub fn read(&self, route: &str) -> Option<RouteStats> {
+    pub(crate) fn read(&self, route: &str) -> Option<RouteStats> {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let is_used = self
             .responses

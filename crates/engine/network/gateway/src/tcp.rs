@@ -21,7 +21,7 @@ const PROBE_IDLE: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes the kernel end a client's connection if the client is gone, or has stopped reading.
-pub fn configure(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
     set_options(stream, STALL_TIMEOUT / 2, STALL_TIMEOUT / 6)
 }
 
@@ -34,26 +34,26 @@ fn set_options(stream: &TcpStream, probe_idle: Duration, probe_interval: Duratio
 }
 
 /// Connects to an endpoint.
-pub async fn connect(endpoint: SocketAddr, deadline: Duration) -> io::Result<TcpStream> {
+pub(crate) async fn connect(endpoint: SocketAddr, deadline: Duration) -> io::Result<TcpStream> {
     let stream = timeout(deadline, TcpStream::connect(endpoint)).await??;
     set_options(&stream, PROBE_IDLE, PROBE_INTERVAL)?;
     Ok(stream)
 }
 
 /// Shortens or restores the idle time after which the kernel probes an endpoint.
-pub fn probe_eagerly(stream: &TcpStream, is_eager: bool) -> io::Result<()> {
+pub(crate) fn probe_eagerly(stream: &TcpStream, is_eager: bool) -> io::Result<()> {
     let idle = if is_eager { PROBE_INTERVAL } else { PROBE_IDLE };
     SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(idle))
 }
 
 /// Changes the time for which the peer may accept no data.
-pub fn allow_stall(stream: &TcpStream, stall: Duration) -> io::Result<()> {
+pub(crate) fn allow_stall(stream: &TcpStream, stall: Duration) -> io::Result<()> {
     // The kernel takes milliseconds in 31 bits.
     SockRef::from(stream).set_tcp_user_timeout(Some(stall.min(Duration::from_millis(i32::MAX as u64))))
 }
 
 /// Writes several slices. Small ones are joined, because the copy costs less than `writev`'s way through the VFS.
-pub fn poll_write_joined(
+pub(crate) fn poll_write_joined(
     stream: Pin<&mut TcpStream>,
     cx: &mut Context<'_>,
     slices: &[io::IoSlice<'_>],

@@ -35,20 +35,20 @@ static SELF_SIGNED: LazyLock<Option<Certificate>> = LazyLock::new(|| {
 });
 
 /// Returns a number that identifies one set of TLS settings. Connections are reused only with the same settings.
-pub fn next_id() -> u64 {
+pub(crate) fn next_id() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 /// A parsed certificate with its key.
 #[derive(Debug, Clone)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     pub id: u64,
     key: Arc<CertifiedKey>,
 }
 
 impl Certificate {
-    pub fn parse(pair: &KeyPair) -> Option<Self> {
+    pub(crate) fn parse(pair: &KeyPair) -> Option<Self> {
         let chain = CertificateDer::pem_slice_iter(pair.chain_pem.as_bytes()).collect::<Result<_, _>>();
         let key = PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes()).ok()?;
         let key = CertifiedKey::from_der(chain.ok()?, key, &PROVIDER).ok()?;
@@ -83,7 +83,7 @@ fn names(certificate: &[u8], select: impl Fn(&GeneralName<'_>) -> Option<String>
 
 /// Selects a listener's certificate by SNI.
 #[derive(Debug, Default)]
-pub struct Resolver {
+pub(crate) struct Resolver {
     /// Keyed by name, or by the suffix of a wildcard. A name may have certificates with different key types.
     by_name: HashMap<String, Vec<Arc<CertifiedKey>>>,
     /// The names for which no wildcard is presented.
@@ -93,7 +93,7 @@ pub struct Resolver {
 
 impl Resolver {
     /// Creates a resolver whose fallback is self-signed, instead of the first certificate.
-    pub fn with_self_signed() -> Self {
+    pub(crate) fn with_self_signed() -> Self {
         Self {
             fallback: SELF_SIGNED.as_ref().map(|certificate| Arc::clone(&certificate.key)),
             ..Self::default()
@@ -101,17 +101,17 @@ impl Resolver {
     }
 
     /// Sets the certificate for names that have none.
-    pub fn set_fallback(&mut self, certificate: &Certificate) {
+    pub(crate) fn set_fallback(&mut self, certificate: &Certificate) {
         self.fallback = Some(Arc::clone(&certificate.key));
     }
 
     /// Keeps wildcard certificates from being presented for these hosts.
-    pub fn reserve(&mut self, hosts: &[String]) {
+    pub(crate) fn reserve(&mut self, hosts: &[String]) {
         self.reserved.extend(hosts.iter().cloned());
     }
 
     /// Returns the certificates for a name, the preferred one first.
-    pub fn candidates<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Arc<CertifiedKey>> {
+    pub(crate) fn candidates<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Arc<CertifiedKey>> {
         let name = name.trim_end_matches('.');
         let wildcard = hostname::wildcard_suffixes(name).take(usize::from(!self.reserved.contains(name)));
         [name]
@@ -122,7 +122,7 @@ impl Resolver {
     }
 
     /// Adds a certificate for `hosts`, or for its own names. Earlier certificates are preferred.
-    pub fn add(&mut self, certificate: &Certificate, hosts: &[String]) {
+    pub(crate) fn add(&mut self, certificate: &Certificate, hosts: &[String]) {
         self.fallback.get_or_insert_with(|| Arc::clone(&certificate.key));
         let own = hosts.is_empty().then(|| certificate.dns_names());
         for host in own.as_deref().unwrap_or(hosts) {
@@ -160,7 +160,7 @@ fn system_roots() -> Arc<RootCertStore> {
 }
 
 /// Returns the check of client certificates, or `None` if the CAs or the revocation lists are unusable.
-pub fn client_verifier(ca_pem: &str, crl_pem: &str) -> Option<Arc<dyn ClientCertVerifier>> {
+pub(crate) fn client_verifier(ca_pem: &str, crl_pem: &str) -> Option<Arc<dyn ClientCertVerifier>> {
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(crl_pem.as_bytes()).collect();
     let lists = lists
         .ok()
@@ -170,7 +170,7 @@ pub fn client_verifier(ca_pem: &str, crl_pem: &str) -> Option<Arc<dyn ClientCert
 }
 
 /// Returns the settings of a listener, or `None` if it must check clients against CAs that are unusable.
-pub fn server_config(
+pub(crate) fn server_config(
     resolver: Resolver,
     clients: Option<&ClientValidation>,
     is_http: bool,
@@ -255,7 +255,7 @@ impl ClientCertVerifier for AnyClient {
 }
 
 /// Returns whether a handshake has failed because of the server's certificate.
-pub fn is_untrusted(error: &std::io::Error) -> bool {
+pub(crate) fn is_untrusted(error: &std::io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
     matches!(cause, Some(Error::InvalidCertificate(_)))
 }
@@ -274,7 +274,7 @@ fn is_pinned(leaf: &CertificateDer<'_>, ca_pem: &str, now: UnixTime) -> bool {
 
 /// The verification of a backend.
 #[derive(Debug)]
-pub struct BackendVerifier {
+pub(crate) struct BackendVerifier {
     pub id: u64,
     /// The name for SNI.
     hostname: String,
@@ -283,7 +283,7 @@ pub struct BackendVerifier {
 }
 
 impl BackendVerifier {
-    pub fn new(policy: &BackendTls) -> Arc<Self> {
+    pub(crate) fn new(policy: &BackendTls) -> Arc<Self> {
         let mut own = roots(&policy.ca_pem);
         let roots = match policy.system_roots {
             true if own.is_empty() => system_roots(),
@@ -301,13 +301,13 @@ impl BackendVerifier {
     }
 
     /// Returns the verifier for ingress-nginx's `backend-protocol: HTTPS`, which verifies nothing.
-    pub fn unverified() -> &'static Arc<Self> {
+    pub(crate) fn unverified() -> &'static Arc<Self> {
         static UNVERIFIED: LazyLock<Arc<BackendVerifier>> = LazyLock::new(|| BackendVerifier::unverified_for(""));
         &UNVERIFIED
     }
 
     /// Returns a verifier that verifies nothing, and sends this name in SNI.
-    pub fn unverified_for(hostname: &str) -> Arc<Self> {
+    pub(crate) fn unverified_for(hostname: &str) -> Arc<Self> {
         Arc::new(Self {
             id: next_id(),
             hostname: hostname.to_owned(),
@@ -316,16 +316,24 @@ impl BackendVerifier {
     }
 
     /// Returns the name for SNI, if there is one.
-    pub fn server_name(&self) -> Option<ServerName<'static>> {
+    pub(crate) fn server_name(&self) -> Option<ServerName<'static>> {
         ServerName::try_from(self.hostname.clone()).ok()
     }
 
-    pub fn client_config(self: &Arc<Self>, identity: Option<&Certificate>, http2: bool) -> Result<ClientConfig, Error> {
+    pub(crate) fn client_config(
+        self: &Arc<Self>,
+        identity: Option<&Certificate>,
+        http2: bool,
+    ) -> Result<ClientConfig, Error> {
         self.config_with(PROVIDER.clone(), identity, http2)
     }
 
     /// Returns the settings for a second attempt, with [`ListedP521`].
-    pub fn p521_config(self: &Arc<Self>, identity: Option<&Certificate>, http2: bool) -> Result<ClientConfig, Error> {
+    pub(crate) fn p521_config(
+        self: &Arc<Self>,
+        identity: Option<&Certificate>,
+        http2: bool,
+    ) -> Result<ClientConfig, Error> {
         let mut provider = ring::default_provider();
         provider.kx_groups.push(&ListedP521);
         self.config_with(Arc::new(provider), identity, http2)

@@ -36,7 +36,7 @@ struct Flow {
 }
 
 /// Forwards datagrams until the future is dropped.
-pub async fn serve(listener: UdpSocket, socket: Socket, shared: Arc<Shared>) {
+pub(crate) async fn serve(listener: UdpSocket, socket: Socket, shared: Arc<Shared>) {
     let (listener, mut buffer) = (Arc::new(listener), vec![0; DATAGRAM_BYTES_MAX]);
     let (mut flows, mut replies) = (HashMap::<SocketAddr, Arc<Flow>>::new(), JoinSet::new());
     loop {

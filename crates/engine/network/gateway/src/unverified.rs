@@ -10,7 +10,7 @@ use rustls::{AlertDescription, DigitallySignedStruct, Error, NamedGroup, Signatu
 /// Accepts a certificate of any version and key type. The handshake's signature is not checked either: it would only
 /// prove that the peer has a key of its own choice.
 #[derive(Debug)]
-pub struct AnyServer(pub Vec<SignatureScheme>);
+pub(crate) struct AnyServer(pub Vec<SignatureScheme>);
 
 impl ServerCertVerifier for AnyServer {
     fn verify_server_cert(
@@ -54,7 +54,7 @@ impl ServerCertVerifier for AnyServer {
 /// In TLS 1.2, a server uses a P-521 certificate only if the client lists that curve. ring cannot exchange keys on it,
 /// so it is listed last, and only to a server that has [refused](is_refusal) the other curves.
 #[derive(Debug)]
-pub struct ListedP521;
+pub(crate) struct ListedP521;
 
 impl SupportedKxGroup for ListedP521 {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
@@ -69,7 +69,7 @@ impl SupportedKxGroup for ListedP521 {
 }
 
 /// Returns whether a server has found no parameters that both sides support.
-pub fn is_refusal(error: &io::Error) -> bool {
+pub(crate) fn is_refusal(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
     matches!(cause, Some(Error::AlertReceived(AlertDescription::HandshakeFailure)))
 }

@@ -14,7 +14,7 @@ use crate::limits::client_key;
 const CLIENTS_MAX: usize = 8_192;
 
 #[derive(Default)]
-pub struct Usage {
+pub(crate) struct Usage {
     clients: Mutex<HashMap<IpAddr, Record>>,
     /// Held while a password is hashed, so that routes take turns.
     pub hashing: tokio::sync::Mutex<()>,
@@ -27,11 +27,11 @@ struct Record {
 }
 
 /// Counts as a request in progress until it is dropped.
-pub struct Slot(Arc<Usage>, IpAddr);
+pub(crate) struct Slot(Arc<Usage>, IpAddr);
 
 impl Usage {
     /// Counts a request, unless that would exceed a limit.
-    pub fn admit(self: &Arc<Self>, limits: &ClientLimits, client: IpAddr, now: Instant) -> Option<Slot> {
+    pub(crate) fn admit(self: &Arc<Self>, limits: &ClientLimits, client: IpAddr, now: Instant) -> Option<Slot> {
         let (client, mut clients) = (client_key(client), self.clients.lock());
         if clients.len() >= CLIENTS_MAX && !clients.contains_key(&client) {
             clients.retain(|_, record| record.open > 0 || record.drained.iter().any(|at| *at > now));

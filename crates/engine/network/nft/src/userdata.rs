@@ -3,11 +3,11 @@
 use crate::{Field, MapsTo, Set};
 
 /// TLV types of a comment. Sets use a different one from other objects.
-pub const COMMENT: u8 = 0;
-pub const SET_COMMENT: u8 = 7;
+pub(crate) const COMMENT: u8 = 0;
+pub(crate) const SET_COMMENT: u8 = 7;
 
 /// Maximum length of a comment, in bytes, without the NUL.
-pub const COMMENT_BYTES_MAX: usize = 127;
+pub(crate) const COMMENT_BYTES_MAX: usize = 127;
 
 /// TLV type of a key's byte order, and its value for the host's.
 const KEY_BYTE_ORDER: u8 = 0;
@@ -29,7 +29,7 @@ const NUMGEN: u32 = 23;
 ///
 /// The result of `numgen` has no named data type, so `nft -f` accepts it as part of a key only with a `typeof`. The kernel
 /// keeps [`Field::Number`] as the type, for versions of `nft` that ignore the declaration.
-pub fn of_set(set: &Set) -> Option<Vec<u8>> {
+pub(crate) fn of_set(set: &Set) -> Option<Vec<u8>> {
     match (&set.comment, &set.value) {
         (Some(text), _) => Some(comment(SET_COMMENT, text)),
         (None, Some(MapsTo::Fields(value))) if set.key.contains(&Field::Number) => {
@@ -72,7 +72,7 @@ fn entry(kind: u8, value: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a comment, truncating it if necessary.
-pub fn comment(kind: u8, text: &str) -> Vec<u8> {
+pub(crate) fn comment(kind: u8, text: &str) -> Vec<u8> {
     let text = &text[..text.floor_char_boundary(COMMENT_BYTES_MAX)];
     let mut out = Vec::with_capacity(text.len() + 6);
     out.push(kind);
@@ -83,7 +83,7 @@ pub fn comment(kind: u8, text: &str) -> Vec<u8> {
 }
 
 /// Finds the comment in an object's user data.
-pub fn read_comment(kind: u8, mut data: &[u8]) -> Option<&str> {
+pub(crate) fn read_comment(kind: u8, mut data: &[u8]) -> Option<&str> {
     while let [found, length, rest @ ..] = data {
         let value = rest.get(..usize::from(*length))?;
         if *found == kind {

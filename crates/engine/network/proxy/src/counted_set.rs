@@ -11,14 +11,14 @@ const KEY_BYTES_MAX: usize = 24;
 
 /// A set key, encoded by [`engenho_nft::join`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
+pub(crate) struct Key {
     bytes: [u8; KEY_BYTES_MAX],
     length: u8,
 }
 
 impl Key {
     /// Creates a key, truncated to 24 bytes.
-    pub fn new(bytes: &[u8]) -> Self {
+    pub(crate) fn new(bytes: &[u8]) -> Self {
         let length = bytes.len().min(KEY_BYTES_MAX);
         let mut key = [0; KEY_BYTES_MAX];
         key[..length].copy_from_slice(&bytes[..length]);
@@ -43,7 +43,7 @@ struct Member {
 
 /// The keys of a set. A key is in the set while its reference count is positive.
 #[derive(Debug, Default)]
-pub struct CountedKeys {
+pub(crate) struct CountedKeys {
     members: BTreeMap<Key, Member>,
     /// Keys whose desired state may differ from the kernel's.
     touched: BTreeSet<Key>,
@@ -51,13 +51,13 @@ pub struct CountedKeys {
 
 impl CountedKeys {
     /// Increments a key's reference count.
-    pub fn add(&mut self, key: Key) {
+    pub(crate) fn add(&mut self, key: Key) {
         self.members.entry(key).or_default().claims += 1;
         self.touched.insert(key);
     }
 
     /// Decrements a key's reference count.
-    pub fn remove(&mut self, key: Key) {
+    pub(crate) fn remove(&mut self, key: Key) {
         if let Some(member) = self.members.get_mut(&key) {
             member.claims = member.claims.saturating_sub(1);
             self.touched.insert(key);
@@ -65,14 +65,14 @@ impl CountedKeys {
     }
 
     /// Resets all reference counts to zero.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.members.retain(|_, member| member.held);
         self.members.values_mut().for_each(|member| member.claims = 0);
         self.touched = self.members.keys().copied().collect();
     }
 
     /// Returns the elements to delete and the elements to add.
-    pub fn changes(&self) -> [Vec<Arc<Element>>; 2] {
+    pub(crate) fn changes(&self) -> [Vec<Arc<Element>>; 2] {
         let member = |key: &&Key| self.members.get(*key).copied().unwrap_or_default();
         let gone = self
             .touched
@@ -86,7 +86,7 @@ impl CountedKeys {
     }
 
     /// Records that the [`changes`](Self::changes) were committed.
-    pub fn done(&mut self) {
+    pub(crate) fn done(&mut self) {
         for key in std::mem::take(&mut self.touched) {
             if let Some(member) = self.members.get_mut(&key) {
                 member.held = member.claims > 0;
@@ -98,7 +98,7 @@ impl CountedKeys {
     }
 
     /// Records that the kernel's set holds exactly these elements.
-    pub fn hold<'a>(&mut self, elements: impl IntoIterator<Item = &'a Element>) {
+    pub(crate) fn hold<'a>(&mut self, elements: impl IntoIterator<Item = &'a Element>) {
         self.members.retain(|_, member| member.claims > 0);
         self.members.values_mut().for_each(|member| member.held = false);
         for element in elements {
@@ -108,12 +108,12 @@ impl CountedKeys {
     }
 
     /// Returns the number of keys in the kernel's set.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.members.values().filter(|member| member.held).count()
     }
 
     /// Returns whether no key is desired or in the kernel.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 }

@@ -16,11 +16,11 @@ use engenho_nft::{Batch, Chain, Element, ListedChain, ListedSet, Name, Set};
 use crate::counted_set::{CountedKeys, Key};
 
 /// The name of an object that makes claims, such as `default/web`.
-pub type Owner = Arc<str>;
+pub(crate) type Owner = Arc<str>;
 
 /// An object in an nftables table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NftObject {
+pub(crate) enum NftObject {
     /// A set or map whose elements are claimed separately, or are added dynamically by rules.
     Set(Arc<Set>),
     /// A set with fixed elements.
@@ -36,7 +36,7 @@ pub enum NftObject {
 
 /// The identity of an object. A table holds at most one object per key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ObjectKey {
+pub(crate) enum ObjectKey {
     Set(Name),
     Chain(Name),
     Element(Name, ByKey),
@@ -44,7 +44,7 @@ pub enum ObjectKey {
 
 /// An element that is ordered and compared by its key only.
 #[derive(Debug, Clone)]
-pub struct ByKey(Arc<Element>);
+pub(crate) struct ByKey(Arc<Element>);
 
 impl Ord for ByKey {
     fn cmp(&self, other: &Self) -> Ordering {
@@ -68,7 +68,7 @@ impl Eq for ByKey {}
 
 impl NftObject {
     /// Returns the object's identity.
-    pub fn object_key(&self) -> ObjectKey {
+    pub(crate) fn object_key(&self) -> ObjectKey {
         match self {
             Self::Set(set) | Self::Constant(set, _) | Self::CountedSet(set) => ObjectKey::Set(set.name.clone()),
             Self::Left(name) => ObjectKey::Set(name.clone()),
@@ -90,7 +90,7 @@ impl NftObject {
 
 /// Changes to a table, in the order in which they are applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Changes {
+pub(crate) struct Changes {
     /// Elements to delete, by set. An element whose value changes is deleted and added.
     pub gone: BTreeMap<Name, Vec<Arc<Element>>>,
     pub sets: Vec<(Arc<Set>, Option<Arc<[Element]>>)>,
@@ -102,12 +102,12 @@ pub struct Changes {
 
 impl Changes {
     /// Returns whether there are no changes.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// Returns the sets and maps that gain a key.
-    pub fn grown(&self) -> impl Iterator<Item = &Name> {
+    pub(crate) fn grown(&self) -> impl Iterator<Item = &Name> {
         let gains = |(set, new): &(&Name, &Vec<Arc<Element>>)| {
             let gone = self.gone.get(*set).into_iter().flatten();
             let gone: BTreeSet<&[u8]> = gone.map(|element| &*element.key).collect();
@@ -117,7 +117,7 @@ impl Changes {
     }
 
     /// Adds the changes to a batch.
-    pub fn write(&self, batch: &mut Batch) {
+    pub(crate) fn write(&self, batch: &mut Batch) {
         for (set, elements) in &self.gone {
             batch.delete_elements(set, elements.iter().map(Arc::as_ref));
         }
@@ -143,7 +143,7 @@ impl Changes {
 
 /// The content of a table as listed from the kernel.
 #[derive(Debug, Clone, Default)]
-pub struct ListedTable {
+pub(crate) struct ListedTable {
     pub chains: Vec<ListedChain>,
     pub sets: Vec<ListedSet>,
     /// The elements of the sets that [`DesiredState::sets_to_read`] names.
@@ -152,7 +152,7 @@ pub struct ListedTable {
 
 /// The claims on a table, and the objects known to be in the kernel.
 #[derive(Debug, Default)]
-pub struct DesiredState {
+pub(crate) struct DesiredState {
     /// Sorted by object key, then by precedence. The lowest precedence wins.
     claims: BTreeMap<(ObjectKey, i64, Owner), NftObject>,
     object_keys: BTreeMap<Owner, (i64, Vec<ObjectKey>)>,
@@ -167,7 +167,7 @@ pub struct DesiredState {
 impl DesiredState {
     /// Replaces all claims of an owner. In a conflict the lowest `precedence` wins; passing the creation time favours
     /// the older owner.
-    pub fn claim(&mut self, owner: &Owner, precedence: i64, nft_objects: impl IntoIterator<Item = NftObject>) {
+    pub(crate) fn claim(&mut self, owner: &Owner, precedence: i64, nft_objects: impl IntoIterator<Item = NftObject>) {
         let mut wanted: BTreeMap<ObjectKey, NftObject> = nft_objects
             .into_iter()
             .map(|nft_object| (nft_object.object_key(), nft_object))
@@ -201,19 +201,19 @@ impl DesiredState {
     }
 
     /// Increments the reference count of a key in a [counted set](NftObject::CountedSet).
-    pub fn add(&mut self, set: &Name, key: Key) {
+    pub(crate) fn add(&mut self, set: &Name, key: Key) {
         self.counted_sets.entry(set.clone()).or_default().add(key);
     }
 
     /// Decrements the reference count of a key in a counted set.
-    pub fn remove(&mut self, set: &Name, key: Key) {
+    pub(crate) fn remove(&mut self, set: &Name, key: Key) {
         if let Some(counted_set) = self.counted_sets.get_mut(set) {
             counted_set.remove(key);
         }
     }
 
     /// Resets all reference counts of a counted set to zero.
-    pub fn clear(&mut self, set: &Name) {
+    pub(crate) fn clear(&mut self, set: &Name) {
         if let Some(counted_set) = self.counted_sets.get_mut(set) {
             counted_set.clear();
             if counted_set.is_empty() {
@@ -230,13 +230,13 @@ impl DesiredState {
     }
 
     /// Returns whether a set or map has a claimed element with this key.
-    pub fn has_element(&self, set: &str, key: Vec<u8>) -> bool {
+    pub(crate) fn has_element(&self, set: &str, key: Vec<u8>) -> bool {
         let object_key = ObjectKey::Element(set.into(), ByKey(Arc::new(Element::new(key))));
         self.wanted(&object_key).is_some()
     }
 
     /// Returns whether a set left by an earlier run is now claimed, so that its elements must be read first.
-    pub fn needs_adoption(&self) -> bool {
+    pub(crate) fn needs_adoption(&self) -> bool {
         let left = |object_key: &&ObjectKey| matches!(self.held.get(object_key), Some(NftObject::Left(_)));
         self.touched
             .iter()
@@ -246,7 +246,7 @@ impl DesiredState {
 
     /// Returns the changes that bring the table to the desired state. Unclaimed sets and chains are kept; see
     /// [`idle`](Self::idle).
-    pub fn changes(&self) -> Changes {
+    pub(crate) fn changes(&self) -> Changes {
         let mut changes = Changes::default();
         for object_key in &self.touched {
             let (wanted, held) = (self.wanted(object_key), self.held.get(object_key));
@@ -293,7 +293,7 @@ impl DesiredState {
     }
 
     /// Records that the [`changes`](Self::changes) were committed.
-    pub fn done(&mut self) {
+    pub(crate) fn done(&mut self) {
         for object_key in std::mem::take(&mut self.touched) {
             let wanted = self.wanted(&object_key).cloned();
             // An element's key holds the element itself, so remove the old entry first.
@@ -324,17 +324,17 @@ impl DesiredState {
 
     /// Returns the unclaimed chains and sets. They are deleted later, in a separate transaction: kernels before 6.2
     /// take a moment to release a deleted map element's reference to a chain.
-    pub fn idle(&self) -> impl Iterator<Item = &ObjectKey> {
+    pub(crate) fn idle(&self) -> impl Iterator<Item = &ObjectKey> {
         self.idle.iter()
     }
 
     /// Returns whether there are no claims.
-    pub fn is_unclaimed(&self) -> bool {
+    pub(crate) fn is_unclaimed(&self) -> bool {
         self.claims.is_empty()
     }
 
     /// Records that all [idle](Self::idle) objects were deleted.
-    pub fn swept(&mut self) {
+    pub(crate) fn swept(&mut self) {
         for object_key in std::mem::take(&mut self.idle) {
             self.held.remove(&object_key);
             if let ObjectKey::Set(name) = object_key {
@@ -344,7 +344,7 @@ impl DesiredState {
     }
 
     /// Records that the kernel's table is empty.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.held.clear();
         self.idle.clear();
         self.touched = self.claims.keys().map(|(object_key, ..)| object_key.clone()).collect();
@@ -356,7 +356,7 @@ impl DesiredState {
 
     /// Records the table's listed content. Returns false if a claimed name has unexpected content, perhaps from another
     /// release. The table must then be rebuilt.
-    pub fn adopt(&mut self, mut found: ListedTable) -> bool {
+    pub(crate) fn adopt(&mut self, mut found: ListedTable) -> bool {
         self.forget();
         for listed in found.chains {
             let object_key = ObjectKey::Chain(listed.name.clone());
@@ -409,7 +409,7 @@ impl DesiredState {
     }
 
     /// Returns the sets whose elements must be read to adopt a table: all claimed sets except dynamic ones.
-    pub fn sets_to_read<'a>(&'a self, sets: &'a [ListedSet]) -> impl Iterator<Item = &'a Name> {
+    pub(crate) fn sets_to_read<'a>(&'a self, sets: &'a [ListedSet]) -> impl Iterator<Item = &'a Name> {
         sets.iter().map(|listed| &listed.name).filter(|name| {
             let wanted = self.wanted(&ObjectKey::Set((*name).clone()));
             match wanted {
@@ -420,7 +420,7 @@ impl DesiredState {
     }
 
     /// Returns the number of chains and the number of set and map elements in the table.
-    pub fn size(&self) -> (usize, usize) {
+    pub(crate) fn size(&self) -> (usize, usize) {
         let chains = self
             .held
             .keys()

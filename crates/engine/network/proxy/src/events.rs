@@ -11,14 +11,14 @@ use tokio::sync::mpsc::{Receiver, Sender};
 use crate::desired::Owner;
 
 /// Number of Events that may wait. Further ones are only logged.
-pub const QUEUE_CAPACITY: usize = 256;
+pub(crate) const QUEUE_CAPACITY: usize = 256;
 /// Minimum interval between two Events of a node.
 const PAUSE: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A problem of one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Warning {
+pub(crate) struct Warning {
     /// The object's `apiVersion` and `kind`.
     pub kind: (&'static str, &'static str),
     /// `namespace/name`
@@ -29,7 +29,7 @@ pub struct Warning {
 }
 
 /// Logs warnings, and queues them for [`publish`].
-pub fn report(queue: &Sender<Warning>, warnings: Vec<Warning>) {
+pub(crate) fn report(queue: &Sender<Warning>, warnings: Vec<Warning>) {
     for warning in warnings {
         tracing::warn!(kind = warning.kind.1, name = %warning.name, "{}", warning.message);
         let _ = queue.try_send(warning);
@@ -37,7 +37,7 @@ pub fn report(queue: &Sender<Warning>, warnings: Vec<Warning>) {
 }
 
 /// Writes an Event for each warning, until all senders are dropped.
-pub async fn publish(client: Client, node: String, mut warnings: Receiver<Warning>) {
+pub(crate) async fn publish(client: Client, node: String, mut warnings: Receiver<Warning>) {
     while let Some(warning) = warnings.recv().await {
         let (namespace, name) = warning.name.split_once('/').unwrap_or_default();
         let object = ObjectReference {

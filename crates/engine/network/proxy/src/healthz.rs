@@ -25,7 +25,7 @@ const BIND_RETRY: Duration = Duration::from_secs(5);
 
 /// Health of the Service rules. Cheap to clone.
 #[derive(Clone)]
-pub struct ProxyHealth(Arc<Mutex<State>>);
+pub(crate) struct ProxyHealth(Arc<Mutex<State>>);
 
 #[derive(Clone, Copy)]
 struct State {
@@ -38,7 +38,7 @@ struct State {
 
 impl ProxyHealth {
     /// Starts with the first sync pending.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(State {
             last_updated: Timestamp::UNIX_EPOCH,
             pending_since: Some(Instant::now()),
@@ -47,12 +47,12 @@ impl ProxyHealth {
     }
 
     /// Records that a sync starts.
-    pub fn sync_started(&self) {
+    pub(crate) fn sync_started(&self) {
         self.0.lock().pending_since.get_or_insert_with(Instant::now);
     }
 
     /// Records the result of a sync, and whether load balancers should use this node.
-    pub fn sync_finished(&self, is_synced: bool, is_node_eligible: bool) {
+    pub(crate) fn sync_finished(&self, is_synced: bool, is_node_eligible: bool) {
         let mut state = self.0.lock();
         state.is_node_eligible = is_node_eligible;
         if is_synced {
@@ -61,7 +61,7 @@ impl ProxyHealth {
     }
 
     /// Serves both ports until dropped.
-    pub async fn serve(self) {
+    pub(crate) async fn serve(self) {
         let healthz = move |path: &str| self.respond(path, Instant::now());
         let status = |path: &str| match path {
             "/proxyMode" => http::text(StatusCode::OK, "nftables"),
@@ -77,7 +77,7 @@ impl ProxyHealth {
     }
 
     /// Returns false if the rules have been out of sync for too long.
-    pub fn is_healthy(&self, now: Instant) -> bool {
+    pub(crate) fn is_healthy(&self, now: Instant) -> bool {
         let pending_since = self.0.lock().pending_since;
         pending_since.is_none_or(|since| now.duration_since(since) < SYNC_TIMEOUT)
     }

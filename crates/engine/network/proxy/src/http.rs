@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 /// Maximum number of open connections that share one semaphore. Further connections wait.
-pub const CONNECTIONS_MAX: usize = 128;
+pub(crate) const CONNECTIONS_MAX: usize = 128;
 /// Maximum lifetime of a connection.
 const CONNECTION_DEADLINE: Duration = Duration::from_secs(5);
 /// Listen backlog.
@@ -29,10 +29,10 @@ const BACKLOG: i32 = 64;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A response with its whole body.
-pub type Response = hyper::Response<Full<Bytes>>;
+pub(crate) type Response = hyper::Response<Full<Bytes>>;
 
 /// Listens on one address. The unspecified IPv6 address also accepts IPv4.
-pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
@@ -45,12 +45,12 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Listens on all addresses, of both IP families if the kernel has both.
-pub fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
+pub(crate) fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
     listen((Ipv6Addr::UNSPECIFIED, port).into()).or_else(|_| listen((Ipv4Addr::UNSPECIFIED, port).into()))
 }
 
 /// Answers one request on each connection until dropped. `respond` gets the request's path.
-pub async fn serve<F>(listener: TcpListener, connections: Arc<Semaphore>, respond: F)
+pub(crate) async fn serve<F>(listener: TcpListener, connections: Arc<Semaphore>, respond: F)
 where
     F: Fn(&str) -> Response + Clone + Send + Sync + 'static,
 {
@@ -85,12 +85,12 @@ where
 }
 
 /// A plain text response.
-pub fn text(status: StatusCode, body: &'static str) -> Response {
+pub(crate) fn text(status: StatusCode, body: &'static str) -> Response {
     response(status, "text/plain; charset=utf-8", body.into())
 }
 
 /// A JSON response to a health check: 200 if healthy, else 503.
-pub fn health(is_healthy: bool, json: String) -> Response {
+pub(crate) fn health(is_healthy: bool, json: String) -> Response {
     let status = match is_healthy {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,

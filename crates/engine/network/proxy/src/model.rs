@@ -14,7 +14,7 @@ use foundation::ordered::Order;
 use crate::desired::{Changes, DesiredState, ObjectKey};
 
 /// Writes a desired state to a table of the real kernel.
-pub fn install(table: &str, desired: DesiredState) {
+pub(crate) fn install(table: &str, desired: DesiredState) {
     let mut syncer = crate::syncer::TableSyncer::open(table).unwrap();
     syncer.desired = desired;
     syncer.rebuild().unwrap();
@@ -22,14 +22,14 @@ pub fn install(table: &str, desired: DesiredState) {
 
 /// A simulated nftables table.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Model {
+pub(crate) struct Model {
     sets: BTreeMap<Name, (Arc<Set>, BTreeMap<Box<[u8]>, Element>)>,
     chains: BTreeMap<Name, Arc<Chain>>,
 }
 
 /// The first packet of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Packet {
+pub(crate) struct Packet {
     pub source: IpAddr,
     pub destination: SocketAddr,
     pub protocol: Protocol,
@@ -42,7 +42,7 @@ pub struct Packet {
 
 /// The reason why a packet was not delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lost {
+pub(crate) enum Lost {
     Dropped,
     Refused,
 }
@@ -63,7 +63,7 @@ enum End {
 }
 
 impl Packet {
-    pub fn new(source: &str, destination: &str, protocol: Protocol) -> Self {
+    pub(crate) fn new(source: &str, destination: &str, protocol: Protocol) -> Self {
         Self {
             source: source.parse().unwrap(),
             destination: destination.parse().unwrap(),
@@ -113,7 +113,7 @@ impl Registers {
 
 impl Model {
     /// Applies the pending changes and marks them as committed.
-    pub fn sync(&mut self, desired: &mut DesiredState) -> Changes {
+    pub(crate) fn sync(&mut self, desired: &mut DesiredState) -> Changes {
         let changes = desired.changes();
         self.apply(&changes);
         desired.done();
@@ -157,7 +157,7 @@ impl Model {
     }
 
     /// Deletes the unclaimed chains and sets.
-    pub fn sweep(&mut self, desired: &mut DesiredState) {
+    pub(crate) fn sweep(&mut self, desired: &mut DesiredState) {
         for object_key in desired.idle() {
             let gone = match object_key {
                 ObjectKey::Set(name) => self.sets.remove(name).is_some(),
@@ -202,19 +202,19 @@ impl Model {
     }
 
     /// Returns the number of elements in a set.
-    pub fn elements(&self, set: &str) -> usize {
+    pub(crate) fn elements(&self, set: &str) -> usize {
         self.sets.get(set).map_or(0, |(_, elements)| elements.len())
     }
 
     /// Returns the number of elements that packets can add to all sets.
-    pub fn dynamic_capacity(&self) -> u32 {
+    pub(crate) fn dynamic_capacity(&self) -> u32 {
         let limits = self.sets.values().filter_map(|(set, _)| set.written);
         limits.map(|limit| limit.size).sum()
     }
 
     /// Passes a packet through the hooks of a node with the addresses `own`. A packet from one of them is locally
     /// generated.
-    pub fn send(&self, own: &[IpAddr], packet: &Packet) -> Result<Packet, Lost> {
+    pub(crate) fn send(&self, own: &[IpAddr], packet: &Packet) -> Result<Packet, Lost> {
         let mut packet = packet.clone();
         let hook = |hook, packet: &mut Packet| self.hook(hook, own, packet);
         if own.contains(&packet.source) {

@@ -8,7 +8,7 @@ const SWEEP_MIN: usize = 256;
 
 /// A pool of interned values.
 #[derive(Debug)]
-pub struct Pool<T> {
+pub(crate) struct Pool<T> {
     values: BTreeSet<Arc<T>>,
     sweep_at: usize,
 }
@@ -24,7 +24,7 @@ impl<T: Ord> Default for Pool<T> {
 
 impl<T: Ord> Pool<T> {
     /// Returns the shared copy of `value`.
-    pub fn share(&mut self, value: T) -> Arc<T> {
+    pub(crate) fn share(&mut self, value: T) -> Arc<T> {
         if let Some(known) = self.values.get(&value) {
             return known.clone();
         }

@@ -14,14 +14,14 @@ use crate::desired::NftObject;
 
 /// An inclusive range of addresses of one IP family, as numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Range {
+pub(crate) struct Range {
     pub first: u128,
     pub last: u128,
 }
 
 impl Range {
     /// Returns the range of a CIDR.
-    pub fn of(net: &IpNet) -> Self {
+    pub(crate) fn of(net: &IpNet) -> Self {
         Self {
             first: number(net.network()),
             last: number(net.broadcast()),
@@ -46,13 +46,13 @@ fn bytes(version: Version, number: u128) -> Vec<u8> {
 }
 
 /// Returns the union of the CIDRs of one IP family, as a minimal sorted list of disjoint ranges.
-pub fn of_nets<'a>(nets: impl IntoIterator<Item = &'a IpNet>, version: Version) -> Vec<Range> {
+pub(crate) fn of_nets<'a>(nets: impl IntoIterator<Item = &'a IpNet>, version: Version) -> Vec<Range> {
     let nets = nets.into_iter().filter(|net| Version::of(net.addr()) == version);
     join(nets.map(Range::of).collect())
 }
 
 /// Merges overlapping and adjacent ranges.
-pub fn join(mut ranges: Vec<Range>) -> Vec<Range> {
+pub(crate) fn join(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges.order();
     let mut joined: Vec<Range> = Vec::with_capacity(ranges.len());
     for range in ranges {
@@ -65,7 +65,7 @@ pub fn join(mut ranges: Vec<Range>) -> Vec<Range> {
 }
 
 /// Subtracts `others`, which must be [merged](join), from a range.
-pub fn without(range: Range, others: &[Range]) -> Vec<Range> {
+pub(crate) fn without(range: Range, others: &[Range]) -> Vec<Range> {
     let mut left = Vec::new();
     let mut first = Some(range.first);
     for other in others {
@@ -89,7 +89,7 @@ pub fn without(range: Range, others: &[Range]) -> Vec<Range> {
 }
 
 /// Returns a constant interval set of these ranges.
-pub fn nft_object(name: String, version: Version, ranges: &[Range]) -> NftObject {
+pub(crate) fn nft_object(name: String, version: Version, ranges: &[Range]) -> NftObject {
     let elements: Arc<[Element]> = ranges
         .iter()
         .map(|range| Element::range(bytes(version, range.first), bytes(version, range.last)))
@@ -98,7 +98,7 @@ pub fn nft_object(name: String, version: Version, ranges: &[Range]) -> NftObject
 }
 
 /// Returns a digest of the ranges, for use in a set name.
-pub fn digest(ranges: &[Range]) -> String {
+pub(crate) fn digest(ranges: &[Range]) -> String {
     let mut hasher = blake3::Hasher::new();
     for range in ranges {
         hasher.update(&range.first.to_be_bytes());
@@ -108,7 +108,7 @@ pub fn digest(ranges: &[Range]) -> String {
 }
 
 /// Returns the first 128 bits of a digest in hex, enough to resist collisions.
-pub fn short(hasher: &blake3::Hasher) -> String {
+pub(crate) fn short(hasher: &blake3::Hasher) -> String {
     hasher.finalize().to_hex()[..32].to_owned()
 }
 

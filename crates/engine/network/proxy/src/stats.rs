@@ -38,14 +38,14 @@ pub struct ProxyStats {
 
 /// Statistics that several tasks update.
 #[derive(Debug, Default)]
-pub struct SharedStats(Mutex<ProxyStats>);
+pub(crate) struct SharedStats(Mutex<ProxyStats>);
 
 impl SharedStats {
-    pub fn read(&self) -> ProxyStats {
+    pub(crate) fn read(&self) -> ProxyStats {
         *self.0.lock()
     }
 
-    pub fn change(&self, change: impl FnOnce(&mut ProxyStats)) {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut ProxyStats)) {
         change(&mut self.0.lock());
     }
 }

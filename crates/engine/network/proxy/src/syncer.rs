@@ -19,13 +19,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The result of a sync.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct SyncResult {
+pub(crate) struct SyncResult {
     /// Size of the transaction, or 0 if nothing changed.
     pub bytes: usize,
 }
 
 /// An nftables table with its desired state and netlink socket. All methods block.
-pub struct TableSyncer {
+pub(crate) struct TableSyncer {
     pub netlink: Netlink,
     table: Table,
     pub desired: DesiredState,
@@ -43,7 +43,7 @@ pub struct TableSyncer {
 
 impl TableSyncer {
     /// Opens a syncer for a table in the current network namespace. Changes nothing.
-    pub fn open(name: &str) -> Result<Self, Error> {
+    pub(crate) fn open(name: &str) -> Result<Self, Error> {
         let mut netlink = Netlink::open()?;
         Ok(Self {
             generation: netlink.generation()?,
@@ -60,7 +60,7 @@ impl TableSyncer {
 
     /// Syncs the table with the desired state. With `check`, also repairs external changes, such as a firewall's flush
     /// of the ruleset, and deletes unclaimed chains and sets. Returns whether all rules are in force.
-    pub fn reconcile(&mut self, check: bool) -> bool {
+    pub(crate) fn reconcile(&mut self, check: bool) -> bool {
         let start = Instant::now();
         let outcome = if check { self.check() } else { self.sync() };
         let idle = matches!(&outcome, Ok(work) if work.bytes == 0);
@@ -86,7 +86,7 @@ impl TableSyncer {
     }
 
     /// Returns the delay until the next [`reconcile`](Self::reconcile) with `check`.
-    pub fn check_in(&self) -> Duration {
+    pub(crate) fn check_in(&self) -> Duration {
         match self.idle_since {
             _ if self.failing => RETRY_AFTER,
             Some(_) => SWEEP_AFTER,
@@ -132,7 +132,7 @@ impl TableSyncer {
     }
 
     /// Recreates the table atomically, so packets always see either the old or the new rules.
-    pub fn rebuild(&mut self) -> Result<SyncResult, Error> {
+    pub(crate) fn rebuild(&mut self) -> Result<SyncResult, Error> {
         self.known = false;
         self.desired.forget();
         let mut batch = Batch::new(&self.table);

@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 const CHANGES_MAX: usize = 1024;
 
 /// Capacity of the change queue. Watches block while it is full.
-pub const QUEUE_CAPACITY: usize = 256;
+pub(crate) const QUEUE_CAPACITY: usize = 256;
 
 /// The reason for a wakeup.
 #[derive(Debug)]
-pub enum Wakeup<T> {
+pub(crate) enum Wakeup<T> {
     Changes(Vec<T>),
     /// A periodic resync, because another program may have changed the table.
     Resync,
@@ -22,20 +22,20 @@ pub enum Wakeup<T> {
 
 /// The deadline of the next resync.
 #[derive(Debug)]
-pub struct ResyncTicker {
+pub(crate) struct ResyncTicker {
     check_at: Instant,
 }
 
 impl ResyncTicker {
     /// Schedules the first resync after `wait`.
-    pub fn new(wait: Duration) -> Self {
+    pub(crate) fn new(wait: Duration) -> Self {
         Self {
             check_at: Instant::now() + wait,
         }
     }
 
     /// Waits for changes or the resync deadline. Returns `None` at shutdown.
-    pub async fn next<T>(&self, changes: &mut Receiver<T>, stop: &CancellationToken) -> Option<Wakeup<T>> {
+    pub(crate) async fn next<T>(&self, changes: &mut Receiver<T>, stop: &CancellationToken) -> Option<Wakeup<T>> {
         let mut taken = Vec::new();
         tokio::select! {
             biased;
@@ -48,7 +48,7 @@ impl ResyncTicker {
 
     /// Schedules the next resync after a wakeup. Unless a resync just ran (`checked`), the deadline can only move
     /// earlier.
-    pub fn check_in(&mut self, wait: Duration, checked: bool) {
+    pub(crate) fn check_in(&mut self, wait: Duration, checked: bool) {
         let at = Instant::now() + wait;
         self.check_at = if checked { at } else { self.check_at.min(at) };
     }

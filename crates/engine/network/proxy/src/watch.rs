@@ -18,7 +18,7 @@ use crate::desired::Owner;
 pub type Amendment<K> = Option<Arc<dyn Fn(&mut K) + Send + Sync>>;
 
 /// The compact form of an API object, with only the fields that the proxy uses.
-pub trait CompactObject: Sized + PartialEq {
+pub(crate) trait CompactObject: Sized + PartialEq {
     type Object: Kind;
     /// State shared between conversions, such as interners.
     type Shared: Default + Send;
@@ -37,7 +37,7 @@ pub trait CompactObject: Sized + PartialEq {
 
 /// A change to the cached objects of one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Update<T> {
+pub(crate) enum Update<T> {
     /// A complete list, which replaces the cache.
     All(Vec<T>),
     /// A complete list, and the names of objects that keep their state because they could not be decoded.
@@ -48,12 +48,12 @@ pub enum Update<T> {
 
 impl<T: CompactObject> Update<T> {
     /// Returns whether the update is a complete list.
-    pub fn is_list(&self) -> bool {
+    pub(crate) fn is_list(&self) -> bool {
         matches!(self, Self::All(_) | Self::AllBut(..))
     }
 
     /// Applies the update to `known`. Calls `changed` with the old and new value of each object that differs.
-    pub fn apply(self, known: &mut BTreeMap<Owner, T>, mut changed: impl FnMut(&Owner, Option<&T>, Option<&T>)) {
+    pub(crate) fn apply(self, known: &mut BTreeMap<Owner, T>, mut changed: impl FnMut(&Owner, Option<&T>, Option<&T>)) {
         let mut put = |known: &mut BTreeMap<Owner, T>, before: Option<T>, compact: T| {
             let name = compact.name().clone();
             if before.as_ref() != Some(&compact) {
@@ -92,7 +92,7 @@ impl<T: CompactObject> Update<T> {
 
 /// The API client and the node for which objects are converted.
 #[derive(Clone)]
-pub struct Source {
+pub(crate) struct Source {
     pub client: Client,
     pub node: String,
     pub stop: CancellationToken,
@@ -100,7 +100,7 @@ pub struct Source {
 
 impl Source {
     /// Returns a task that sends updates until `stop`. After a panic it starts again with a list.
-    pub fn informer<T: CompactObject + Send + Sync + 'static, M: Send + 'static>(
+    pub(crate) fn informer<T: CompactObject + Send + Sync + 'static, M: Send + 'static>(
         &self,
         name: &'static str,
         watch: Watch,
@@ -111,7 +111,7 @@ impl Source {
     }
 
     /// Like [`Self::informer`], but corrects each object first, and lists again whenever the correction changes.
-    pub fn amended_informer<T: CompactObject + Send + Sync + 'static, M: Send + 'static>(
+    pub(crate) fn amended_informer<T: CompactObject + Send + Sync + 'static, M: Send + 'static>(
         &self,
         name: &'static str,
         watch: Watch,

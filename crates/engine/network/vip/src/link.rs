@@ -42,7 +42,7 @@ fn is_internal(interface: &str) -> bool {
 
 /// One address of an Ethernet interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Link {
+pub(crate) struct Link {
     pub index: u32,
     pub mac: Mac,
     network: IpNet,
@@ -61,7 +61,7 @@ pub fn networks() -> Vec<IpNet> {
     links().into_iter().map(|link| link.network).collect()
 }
 
-pub fn links() -> Vec<Link> {
+pub(crate) fn links() -> Vec<Link> {
     let all: Vec<InterfaceAddress> = getifaddrs().into_iter().flatten().collect();
     let ip = |address: Option<nix::sys::socket::SockaddrStorage>| {
         let v4 = address?.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
@@ -94,7 +94,7 @@ pub fn links() -> Vec<Link> {
 }
 
 /// Returns the link whose subnet has the address, or else the first of its IP family.
-pub fn link_for(links: &[Link], address: IpAddr) -> Option<Link> {
+pub(crate) fn link_for(links: &[Link], address: IpAddr) -> Option<Link> {
     let mut of_family = links
         .iter()
         .filter(|link| link.network.addr().is_ipv6() == address.is_ipv6());
@@ -106,7 +106,7 @@ pub fn link_for(links: &[Link], address: IpAddr) -> Option<Link> {
 }
 
 /// The sockets through which the speaker changes and watches the links.
-pub struct Kernel {
+pub(crate) struct Kernel {
     netlink: rtnetlink::Handle,
     arp: AsyncFd<Socket>,
     /// `None` on a kernel without IPv6.
@@ -118,7 +118,7 @@ fn full_length(address: IpAddr) -> u8 {
 }
 
 impl Kernel {
-    pub fn open() -> io::Result<Self> {
+    pub(crate) fn open() -> io::Result<Self> {
         let (connection, netlink, _) = rtnetlink::new_connection()?;
         task::critical("virtual IP netlink connection", connection).spawn();
         let arp = Socket::new(
@@ -137,7 +137,7 @@ impl Kernel {
     }
 
     /// Adds an address, or renews its lifetime. The host never selects it as the source of its own connections.
-    pub async fn renew(&self, link: Link, address: IpAddr) -> io::Result<()> {
+    pub(crate) async fn renew(&self, link: Link, address: IpAddr) -> io::Result<()> {
         let mut request = self
             .netlink
             .address()
@@ -158,7 +158,7 @@ impl Kernel {
         request.execute().await.map_err(io::Error::other)
     }
 
-    pub async fn remove(&self, link: Link, address: IpAddr) -> io::Result<()> {
+    pub(crate) async fn remove(&self, link: Link, address: IpAddr) -> io::Result<()> {
         let found = self
             .netlink
             .address()
@@ -182,7 +182,7 @@ impl Kernel {
         Ok(())
     }
 
-    pub fn announce(&self, link: Link, address: IpAddr) -> io::Result<()> {
+    pub(crate) fn announce(&self, link: Link, address: IpAddr) -> io::Result<()> {
         match address {
             IpAddr::V4(address) => {
                 let announcements = packets::arp_announcements(address, link.mac);
@@ -196,7 +196,7 @@ impl Kernel {
     }
 
     /// Asks whether another host has the address.
-    pub fn probe(&self, link: Link, address: IpAddr, tag: Tag) -> io::Result<()> {
+    pub(crate) fn probe(&self, link: Link, address: IpAddr, tag: Tag) -> io::Result<()> {
         match address {
             IpAddr::V4(address) => self.send_arp(link, &packets::arp_probe(address, link.mac, tag)),
             IpAddr::V6(address) => {
@@ -218,7 +218,7 @@ impl Kernel {
     }
 
     /// Returns the next packet of any host about an address.
-    pub async fn next_packet(&self) -> (IpAddr, Heard) {
+    pub(crate) async fn next_packet(&self) -> (IpAddr, Heard) {
         tokio::select! {
             heard = next(Some(&self.arp), packets::parse_arp) => heard,
             heard = next(self.ndp.as_ref(), packets::parse_ndp) => heard,

@@ -5,10 +5,10 @@ use socket2::{SockAddr, SockAddrStorage, Socket};
 use tokio::io::unix::AsyncFd;
 
 /// The EtherType of ARP, in network byte order.
-pub const ARP: u16 = (libc::ETH_P_ARP as u16).to_be();
+pub(crate) const ARP: u16 = (libc::ETH_P_ARP as u16).to_be();
 
 /// Returns the Ethernet broadcast address for ARP on an interface.
-pub fn arp_broadcast(interface: u32) -> SockAddr {
+pub(crate) fn arp_broadcast(interface: u32) -> SockAddr {
     let mut storage = SockAddrStorage::zeroed();
     // SAFETY: `sockaddr_ll` is a socket address type, so it fits the storage, and all zeros are a valid value of it.
     let address = unsafe { storage.view_as::<libc::sockaddr_ll>() };
@@ -22,7 +22,7 @@ pub fn arp_broadcast(interface: u32) -> SockAddr {
 }
 
 /// Registers a socket with the runtime.
-pub fn awaited(socket: Socket) -> std::io::Result<AsyncFd<Socket>> {
+pub(crate) fn awaited(socket: Socket) -> std::io::Result<AsyncFd<Socket>> {
     // SAFETY: a `Socket` keeps one descriptor open for its whole lifetime, and is never taken out of the `AsyncFd`.
     Ok(unsafe { AsyncFd::register(socket) }?)
 }

@@ -2,14 +2,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-pub type Mac = [u8; 6];
+pub(crate) type Mac = [u8; 6];
 
 /// Identifies a cluster's epoch in its probes. ARP carries it as the target's hardware address, and NDP as a nonce.
-pub type Tag = [u8; 6];
+pub(crate) type Tag = [u8; 6];
 
 /// A packet of another host about an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Heard {
+pub(crate) enum Heard {
     /// The sender takes or defends the address.
     Announcement(Mac),
     /// The sender has the address, and says so to a host that asked.
@@ -26,7 +26,7 @@ const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 
 /// Returns an ARP announcement as a request and as a reply, because some devices accept only one of them.
-pub fn arp_announcements(address: Ipv4Addr, mac: Mac) -> [Vec<u8>; 2] {
+pub(crate) fn arp_announcements(address: Ipv4Addr, mac: Mac) -> [Vec<u8>; 2] {
     let packet = |operation: u8, target: Mac| {
         [
             &ARP_HEADER[..],
@@ -42,12 +42,12 @@ pub fn arp_announcements(address: Ipv4Addr, mac: Mac) -> [Vec<u8>; 2] {
 }
 
 /// Returns an ARP probe, which changes no host's ARP cache.
-pub fn arp_probe(address: Ipv4Addr, mac: Mac, tag: Tag) -> Vec<u8> {
+pub(crate) fn arp_probe(address: Ipv4Addr, mac: Mac, tag: Tag) -> Vec<u8> {
     [&ARP_HEADER[..], &[0, 1], &mac, &[0; 4], &tag, &address.octets()].concat()
 }
 
 /// Parses an ARP announcement, a probe or a reply.
-pub fn parse_arp(packet: &[u8]) -> Option<(IpAddr, Heard)> {
+pub(crate) fn parse_arp(packet: &[u8]) -> Option<(IpAddr, Heard)> {
     let (operation, fields) = packet.strip_prefix(&ARP_HEADER)?.get(..22)?.split_at(2);
     let sender: [u8; 4] = fields[6..10].try_into().ok()?;
     let target: [u8; 4] = fields[16..].try_into().ok()?;
@@ -60,7 +60,7 @@ pub fn parse_arp(packet: &[u8]) -> Option<(IpAddr, Heard)> {
 }
 
 /// Returns an unsolicited neighbour advertisement. The kernel fills in the checksum.
-pub fn advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
+pub(crate) fn advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
     [
         &[ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0][..],
         &address.octets(),
@@ -71,7 +71,7 @@ pub fn advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
 }
 
 /// Returns a neighbour solicitation, and the multicast group of the hosts that may have the address.
-pub fn solicitation(address: Ipv6Addr, mac: Mac, tag: Tag) -> (Vec<u8>, Ipv6Addr) {
+pub(crate) fn solicitation(address: Ipv6Addr, mac: Mac, tag: Tag) -> (Vec<u8>, Ipv6Addr) {
     let header = [SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
     let packet = [&header[..], &address.octets(), &[1, 1], &mac, &[14, 1], &tag].concat();
     let group = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0).to_bits() | (address.to_bits() & 0xff_ffff);
@@ -79,7 +79,7 @@ pub fn solicitation(address: Ipv6Addr, mac: Mac, tag: Tag) -> (Vec<u8>, Ipv6Addr
 }
 
 /// Parses a neighbour advertisement, or a solicitation with a nonce.
-pub fn parse_ndp(packet: &[u8]) -> Option<(IpAddr, Heard)> {
+pub(crate) fn parse_ndp(packet: &[u8]) -> Option<(IpAddr, Heard)> {
     let address: [u8; 16] = packet.get(8..24)?.try_into().ok()?;
     let option = |at: usize, kind: u8| packet.get(at..at + 8)?.strip_prefix(&[kind, 1])?.try_into().ok();
     let heard = match packet[0] {

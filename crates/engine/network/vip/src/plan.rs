@@ -64,7 +64,7 @@ struct Candidate {
 
 /// The addresses that this host holds, each with its schedule of announcements.
 #[derive(Debug, Default)]
-pub struct HeldAddresses {
+pub(crate) struct HeldAddresses {
     held: BTreeMap<IpAddr, Held>,
     candidates: BTreeMap<IpAddr, Candidate>,
     pub desired: DesiredState,
@@ -72,16 +72,16 @@ pub struct HeldAddresses {
 }
 
 impl HeldAddresses {
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.held.keys().copied()
     }
 
     /// Returns whether this host holds or probes the address.
-    pub fn concerns(&self, address: IpAddr) -> bool {
+    pub(crate) fn concerns(&self, address: IpAddr) -> bool {
         self.held.contains_key(&address) || self.candidates.contains_key(&address)
     }
 
-    pub fn apply(&mut self, desired: DesiredState, now_ms: u64) {
+    pub(crate) fn apply(&mut self, desired: DesiredState, now_ms: u64) {
         if let Some(addresses) = &desired.addresses {
             self.held.retain(|address, _| addresses.contains(address));
             self.candidates.retain(|address, _| addresses.contains(address));
@@ -106,12 +106,12 @@ impl HeldAddresses {
         self.heartbeat_ms = now_ms;
     }
 
-    pub fn is_confirmed(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_confirmed(&self, now_ms: u64) -> bool {
         self.desired.addresses.is_some() && now_ms - self.heartbeat_ms < CONFIRMED_MS
     }
 
     /// Handles another host's packet about an address.
-    pub fn heard(&mut self, address: IpAddr, heard: Heard, now_ms: u64) {
+    pub(crate) fn heard(&mut self, address: IpAddr, heard: Heard, now_ms: u64) {
         match (heard, self.candidates.get_mut(&address)) {
             (Heard::Announcement(_) | Heard::Answer, Some(candidate)) => {
                 let is_foreign = now_ms - candidate.since_ms > HANDOVER_MS;
@@ -124,7 +124,7 @@ impl HeldAddresses {
     }
 
     /// Takes the addresses whose probes had no answer, and returns those to probe now.
-    pub fn probe(&mut self, now_ms: u64) -> Vec<IpAddr> {
+    pub(crate) fn probe(&mut self, now_ms: u64) -> Vec<IpAddr> {
         if !self.is_confirmed(now_ms) {
             return Vec::new();
         }
@@ -154,14 +154,14 @@ impl HeldAddresses {
     }
 
     /// Handles the result of a probe of the voters' hosts.
-    pub fn probed(&mut self, reached: usize, now_ms: u64) {
+    pub(crate) fn probed(&mut self, reached: usize, now_ms: u64) {
         if !self.is_confirmed(now_ms) && reached < self.desired.needed {
             self.held.clear();
         }
     }
 
     /// Returns the addresses to announce now, and drops those that need a member that has gone silent.
-    pub fn tick(&mut self, now_ms: u64) -> Vec<IpAddr> {
+    pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<IpAddr> {
         if now_ms - self.heartbeat_ms >= CONFIRMED_MS {
             self.held
                 .retain(|address, _| !self.desired.need_member.contains(address));

@@ -13,7 +13,7 @@ pub(super) enum Slot<'a> {
 
 impl<'a> Slot<'a> {
     /// Resolves all tokens but the last. Text before the first slash is ignored.
-    pub fn find(mut parent: &'a mut Value, pointer: &str) -> Result<Self, &'static str> {
+    pub(crate) fn find(mut parent: &'a mut Value, pointer: &str) -> Result<Self, &'static str> {
         let (parents, last) = pointer.rsplit_once('/').ok_or(MISSING_PARENT)?;
         for token in parents.split('/').skip(1) {
             let child = match parent {
@@ -31,7 +31,7 @@ impl<'a> Slot<'a> {
     }
 
     /// Returns how many items an insertion or removal may have to shift.
-    pub fn list_len(&self) -> usize {
+    pub(crate) fn list_len(&self) -> usize {
         match self {
             Self::Member(..) => 0,
             Self::Item(list, _) => list.len(),
@@ -39,7 +39,7 @@ impl<'a> Slot<'a> {
     }
 
     /// Returns the value; a missing member is null.
-    pub fn get(self) -> Result<&'a Value, &'static str> {
+    pub(crate) fn get(self) -> Result<&'a Value, &'static str> {
         match self {
             Self::Member(object, name) => Ok(object.get(&name).unwrap_or(&Value::Null)),
             Self::Item(list, token) => Ok(&list[index(&token, list.len())?]),
@@ -47,7 +47,7 @@ impl<'a> Slot<'a> {
     }
 
     /// Replaces an existing item, or sets a member.
-    pub fn set(self, value: Value) -> Result<(), &'static str> {
+    pub(crate) fn set(self, value: Value) -> Result<(), &'static str> {
         match self {
             Self::Member(object, name) => drop(object.insert(name, value)),
             Self::Item(list, token) => {
@@ -59,7 +59,7 @@ impl<'a> Slot<'a> {
     }
 
     /// Inserts an item, or sets a member.
-    pub fn add(self, value: Value) -> Result<(), &'static str> {
+    pub(crate) fn add(self, value: Value) -> Result<(), &'static str> {
         match self {
             Self::Member(object, name) => drop(object.insert(name, value)),
             Self::Item(list, token) if token == "-" => list.push(value),
@@ -69,7 +69,7 @@ impl<'a> Slot<'a> {
     }
 
     /// Removes an existing item or member.
-    pub fn remove(self) -> Result<Value, &'static str> {
+    pub(crate) fn remove(self) -> Result<Value, &'static str> {
         match self {
             Self::Member(object, name) => object.remove(&name).ok_or("missing member"),
             Self::Item(list, token) => Ok(list.remove(index(&token, list.len())?)),

@@ -20,7 +20,7 @@ struct Step<const N: usize> {
 }
 
 impl<const N: usize> FieldSetBuilder<N> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             done: [const { Vec::new() }; N],
             open: Vec::with_capacity(8),
@@ -28,7 +28,7 @@ impl<const N: usize> FieldSetBuilder<N> {
     }
 
     /// Descends to the child `element`.
-    pub fn enter(&mut self, element: PathElement) {
+    pub(crate) fn enter(&mut self, element: PathElement) {
         self.open.push(Step {
             element,
             marked: [false; N],
@@ -37,7 +37,7 @@ impl<const N: usize> FieldSetBuilder<N> {
     }
 
     /// Returns to the parent.
-    pub fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         let Some(Step {
             element,
             marked,
@@ -68,7 +68,7 @@ impl<const N: usize> FieldSetBuilder<N> {
     }
 
     /// Adds the child `element` to a set.
-    pub fn mark_child(&mut self, set: usize, element: PathElement) {
+    pub(crate) fn mark_child(&mut self, set: usize, element: PathElement) {
         let sets = self.open.last_mut().map_or(&mut self.done, |step| &mut step.below);
         sets[set].push(Branch {
             element,
@@ -78,19 +78,19 @@ impl<const N: usize> FieldSetBuilder<N> {
     }
 
     /// Adds the current path to a set. The root is never a member.
-    pub fn mark(&mut self, set: usize) {
+    pub(crate) fn mark(&mut self, set: usize) {
         if let Some(marked) = self.open.last_mut().and_then(|step| step.marked.get_mut(set)) {
             *marked = true;
         }
     }
 
     /// Returns the current path.
-    pub fn path(&self) -> impl Iterator<Item = &PathElement> {
+    pub(crate) fn path(&self) -> impl Iterator<Item = &PathElement> {
         self.open.iter().map(|step| &step.element)
     }
 
     /// Returns the finished sets.
-    pub fn finish(mut self) -> [FieldSet; N] {
+    pub(crate) fn finish(mut self) -> [FieldSet; N] {
         while !self.open.is_empty() {
             self.leave();
         }

@@ -46,7 +46,7 @@ fn is_raw_extension<S: SchemaNode>(schema: &S) -> bool {
 }
 
 impl<S: SchemaNode> Node<S> {
-    pub fn root(schema: &S) -> Self {
+    pub(crate) fn root(schema: &S) -> Self {
         Self::Schema {
             schema: schema.clone(),
             preserve: schema.preserve_unknown(),
@@ -59,7 +59,7 @@ impl<S: SchemaNode> Node<S> {
     }
 
     /// Returns the value's shape if the type allows it, otherwise the first allowed one of map, scalar and list.
-    pub fn shape(&self, value: Option<&Value>) -> Shape {
+    pub(crate) fn shape(&self, value: Option<&Value>) -> Shape {
         let (map, scalar, list) = match self {
             Self::Deduced | Self::Atomic => (true, true, true),
             Self::Schema { schema, .. } => match schema.schema_type() {
@@ -85,11 +85,11 @@ impl<S: SchemaNode> Node<S> {
     }
 
     /// Returns whether a value is a string, number or boolean, and the type allows a scalar.
-    pub fn is_scalar(&self, value: &Value) -> bool {
+    pub(crate) fn is_scalar(&self, value: &Value) -> bool {
         !value.is_null() && !crate::defaults::has_parts(value) && self.shape(Some(value)) == Shape::Scalar
     }
 
-    pub fn scalar(&self) -> Scalar {
+    pub(crate) fn scalar(&self) -> Scalar {
         let Self::Schema { schema, .. } = self else {
             return Scalar::Any;
         };
@@ -106,7 +106,7 @@ impl<S: SchemaNode> Node<S> {
     }
 
     /// Returns whether a map of this type is owned as a whole.
-    pub fn is_atomic_map(&self) -> bool {
+    pub(crate) fn is_atomic_map(&self) -> bool {
         match self {
             Self::Schema { schema, .. } => schema.map_kind() == MapKind::Atomic,
             Self::Deduced => false,
@@ -115,12 +115,12 @@ impl<S: SchemaNode> Node<S> {
     }
 
     /// Returns whether the schema declares the field in `properties`.
-    pub fn declares(&self, name: &str) -> bool {
+    pub(crate) fn declares(&self, name: &str) -> bool {
         matches!(self, Self::Schema { schema, .. } if schema.property(name).is_some())
     }
 
     /// Returns the type of a field, or `None` if the schema does not allow it.
-    pub fn field(&self, name: &str) -> Option<Self> {
+    pub(crate) fn field(&self, name: &str) -> Option<Self> {
         let (schema, preserve) = match self {
             Self::Schema { schema, preserve } => (schema, *preserve),
             Self::Deduced => return Some(Self::Deduced),
@@ -139,11 +139,11 @@ impl<S: SchemaNode> Node<S> {
     }
 
     /// Returns the type of a field, treating fields that the schema does not allow as free-form.
-    pub fn field_or_deduced(&self, name: &str) -> Self {
+    pub(crate) fn field_or_deduced(&self, name: &str) -> Self {
         self.field(name).unwrap_or(Self::Deduced)
     }
 
-    pub fn list(&self) -> ListType<S> {
+    pub(crate) fn list(&self) -> ListType<S> {
         match self {
             Self::Schema { schema, preserve } => match schema.items() {
                 Some(items) => ListType {
@@ -164,12 +164,12 @@ impl<S: SchemaNode> Node<S> {
 }
 
 impl<S: SchemaNode> ListType<S> {
-    pub fn is_atomic(&self) -> bool {
+    pub(crate) fn is_atomic(&self) -> bool {
         self.kind == ListKind::Atomic
     }
 
     /// Returns the path element that identifies a list item, or an error message if there is none.
-    pub fn element_of(&self, item: &Value) -> Result<PathElement, String> {
+    pub(crate) fn element_of(&self, item: &Value) -> Result<PathElement, String> {
         match &self.kind {
             ListKind::Atomic => Err("invalid indexing of non-associative list".to_owned()),
             ListKind::Set => match item {

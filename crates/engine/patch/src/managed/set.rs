@@ -21,7 +21,7 @@ pub(super) struct Branch {
 }
 
 impl Branch {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.is_member && self.below.is_empty()
     }
 }

@@ -162,14 +162,19 @@ impl<S: SchemaNode> Updater<'_, S> {
 
     /// Records a non-apply write. Returns the managers without the changed fields, and the fields that the write added
     /// or modified.
-    pub fn update(&self, live: &Value, new: &Value, managers: Managers) -> Result<(Managers, FieldSet), ApplyError> {
+    pub(crate) fn update(
+        &self,
+        live: &Value,
+        new: &Value,
+        managers: Managers,
+    ) -> Result<(Managers, FieldSet), ApplyError> {
         let mut managers = self.reconciled(live, managers);
         let written = self.take_over(live, new, &mut managers, None, Force::Yes)?;
         Ok((managers, written))
     }
 
     /// Applies a configuration. The returned object is `None` if it is unchanged.
-    pub fn apply(
+    pub(crate) fn apply(
         &self,
         live: &Value,
         config: &Value,

@@ -13,7 +13,7 @@ pub(super) struct PositionIndex(BTreeMap<String, usize>);
 
 impl PositionIndex {
     /// Indexes values by their position.
-    pub fn of<'a>(values: impl IntoIterator<Item = &'a Value>) -> Self {
+    pub(crate) fn of<'a>(values: impl IntoIterator<Item = &'a Value>) -> Self {
         let mut positions = Self::default();
         for (position, value) in values.into_iter().enumerate() {
             positions.note(value, position);
@@ -22,11 +22,11 @@ impl PositionIndex {
     }
 
     /// Records a value's position, unless it already has one.
-    pub fn note(&mut self, value: &Value, position: usize) {
+    pub(crate) fn note(&mut self, value: &Value, position: usize) {
         self.0.entry(value.to_string()).or_insert(position);
     }
 
-    pub fn get(&self, value: &Value) -> Option<usize> {
+    pub(crate) fn get(&self, value: &Value) -> Option<usize> {
         self.0.get(&value.to_string()).copied()
     }
 }

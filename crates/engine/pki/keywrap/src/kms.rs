@@ -34,7 +34,7 @@ pub(crate) struct Plugin {
 }
 
 impl Plugin {
-    pub async fn connect(socket: &Path) -> Result<Self> {
+    pub(crate) async fn connect(socket: &Path) -> Result<Self> {
         let (socket, path) = (socket.to_owned(), socket.to_owned());
         let connector = tower::service_fn(move |_: Uri| {
             let path = path.clone();
@@ -66,13 +66,13 @@ impl Plugin {
         Ok(Self { client, socket, key_id })
     }
 
-    pub async fn encrypt(mut self, plaintext: &[u8]) -> Result<EncryptResponse> {
+    pub(crate) async fn encrypt(mut self, plaintext: &[u8]) -> Result<EncryptResponse> {
         let (plaintext, uid) = (plaintext.to_vec(), uid());
         let response = self.client.encrypt(EncryptRequest { plaintext, uid }).await;
         Ok(response.map_err(|status| self.failed("encrypt", &status))?.into_inner())
     }
 
-    pub async fn decrypt(
+    pub(crate) async fn decrypt(
         mut self,
         ciphertext: Vec<u8>,
         key_id: String,

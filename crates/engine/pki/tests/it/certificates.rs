@@ -16,10 +16,10 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, crypto::ring::default_provider};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-pub const NOW: u64 = 1_750_000_000_000;
+pub(crate) const NOW: u64 = 1_750_000_000_000;
 const DAY: u64 = 86_400_000;
 
-pub fn ca() -> ClusterCa {
+pub(crate) fn ca() -> ClusterCa {
     ClusterCa::generate("cluster-1", NOW).expect("a CA")
 }
 

@@ -4,7 +4,7 @@ use std::error::Error;
 
 /// An invalid key or trusted root, or the reason why a signature is refused.
 #[derive(Debug, thiserror::Error)]
-pub enum SignerError {
+pub(crate) enum SignerError {
     #[error("this is a private key: use the content of cosign.pub")]
     PrivateKey,
     #[error("it has too many JSON values")]
@@ -49,7 +49,7 @@ pub enum SignerError {
 
 impl SignerError {
     /// Returns the message followed by its causes, separated by colons.
-    pub fn with_causes(&self) -> String {
+    pub(crate) fn with_causes(&self) -> String {
         let causes = std::iter::successors(self.source(), |&cause| cause.source());
         causes.fold(self.to_string(), |text, cause| format!("{text}: {cause}"))
     }

@@ -33,7 +33,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub fn new(config: Config, keeper: Keeper, run_dir: &Path) -> io::Result<Self> {
+    pub(crate) fn new(config: Config, keeper: Keeper, run_dir: &Path) -> io::Result<Self> {
         let assignments = Assignments::open(&config.state).map_err(about(&config.state))?;
         Ok(Self {
             boot_id: foundation::boot::id().map_err(about(Path::new(foundation::boot::ID_PATH)))?,
@@ -58,7 +58,7 @@ impl Host {
     }
 
     /// Returns a volume of this node, such as the source of a clone.
-    pub fn volume(&self, name: &str) -> Option<Arc<Volume>> {
+    pub(crate) fn volume(&self, name: &str) -> Option<Arc<Volume>> {
         self.registry.get()?.upgrade()?.get(name).ok()
     }
 }
@@ -71,13 +71,13 @@ pub(crate) struct Revision {
 
 impl Revision {
     /// Wakes the watches. Call it after the change.
-    pub fn advance(&self) {
+    pub(crate) fn advance(&self) {
         *self.value.lock() += 1;
         self.changed.notify_all();
     }
 
     /// Returns the revision once it is not `seen`, or after `timeout`.
-    pub fn after(&self, seen: u64, timeout: Duration) -> u64 {
+    pub(crate) fn after(&self, seen: u64, timeout: Duration) -> u64 {
         let mut value = self.value.lock();
         self.changed.wait_while_for(&mut value, |value| *value == seen, timeout);
         *value

@@ -22,7 +22,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     /// Starts every volume that has an assignment or a device.
-    pub fn resume(host: Arc<Host>) -> io::Result<Self> {
+    pub(crate) fn resume(host: Arc<Host>) -> io::Result<Self> {
         let (views, devices): (Vec<_>, Vec<_>) = host.frontend.devices().into_iter().partition(export::is_view);
         for view in views {
             let host = host.clone();
@@ -43,16 +43,16 @@ impl Registry {
         })
     }
 
-    pub fn get(&self, name: &str) -> Response<Arc<Volume>> {
+    pub(crate) fn get(&self, name: &str) -> Response<Arc<Volume>> {
         let volume = self.volumes.lock().get(name).cloned();
         volume.ok_or_else(|| Refusal::UnknownVolume.because(format!("volume {name} is not assigned to this node")))
     }
 
-    pub fn all(&self) -> Vec<Arc<Volume>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Volume>> {
         self.volumes.lock().values().cloned().collect()
     }
 
-    pub fn assign(&self, name: &str, record: Record) -> Response<()> {
+    pub(crate) fn assign(&self, name: &str, record: Record) -> Response<()> {
         if !is_valid_name(name) {
             return Err(Refusal::Invalid.because(format!(
                 "invalid volume name {name:?}; use a letter or digit first, and at most {NAME_BYTES_MAX} letters, \
@@ -69,7 +69,7 @@ impl Registry {
         volume.assign(record)
     }
 
-    pub fn forget(&self, name: &str) -> Response<()> {
+    pub(crate) fn forget(&self, name: &str) -> Response<()> {
         if let Ok(volume) = self.get(name) {
             volume.retire()?;
             self.volumes.lock().retain(|_, other| !Arc::ptr_eq(other, &volume));
@@ -79,7 +79,7 @@ impl Registry {
     }
 
     /// Calls `exit` if there is no volume. None is assigned meanwhile.
-    pub fn if_unused(&self, exit: impl FnOnce()) {
+    pub(crate) fn if_unused(&self, exit: impl FnOnce()) {
         let volumes = self.volumes.lock();
         if volumes.is_empty() {
             exit();
@@ -87,7 +87,7 @@ impl Registry {
     }
 
     /// Runs `step` for all volumes at once, and waits at most `timeout` for it.
-    pub fn for_each_within(&self, timeout: Duration, step: fn(&Arc<Volume>)) {
+    pub(crate) fn for_each_within(&self, timeout: Duration, step: fn(&Arc<Volume>)) {
         let (running, finished) = mpsc::sync_channel::<()>(0);
         for volume in self.all() {
             let running = running.clone();

@@ -46,11 +46,11 @@ impl Bitmap {
         })
     }
 
-    pub fn create(directory: &Path, size_bytes: u64) -> Result<()> {
+    pub(crate) fn create(directory: &Path, size_bytes: u64) -> Result<()> {
         Self::empty(directory)?.grow(size_bytes)
     }
 
-    pub fn open(directory: &Path, size_bytes: u64) -> Result<Self> {
+    pub(crate) fn open(directory: &Path, size_bytes: u64) -> Result<Self> {
         let mut bitmap = Self::empty(directory)?;
         bitmap.regions = size_bytes.div_ceil(REGION_BYTES);
         bitmap.sectors = vec![[0xff; BITS_BYTES]; bitmap.regions.div_ceil(SECTOR_REGIONS) as usize];
@@ -68,7 +68,7 @@ impl Bitmap {
         Ok(bitmap)
     }
 
-    pub fn grow(&mut self, size_bytes: u64) -> Result<()> {
+    pub(crate) fn grow(&mut self, size_bytes: u64) -> Result<()> {
         let regions = size_bytes.div_ceil(REGION_BYTES).max(self.regions);
         self.sectors
             .resize(regions.div_ceil(SECTOR_REGIONS) as usize, [0; BITS_BYTES]);
@@ -78,18 +78,18 @@ impl Bitmap {
         Ok(())
     }
 
-    pub fn contains(&self, region: u64) -> bool {
+    pub(crate) fn contains(&self, region: u64) -> bool {
         let (sector, byte, mask) = position(region);
         region < self.regions && self.sectors[sector][byte] & mask != 0
     }
 
-    pub fn marked(&self) -> Regions {
+    pub(crate) fn marked(&self) -> Regions {
         let bytes = (0..).zip(self.sectors.as_flattened()).filter(|(_, byte)| **byte != 0);
         let candidates = bytes.flat_map(|(index, _)| index * 8..index * 8 + 8);
         candidates.filter(|region| self.contains(*region)).collect()
     }
 
-    pub fn mark(&mut self, regions: &Regions) -> Result<()> {
+    pub(crate) fn mark(&mut self, regions: &Regions) -> Result<()> {
         let new: Regions = regions.iter().filter(|region| !self.contains(*region)).collect();
         if let Some(region) = new.iter().find(|region| *region >= self.regions) {
             return Err(Error::Range {
@@ -108,7 +108,7 @@ impl Bitmap {
     }
 
     /// Clears marks without a sync.
-    pub fn unmark(&mut self, regions: &Regions) -> Result<()> {
+    pub(crate) fn unmark(&mut self, regions: &Regions) -> Result<()> {
         let changed = self.set(regions, false);
         self.write(changed)
     }

@@ -29,7 +29,7 @@ pub(crate) enum Lifetime {
 
 impl Lifetime {
     /// Returns the space that must be freed before a copy may grow by `bytes`.
-    pub fn shortfall(self, headroom: Headroom, bytes: u64) -> u64 {
+    pub(crate) fn shortfall(self, headroom: Headroom, bytes: u64) -> u64 {
         let margin_bytes = match self {
             Self::Temporary => 0,
             Self::Lasting => headroom.space().reserve_bytes / 2,

@@ -102,7 +102,7 @@ pub(crate) struct Chain {
 
 impl Chain {
     /// Starts a chain for the image in `directory`, in place of an unusable one.
-    pub fn create(directory: PathBuf) -> Result<Self> {
+    pub(crate) fn create(directory: PathBuf) -> Result<Self> {
         let layers = directory.join(LAYERS);
         layout::remove_all(&layers)?;
         layout::create(&layers)?;
@@ -124,7 +124,7 @@ impl Chain {
         })
     }
 
-    pub fn open(directory: PathBuf) -> Result<Self> {
+    pub(crate) fn open(directory: PathBuf) -> Result<Self> {
         let layers = directory.join(LAYERS);
         let lock = Lock::take(&layers)?;
         let manifest = Manifest::decode(&layers, &Metadata::recover(&layers)?)?;
@@ -153,28 +153,28 @@ impl Chain {
     }
 
     /// Returns false once the image was deleted, replaced or hidden by a mount.
-    pub fn is_in_place(&self) -> bool {
+    pub(crate) fn is_in_place(&self) -> bool {
         self.base.data.check_in_place().is_ok()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.layers.is_empty() && !self.is_unsaved
     }
 
-    pub fn snapshots(&self) -> impl Iterator<Item = SnapshotReport> {
+    pub(crate) fn snapshots(&self) -> impl Iterator<Item = SnapshotReport> {
         self.layers.iter().filter_map(|layer| report(&layer.entry))
     }
 
-    pub fn find_snapshot(&self, wanted: &str) -> Option<usize> {
+    pub(crate) fn find_snapshot(&self, wanted: &str) -> Option<usize> {
         let is_wanted = |layer: &Layer| matches!(&layer.entry.role, Role::Snapshot { id, .. } if id == wanted);
         self.layers.iter().position(is_wanted)
     }
 
-    pub fn find_fallback(&self) -> Option<usize> {
+    pub(crate) fn find_fallback(&self) -> Option<usize> {
         self.layers.iter().position(|layer| layer.entry.role == Role::Fallback)
     }
 
-    pub fn size_bytes(&self, index: usize) -> u64 {
+    pub(crate) fn size_bytes(&self, index: usize) -> u64 {
         self.layers[index].entry.size_bytes
     }
 
@@ -206,7 +206,7 @@ impl Chain {
     }
 
     /// Makes the list of layers durable, and frees the space of those that have left it.
-    pub fn settle(&mut self) -> Result<()> {
+    pub(crate) fn settle(&mut self) -> Result<()> {
         if self.is_unsaved {
             self.save()?;
             self.remove_unlisted(true);
@@ -244,7 +244,7 @@ impl Chain {
     }
 
     /// Adds a layer with the content of `live`, which must be synced.
-    pub fn add(&mut self, role: Role, live: &Image) -> Result<()> {
+    pub(crate) fn add(&mut self, role: Role, live: &Image) -> Result<()> {
         self.base.data.check_in_place()?;
         self.settle()?;
         let entry = Entry {
@@ -261,7 +261,7 @@ impl Chain {
     }
 
     /// Deletes a layer. [`Self::work`] passes its extents on, if an older layer needs them.
-    pub fn delete(&mut self, index: usize) -> Result<()> {
+    pub(crate) fn delete(&mut self, index: usize) -> Result<()> {
         let role = std::mem::replace(&mut self.layers[index].entry.role, Role::Deleted);
         // The layer stays usable unless its deletion is durable, so that the caller tries again.
         self.save().inspect_err(|_| self.layers[index].entry.role = role)?;
@@ -289,13 +289,13 @@ impl Chain {
     }
 
     /// Notes that the image no longer belongs to a replica, so that only the layers need its extents.
-    pub fn retire(&mut self) {
+    pub(crate) fn retire(&mut self) {
         let newest = if planted!("trim-all") { Some(0) } else { self.newest() };
         self.dead = Some(newest.map(|index| self.changed_since(index)).unwrap_or_default());
     }
 
     /// Returns the extents in which the image may differ from a layer.
-    pub fn changed_since(&self, index: usize) -> Regions {
+    pub(crate) fn changed_since(&self, index: usize) -> Regions {
         let mut extents = Regions::default();
         self.layers[index..]
             .iter()
@@ -318,7 +318,7 @@ impl Chain {
         (!missing.is_empty()).then_some((newest, missing))
     }
 
-    pub fn lifetime(&self) -> Lifetime {
+    pub(crate) fn lifetime(&self) -> Lifetime {
         match self.snapshots().next() {
             Some(_) => Lifetime::Lasting,
             None => Lifetime::Temporary,
@@ -326,7 +326,7 @@ impl Chain {
     }
 
     /// Returns the space that [`Self::preserve`] needs, or `None` if that is unknown or nothing.
-    pub fn growth_bytes(&self, live: &Image, ranges: &[Range<u64>]) -> Option<u64> {
+    pub(crate) fn growth_bytes(&self, live: &Image, ranges: &[Range<u64>]) -> Option<u64> {
         let (newest, missing) = self.unpreserved(ranges)?;
         let bytes = live.cost_of(missing.iter(), self.size_bytes(newest));
         bytes.ok().filter(|bytes| *bytes > 0)
@@ -335,7 +335,7 @@ impl Chain {
     /// Preserves the extents of `live` that the ranges touch. It must precede their change, and must have succeeded.
     ///
     /// Layers that cannot be kept are given up. Apart from `on_full`, it fails only if that cannot be stored.
-    pub fn preserve(&mut self, live: &Image, ranges: &[Range<u64>], on_full: OnFull) -> Result<()> {
+    pub(crate) fn preserve(&mut self, live: &Image, ranges: &[Range<u64>], on_full: OnFull) -> Result<()> {
         // Some file systems take a while to count freed space.
         let mut freed_bytes = 0;
         loop {
@@ -365,7 +365,7 @@ impl Chain {
 
     /// Returns the space that [`Self::yield_oldest`] can free. A fallback stays, and so does the last snapshot of a
     /// deleted replica, which takes no more than that did.
-    pub fn yieldable_bytes(&self) -> u64 {
+    pub(crate) fn yieldable_bytes(&self) -> u64 {
         let kept = self.dead.as_ref().and_then(|_| self.newest()).or(self.find_fallback());
         let mut layers = &self.layers[..kept.unwrap_or(self.layers.len())];
         // Giving up a snapshot after which nothing has changed would gain nothing.
@@ -389,7 +389,7 @@ impl Chain {
     }
 
     /// Gives up the oldest snapshot, because something else needs its space. Returns that space.
-    pub fn yield_oldest(&mut self) -> Result<u64> {
+    pub(crate) fn yield_oldest(&mut self) -> Result<u64> {
         let mut bytes = 0;
         if self.yieldable_bytes() > 0 {
             bytes = self.oldest_bytes();
@@ -399,7 +399,7 @@ impl Chain {
     }
 
     /// Repairs the blocks that were already damaged when they were preserved. See [`Image::mend`].
-    pub fn mend(&self, range: &Range<u64>, data: &[u8]) -> Result<()> {
+    pub(crate) fn mend(&self, range: &Range<u64>, data: &[u8]) -> Result<()> {
         self.base.data.check_in_place()?;
         for layer in &self.layers {
             if extents_of(range, layer.entry.size_bytes).any(|extent| layer.extents.contains(extent)) {
@@ -411,13 +411,13 @@ impl Chain {
         Ok(())
     }
 
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.layers.iter().any(|layer| layer.entry.role == Role::Deleted)
             || self.dead.as_ref().is_some_and(|dead| !dead.is_empty())
     }
 
     /// Merges a part of a deleted layer, or frees a part of a deleted replica. A failure loses nothing.
-    pub fn work(&mut self) -> Result<()> {
+    pub(crate) fn work(&mut self) -> Result<()> {
         self.base.data.check_in_place()?;
         self.settle()?;
         self.drop_merged()?;
@@ -444,7 +444,7 @@ impl Chain {
     }
 
     /// Returns at least the regions in which a layer's content is not all zeros.
-    pub fn allocated(&self, index: usize) -> Result<Regions> {
+    pub(crate) fn allocated(&self, index: usize) -> Result<Regions> {
         let mut regions = self.base.allocated()?;
         let changed = self.changed_since(index);
         regions.extend(changed.iter().map(|extent| extent * EXTENT_BYTES / REGION_BYTES));
@@ -452,7 +452,7 @@ impl Chain {
     }
 
     /// Returns the extents in which a layer may differ from the next newer snapshot, or `None` if there is none.
-    pub fn own_extents(&self, index: usize) -> Option<Regions> {
+    pub(crate) fn own_extents(&self, index: usize) -> Option<Regions> {
         let is_snapshot = |layer: &Layer| matches!(layer.entry.role, Role::Snapshot { .. });
         let between = self.layers[index + 1..].iter().position(is_snapshot)?;
         let mut extents = Regions::default();
@@ -463,7 +463,7 @@ impl Chain {
     }
 
     /// Calls `visit` for extents of a layer's content, with the image that has each. Those beyond its size are left out.
-    pub fn visit(
+    pub(crate) fn visit(
         &self,
         index: usize,
         extents: impl Iterator<Item = u64>,
@@ -493,7 +493,7 @@ impl Chain {
     }
 
     /// Reads extents of a layer's content with their checksums, so that a corrupt block stays known to be corrupt.
-    pub fn read(&self, index: usize, extents: impl Iterator<Item = u64>) -> Result<Vec<Blocks>> {
+    pub(crate) fn read(&self, index: usize, extents: impl Iterator<Item = u64>) -> Result<Vec<Blocks>> {
         let mut found = Vec::new();
         self.visit(index, extents, Access::Read, |image, range| {
             found.push(image.load(range)?);

@@ -49,7 +49,7 @@ impl Registry {
     }
 
     /// Remembers what the chains of a volume can give up, before the volume closes them.
-    pub fn suspend(&self, directory: &Path, chains: &SharedChains) {
+    pub(crate) fn suspend(&self, directory: &Path, chains: &SharedChains) {
         let yieldable = |chain: &mut Chain| (chain.directory.clone(), chain.yieldable_bytes());
         let mut held = Vec::from_iter(chains.lock().all().map(yieldable));
         held.retain(|(_, bytes)| *bytes > 0);
@@ -59,13 +59,13 @@ impl Registry {
     }
 
     /// Ends [`Self::suspend`], and returns the chains.
-    pub fn resume(&self, directory: &Path) -> SharedChains {
+    pub(crate) fn resume(&self, directory: &Path) -> SharedChains {
         let chains = self.of(directory);
         self.suspended().remove(directory);
         chains
     }
 
-    pub fn is_disturbed(&self, directory: &Path) -> bool {
+    pub(crate) fn is_disturbed(&self, directory: &Path) -> bool {
         matches!(self.suspended().get(directory), Some(Suspended::Disturbed { .. }))
     }
 
@@ -83,7 +83,7 @@ impl Registry {
     }
 
     /// Does no I/O.
-    pub fn of(&self, directory: &Path) -> SharedChains {
+    pub(crate) fn of(&self, directory: &Path) -> SharedChains {
         let mut all = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, chains| chains.strong_count() > 0);
         let chains = all.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -99,7 +99,7 @@ impl Registry {
 
     /// Gives up snapshots in the [order](next_to_yield) for `need`, until they have freed `needed_bytes`. Returns false
     /// if it gave up none. The caller must hold no lock of a chain.
-    pub fn make_room(&self, need: &Need, needed_bytes: u64) -> bool {
+    pub(crate) fn make_room(&self, need: &Need, needed_bytes: u64) -> bool {
         let mut freed_bytes = 0;
         while freed_bytes < needed_bytes
             && let Some(bytes) = self.yield_snapshot(need, needed_bytes - freed_bytes)
@@ -152,7 +152,7 @@ fn open(directory: PathBuf) -> Result<Option<Chain>> {
 
 impl Chains {
     /// Opens the chains that are not open yet. Their disk may have been mounted only now.
-    pub fn discover(&mut self) -> Result<()> {
+    pub(crate) fn discover(&mut self) -> Result<()> {
         if self.live.is_none() {
             self.live = open(self.directory.join(REPLICA))?;
         }
@@ -169,7 +169,7 @@ impl Chains {
     }
 
     /// Opens the chain of a replica that was just opened, and deletes one that cannot follow its writes.
-    pub fn reopen_live(&mut self) -> Result<()> {
+    pub(crate) fn reopen_live(&mut self) -> Result<()> {
         let losses = self.live.take().map(|chain| chain.losses).unwrap_or_default();
         let replica = self.directory.join(REPLICA);
         self.live = open(replica.clone())?;
@@ -182,7 +182,7 @@ impl Chains {
     }
 
     /// Returns the chain of the open replica, and starts one if it has none.
-    pub fn live_or_new(&mut self) -> Result<&mut Chain> {
+    pub(crate) fn live_or_new(&mut self) -> Result<&mut Chain> {
         let chain = match self.live.take() {
             Some(chain) => chain,
             None => Chain::create(self.directory.join(REPLICA))?,
@@ -191,7 +191,7 @@ impl Chains {
     }
 
     /// Moves the replica's directory aside if snapshots need its image. Otherwise it closes the replica's chain.
-    pub fn retire_live(&mut self) -> Result<()> {
+    pub(crate) fn retire_live(&mut self) -> Result<()> {
         self.live.take_if(|chain| !chain.is_in_place());
         self.discover()?;
         let Some(mut chain) = self.live.take().filter(|chain| chain.snapshots().next().is_some()) else {
@@ -209,35 +209,35 @@ impl Chains {
         self.discover()
     }
 
-    pub fn all(&mut self) -> impl Iterator<Item = &mut Chain> {
+    pub(crate) fn all(&mut self) -> impl Iterator<Item = &mut Chain> {
         self.live.iter_mut().chain(&mut self.retired)
     }
 
-    pub fn snapshots(&mut self) -> Vec<SnapshotReport> {
+    pub(crate) fn snapshots(&mut self) -> Vec<SnapshotReport> {
         let usable = self.all().filter(|chain| chain.is_in_place());
         usable.flat_map(|chain| Vec::from_iter(chain.snapshots())).collect()
     }
 
     /// Returns the chain and the index of a snapshot.
-    pub fn find(&mut self, id: &str) -> Option<(&mut Chain, usize)> {
+    pub(crate) fn find(&mut self, id: &str) -> Option<(&mut Chain, usize)> {
         self.all().find_map(|chain| {
             let index = chain.find_snapshot(id)?;
             Some((chain, index))
         })
     }
 
-    pub fn take_losses(&mut self) -> Vec<Loss> {
+    pub(crate) fn take_losses(&mut self) -> Vec<Loss> {
         self.all().flat_map(|chain| std::mem::take(&mut chain.losses)).collect()
     }
 }
 
 impl SharedChains {
-    pub fn lock(&self) -> MutexGuard<'_, Chains> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Chains> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs an operation on a snapshot, which may have been deleted or given up since the last one.
-    pub fn with_snapshot<T>(&self, id: &str, operation: impl FnOnce(&Chain, usize) -> Result<T>) -> Result<T> {
+    pub(crate) fn with_snapshot<T>(&self, id: &str, operation: impl FnOnce(&Chain, usize) -> Result<T>) -> Result<T> {
         let mut chains = self.lock();
         let missing = Error::NotFound(chains.directory.join(SNAPSHOTS).join(id));
         let (chain, index) = chains.find(id).ok_or(missing)?;

@@ -38,7 +38,7 @@ pub(crate) struct DataFile {
 }
 
 impl DataFile {
-    pub fn open(path: PathBuf, access: Access) -> Result<Self> {
+    pub(crate) fn open(path: PathBuf, access: Access) -> Result<Self> {
         let mut options = OpenOptions::new();
         options
             .read(true)
@@ -51,19 +51,19 @@ impl DataFile {
         Ok(Self { file, path })
     }
 
-    pub fn try_clone(&self) -> Result<Self> {
+    pub(crate) fn try_clone(&self) -> Result<Self> {
         Ok(Self {
             file: self.file.try_clone().context("open", &self.path)?,
             path: self.path.clone(),
         })
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Fails if the path now leads to another file, as after a disk was mounted over the store.
-    pub fn check_in_place(&self) -> Result<()> {
+    pub(crate) fn check_in_place(&self) -> Result<()> {
         let open = self.file.metadata().context("stat", &self.path)?;
         let named = self.path.metadata().context("stat", &self.path)?;
         if (open.dev(), open.ino()) == (named.dev(), named.ino()) {
@@ -73,20 +73,20 @@ impl DataFile {
         }
     }
 
-    pub fn length(&self) -> Result<u64> {
+    pub(crate) fn length(&self) -> Result<u64> {
         Ok(self.file.metadata().context("stat", &self.path)?.len())
     }
 
-    pub fn used_bytes(&self) -> Result<u64> {
+    pub(crate) fn used_bytes(&self) -> Result<u64> {
         Ok(self.file.metadata().context("stat", &self.path)?.blocks() * 512)
     }
 
-    pub fn headroom(&self) -> Result<Headroom> {
+    pub(crate) fn headroom(&self) -> Result<Headroom> {
         Headroom::at_least(&self.file).context("read the free space of", &self.path)
     }
 
     /// Returns a reading of the free space that `admits` accepts. Fails with [`Error::Full`] only on a current one.
-    pub fn require_room(&self, admits: impl Fn(Headroom) -> Result<bool>) -> Result<Headroom> {
+    pub(crate) fn require_room(&self, admits: impl Fn(Headroom) -> Result<bool>) -> Result<Headroom> {
         let mut headroom = self.headroom()?;
         if admits(headroom)? {
             return Ok(headroom);
@@ -101,7 +101,7 @@ impl DataFile {
         Err(Error::Full)
     }
 
-    pub fn read(&self, range: Range<u64>) -> Result<Vec<u8>> {
+    pub(crate) fn read(&self, range: Range<u64>) -> Result<Vec<u8>> {
         let length = (range.end - range.start) as usize;
         let mut data = Vec::with_capacity(length);
         while data.len() < length {
@@ -122,13 +122,13 @@ impl DataFile {
         call(&self.file)
     }
 
-    pub fn write(&self, offset: u64, data: &[u8]) -> Result<()> {
+    pub(crate) fn write(&self, offset: u64, data: &[u8]) -> Result<()> {
         self.change(|file| file.write_all_at(data, offset))
             .context("write", &self.path)
     }
 
     /// Extends the file with a hole. It never shrinks.
-    pub fn extend(&self, length: u64) -> Result<()> {
+    pub(crate) fn extend(&self, length: u64) -> Result<()> {
         if self.length()? >= length {
             return Ok(());
         }
@@ -136,7 +136,7 @@ impl DataFile {
     }
 
     /// Writes zeros, which allocates the range.
-    pub fn fill(&self, range: Range<u64>) -> Result<()> {
+    pub(crate) fn fill(&self, range: Range<u64>) -> Result<()> {
         for offset in range.clone().step_by(ZEROS.len()) {
             self.write(offset, &ZEROS[..(range.end - offset).min(ZEROS.len() as u64) as usize])?;
         }
@@ -144,7 +144,7 @@ impl DataFile {
     }
 
     /// Sets a range to zeros, and frees its space if the file system can.
-    pub fn punch(&self, range: Range<u64>) -> Result<()> {
+    pub(crate) fn punch(&self, range: Range<u64>) -> Result<()> {
         if range.is_empty() {
             return Ok(());
         }
@@ -163,7 +163,7 @@ impl DataFile {
     }
 
     /// Sets a range to zeros without filling its holes. Otherwise a discard could fill the host's disk.
-    pub fn overwrite_with_zeros(&self, mut range: Range<u64>) -> Result<()> {
+    pub(crate) fn overwrite_with_zeros(&self, mut range: Range<u64>) -> Result<()> {
         while let Some(start) = self.next_data(range.start)?.filter(|start| *start < range.end) {
             let block = start..(start + 1).next_multiple_of(ZEROS.len() as u64).min(range.end);
             range.start = block.end;
@@ -175,7 +175,7 @@ impl DataFile {
         Ok(())
     }
 
-    pub fn sync(&self) -> Result<()> {
+    pub(crate) fn sync(&self) -> Result<()> {
         #[cfg(test)]
         let synced = self.change(crate::tests::faults::sync);
         #[cfg(not(test))]
@@ -186,17 +186,17 @@ impl DataFile {
         })
     }
 
-    pub fn start_writeback(&self) {
+    pub(crate) fn start_writeback(&self) {
         crate::os::start_writeback(&self.file);
     }
 
     /// Starts to read a range into the page cache.
-    pub fn prefetch(&self, offset: u64, length: NonZeroU64) {
+    pub(crate) fn prefetch(&self, offset: u64, length: NonZeroU64) {
         let _ = rustix::fs::fadvise(&self.file, offset, Some(length), Advice::WillNeed);
     }
 
     /// Drops the clean pages of a range from the page cache. An empty range reaches to the end of the file.
-    pub fn evict(&self, range: Range<u64>) {
+    pub(crate) fn evict(&self, range: Range<u64>) {
         let _ = rustix::fs::fadvise(
             &self.file,
             range.start,
@@ -206,7 +206,7 @@ impl DataFile {
     }
 
     /// Returns the first offset from `offset` on that is not in a hole.
-    pub fn next_data(&self, offset: u64) -> Result<Option<u64>> {
+    pub(crate) fn next_data(&self, offset: u64) -> Result<Option<u64>> {
         match rustix::fs::seek(&self.file, SeekFrom::Data(offset)) {
             Err(Errno::NXIO) => Ok(None),
             found => found.map(Some).context("find the holes of", &self.path),
@@ -214,7 +214,7 @@ impl DataFile {
     }
 
     /// Shares the extents of `source`. Returns false if the file system has no reflinks.
-    pub fn reflink(&self, source: &Self) -> Result<bool> {
+    pub(crate) fn reflink(&self, source: &Self) -> Result<bool> {
         match rustix::fs::ioctl_ficlone(&self.file, &source.file) {
             Err(
                 Errno::OPNOTSUPP

@@ -37,7 +37,7 @@ pub(crate) struct Blocks {
 
 impl Blocks {
     /// Returns the offsets of the blocks that do not match their checksums.
-    pub fn damaged(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn damaged(&self) -> impl Iterator<Item = u64> {
         let blocks = self.data.chunks(BLOCK_BYTES as usize);
         let offsets = self.range.clone().step_by(BLOCK_BYTES as usize);
         offsets
@@ -57,13 +57,13 @@ pub(crate) struct Mended {
 
 impl Image {
     /// Returns true if the blocks are a hole, and their checksums say that they should be.
-    pub fn is_blank(&self, blocks: &Range<u64>) -> Result<bool> {
+    pub(crate) fn is_blank(&self, blocks: &Range<u64>) -> Result<bool> {
         let is_hole = self.data.next_data(blocks.start)?.is_none_or(|data| data >= blocks.end);
         Ok(is_hole && is_zero(&self.sums.read(sums_of(blocks))?))
     }
 
     /// Reads blocks of one extent without verifying them.
-    pub fn load(&self, range: Range<u64>) -> Result<Blocks> {
+    pub(crate) fn load(&self, range: Range<u64>) -> Result<Blocks> {
         let data = self.data.read(range.clone())?;
         let sums = if regions_of(&range).any(|region| self.stale.contains(region)) {
             checksums(&data)
@@ -74,7 +74,7 @@ impl Image {
     }
 
     /// [`Self::load`] in which an unreadable sector becomes a corrupt block, so that it costs a copy only that block.
-    pub fn salvage(&self, range: Range<u64>) -> Result<Blocks> {
+    pub(crate) fn salvage(&self, range: Range<u64>) -> Result<Blocks> {
         match self.load(range.clone()) {
             Err(error) if error.is_medium_error() => {}
             loaded => return loaded,
@@ -100,7 +100,7 @@ impl Image {
     }
 
     /// [`Self::salvage`] in which a block of a stale region is corrupt unless it matches its stored checksum.
-    pub fn salvage_with_stored_sums(&self, range: Range<u64>) -> Result<Blocks> {
+    pub(crate) fn salvage_with_stored_sums(&self, range: Range<u64>) -> Result<Blocks> {
         let mut blocks = self.salvage(range.clone())?;
         if regions_of(&range).any(|region| self.stale.contains(region)) {
             let stored = self.sums.read(sums_of(&range))?;
@@ -115,20 +115,20 @@ impl Image {
     }
 
     /// Overwrites one block and its checksum.
-    pub fn put_block(&self, offset: u64, block: &[u8]) -> Result<()> {
+    pub(crate) fn put_block(&self, offset: u64, block: &[u8]) -> Result<()> {
         self.data.write(offset, block)?;
         self.sums
             .write(sums_of(&(offset..offset + BLOCK_BYTES)).start, &checksum(block))
     }
 
     /// Writes blocks with their checksums, and with holes for zeros.
-    pub fn store(&mut self, blocks: &Blocks) -> Result<()> {
+    pub(crate) fn store(&mut self, blocks: &Blocks) -> Result<()> {
         self.write_runs(blocks.range.start, &blocks.data)?;
         self.sums.write(sums_of(&blocks.range).start, &blocks.sums)
     }
 
     /// Returns the space that a copy of the extents takes at most, if it has `size_bytes`.
-    pub fn cost_of(&self, extents: impl Iterator<Item = u64>, size_bytes: u64) -> Result<u64> {
+    pub(crate) fn cost_of(&self, extents: impl Iterator<Item = u64>, size_bytes: u64) -> Result<u64> {
         let mut bytes = 0;
         for range in extents.map(|extent| bytes_of(extent, size_bytes)) {
             if !self.is_blank(&range)? {
@@ -140,7 +140,7 @@ impl Image {
 
     /// Repairs the unreadable blocks for which `data` has the content that their checksums describe, and the
     /// checksums of those that have that content.
-    pub fn mend(&self, range: &Range<u64>, data: &[u8]) -> Result<Mended> {
+    pub(crate) fn mend(&self, range: &Range<u64>, data: &[u8]) -> Result<Mended> {
         let part_of = |part: &Range<u64>| &data[(part.start - range.start) as usize..(part.end - range.start) as usize];
         let mut mended = Mended::default();
         for extent in extents_of(range, self.size_bytes) {

@@ -71,7 +71,7 @@ pub(crate) struct Image {
 
 impl Image {
     /// Opens the files. A missing file of checksums is created unless `access` is `Read`.
-    pub fn open(directory: &Path, size_bytes: u64, access: Access) -> Result<Self> {
+    pub(crate) fn open(directory: &Path, size_bytes: u64, access: Access) -> Result<Self> {
         check_size(size_bytes)?;
         let data = DataFile::open(directory.join(IMAGE), access)?;
         if access != Access::Create && data.length()? < size_bytes {
@@ -94,7 +94,7 @@ impl Image {
     }
 
     /// Opens existing files, and fails if the checksums are missing.
-    pub fn open_whole(directory: &Path, size_bytes: u64, access: Access) -> Result<Self> {
+    pub(crate) fn open_whole(directory: &Path, size_bytes: u64, access: Access) -> Result<Self> {
         let image = Self::open(directory, size_bytes, access)?;
         if image.has_checksums()? {
             return Ok(image);
@@ -105,29 +105,29 @@ impl Image {
         })
     }
 
-    pub fn has_checksums(&self) -> Result<bool> {
+    pub(crate) fn has_checksums(&self) -> Result<bool> {
         Ok(self.sums.length()? >= sums_of(&(0..self.size_bytes)).end)
     }
 
     /// Extends both files. The caller sets `size_bytes` once that is durable.
-    pub fn extend(&self, size_bytes: u64) -> Result<()> {
+    pub(crate) fn extend(&self, size_bytes: u64) -> Result<()> {
         check_size(size_bytes)?;
         self.data.extend(size_bytes)?;
         self.sums.extend(sums_of(&(0..size_bytes)).end)
     }
 
-    pub fn sync(&self) -> Result<()> {
+    pub(crate) fn sync(&self) -> Result<()> {
         self.data.sync()?;
         self.sums.sync()
     }
 
     /// Syncs the data without the checksums.
-    pub fn sync_data(&mut self) -> Result<()> {
+    pub(crate) fn sync_data(&mut self) -> Result<()> {
         self.writeback.reset();
         self.data.sync()
     }
 
-    pub fn range(&self, offset: u64, length: u64) -> Result<Range<u64>> {
+    pub(crate) fn range(&self, offset: u64, length: u64) -> Result<Range<u64>> {
         match offset.checked_add(length) {
             Some(end) if end <= self.size_bytes => Ok(offset..end),
             _ => Err(Error::Range {
@@ -138,12 +138,12 @@ impl Image {
         }
     }
 
-    pub fn region(&self, region: u64) -> Range<u64> {
+    pub(crate) fn region(&self, region: u64) -> Range<u64> {
         (region * REGION_BYTES).min(self.size_bytes)..((region + 1) * REGION_BYTES).min(self.size_bytes)
     }
 
     /// Returns the regions that have data, or whose checksums say that they should.
-    pub fn allocated(&self) -> Result<Regions> {
+    pub(crate) fn allocated(&self) -> Result<Regions> {
         let mut regions = Regions::default();
         for (file, unit) in [
             (&self.data, REGION_BYTES),
@@ -169,7 +169,7 @@ impl Image {
     }
 
     /// Returns the leading regions that are holes, and whose checksums say that they should be.
-    pub fn leading_holes(&self, regions: Range<u64>) -> Result<Range<u64>> {
+    pub(crate) fn leading_holes(&self, regions: Range<u64>) -> Result<Range<u64>> {
         let start = regions.start * REGION_BYTES;
         let data = self.data.next_data(start)?.unwrap_or(u64::MAX).min(self.size_bytes);
         let end = regions.end.min(data / REGION_BYTES);
@@ -178,7 +178,7 @@ impl Image {
     }
 
     /// Returns true if writing the range fills a hole. `SEEK_HOLE` would scan to the end of a dense image.
-    pub fn has_hole(&self, range: &Range<u64>) -> Result<bool> {
+    pub(crate) fn has_hole(&self, range: &Range<u64>) -> Result<bool> {
         for block in blocks_of(range).step_by(BLOCK_BYTES as usize) {
             if self.data.next_data(block)? != Some(block) {
                 return Ok(true);
@@ -188,7 +188,7 @@ impl Image {
     }
 
     /// Reads a range and verifies it.
-    pub fn read(&self, range: Range<u64>) -> Result<Bytes> {
+    pub(crate) fn read(&self, range: Range<u64>) -> Result<Bytes> {
         let blocks = blocks_of(&range);
         let (data, sums) = (self.data.read(blocks.clone())?, self.sums.read(sums_of(&blocks))?);
         for (index, (block, sum)) in data
@@ -208,7 +208,7 @@ impl Image {
     }
 
     /// Drops a range from the page cache, so that the next read of it reaches the medium.
-    pub fn evict(&self, range: &Range<u64>) {
+    pub(crate) fn evict(&self, range: &Range<u64>) {
         // Only whole folios are evicted, and one can be larger than a region.
         const FOLIO_BYTES_MAX: u64 = 2 << 20;
         self.data
@@ -216,13 +216,13 @@ impl Image {
     }
 
     /// Returns true if a stale region does not match its checksums.
-    pub fn is_doubtful(&self, region: u64) -> Result<bool> {
+    pub(crate) fn is_doubtful(&self, region: u64) -> Result<bool> {
         let blocks = self.region(region);
         Ok(self.stale.contains(region) && self.sums.read(sums_of(&blocks))? != checksums(&self.data.read(blocks)?))
     }
 
     /// Computes the checksums of a stale region from its data.
-    pub fn refresh(&mut self, region: u64) -> Result<()> {
+    pub(crate) fn refresh(&mut self, region: u64) -> Result<()> {
         let blocks = self.region(region);
         if self
             .data
@@ -239,7 +239,7 @@ impl Image {
     }
 
     /// Changes a range, which may have any alignment.
-    pub fn write(&mut self, range: Range<u64>, content: Content) -> Result<()> {
+    pub(crate) fn write(&mut self, range: Range<u64>, content: Content) -> Result<()> {
         let start = range.start.next_multiple_of(BLOCK_BYTES).min(range.end);
         let end = (range.end / BLOCK_BYTES * BLOCK_BYTES).max(start);
         for part in [range.start..start, start..end, end..range.end]
@@ -299,7 +299,7 @@ impl Image {
     }
 
     /// Writes whole blocks, with holes for zeros.
-    pub fn write_runs(&mut self, mut offset: u64, data: &[u8]) -> Result<()> {
+    pub(crate) fn write_runs(&mut self, mut offset: u64, data: &[u8]) -> Result<()> {
         for run in data
             .as_chunks::<{ BLOCK_BYTES as usize }>()
             .0
@@ -334,7 +334,7 @@ impl Image {
     }
 
     /// Copies a region with its stored checksums, so that the copy of a corrupt block is known to be corrupt.
-    pub fn copy_region(&mut self, source: &Self, region: u64) -> Result<()> {
+    pub(crate) fn copy_region(&mut self, source: &Self, region: u64) -> Result<()> {
         self.store(&source.salvage(self.region(region))?)
     }
 }

@@ -59,7 +59,7 @@ fn sector(number: usize, bits: &[u8]) -> Vec<u8> {
 }
 
 impl Entry {
-    pub fn directory(&self, layers: &Path) -> PathBuf {
+    pub(crate) fn directory(&self, layers: &Path) -> PathBuf {
         layers.join(self.number.to_string())
     }
 
@@ -94,7 +94,7 @@ fn read_bits(file: &DataFile, sectors: Range<usize>) -> Result<Vec<u8>> {
 
 impl Layer {
     /// Creates a durable, empty layer in the directory `layers`. Later updates of its list need no space.
-    pub fn create(layers: &Path, entry: Entry) -> Result<Self> {
+    pub(crate) fn create(layers: &Path, entry: Entry) -> Result<Self> {
         let directory = entry.directory(layers);
         layout::remove_all(&directory)?;
         layout::create(&directory)?;
@@ -114,7 +114,7 @@ impl Layer {
         })
     }
 
-    pub fn open(layers: &Path, entry: Entry) -> Result<Self> {
+    pub(crate) fn open(layers: &Path, entry: Entry) -> Result<Self> {
         check_size(entry.size_bytes)?;
         let file = DataFile::open(entry.directory(layers).join(EXTENTS), Access::Write)?;
         // A crashed process may have left bits in the page cache only, and a failed fsync leaves them there for good.
@@ -138,12 +138,12 @@ impl Layer {
         Ok(layer)
     }
 
-    pub fn image(&self, layers: &Path, access: Access) -> Result<Image> {
+    pub(crate) fn image(&self, layers: &Path, access: Access) -> Result<Image> {
         Image::open_whole(&self.entry.directory(layers), self.entry.size_bytes, access)
     }
 
     /// Copies extents from `source`, and returns once the layer has them durably. All of them share three syncs.
-    pub fn fill(&mut self, layers: &Path, source: &Image, extents: &Regions) -> Result<()> {
+    pub(crate) fn fill(&mut self, layers: &Path, source: &Image, extents: &Regions) -> Result<()> {
         let mut image = self.image(layers, Access::Write)?;
         let mut has_data = false;
         for range in extents.iter().map(|extent| bytes_of(extent, self.entry.size_bytes)) {

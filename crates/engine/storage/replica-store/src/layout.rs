@@ -145,7 +145,7 @@ pub(crate) fn used_bytes(directory: &Path) -> u64 {
 pub(crate) struct Lock(File);
 
 impl Lock {
-    pub fn take(directory: &Path) -> Result<Self> {
+    pub(crate) fn take(directory: &Path) -> Result<Self> {
         let file = File::open(directory).context("open", directory)?;
         match file.try_lock() {
             Err(TryLockError::WouldBlock) => return Err(Error::InUse(directory.into())),
@@ -172,18 +172,18 @@ impl Drop for Lock {
 pub(crate) struct Staging(PathBuf);
 
 impl Staging {
-    pub fn new(directory: PathBuf) -> Result<Self> {
+    pub(crate) fn new(directory: PathBuf) -> Result<Self> {
         remove_all(&directory)?;
         create(&directory)?;
         Ok(Self(directory))
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 
     /// Renames the directory, whose files must be synced. It fails if `target` has any content.
-    pub fn publish(self, target: &Path) -> Result<()> {
+    pub(crate) fn publish(self, target: &Path) -> Result<()> {
         sync(&self.0)?;
         target.parent().map_or(Ok(()), create)?;
         foundation::file::rename(&self.0, target).context("create", target)

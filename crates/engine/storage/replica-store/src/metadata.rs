@@ -30,7 +30,7 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
-    pub fn new(size_bytes: u64, payload: Vec<u8>) -> Self {
+    pub(crate) fn new(size_bytes: u64, payload: Vec<u8>) -> Self {
         Self {
             size_bytes,
             payload,
@@ -38,7 +38,7 @@ impl Metadata {
         }
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let length = (self.payload.len() as u32).to_le_bytes();
         let version = if self.is_layered { LAYERED_VERSION } else { VERSION };
         let mut bytes = [
@@ -54,7 +54,7 @@ impl Metadata {
     }
 
     /// Returns the version and the content of a valid copy.
-    pub fn decode(bytes: &[u8]) -> Option<(u32, Self)> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(u32, Self)> {
         let (length, rest) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
         let (version, rest) = rest.split_first_chunk()?;
         let (size, rest) = rest.split_first_chunk()?;
@@ -82,7 +82,7 @@ impl Metadata {
     }
 
     /// Reads the metadata without changing anything.
-    pub fn read(directory: &Path) -> Result<Self> {
+    pub(crate) fn read(directory: &Path) -> Result<Self> {
         match Self::read_copy(directory, FILES[0]) {
             Err(Error::Damaged { .. } | Error::NotFound(_)) => Self::read_copy(directory, FILES[1]),
             // The first copy may be intact, so the replica must not be reported as damaged, which gets it deleted.
@@ -92,7 +92,7 @@ impl Metadata {
     }
 
     /// Reads the metadata, and makes both copies equal and durable. This must follow a crash or a failed save.
-    pub fn recover(directory: &Path) -> Result<Self> {
+    pub(crate) fn recover(directory: &Path) -> Result<Self> {
         let metadata = Self::read(directory)?;
         let is_current = |name: &&str| Self::read_copy(directory, name).is_ok_and(|copy| copy == metadata);
         let (current, stale): (Vec<_>, Vec<_>) = FILES.into_iter().partition(is_current);
@@ -121,7 +121,7 @@ impl Metadata {
         file.sync()
     }
 
-    pub fn save(&self, directory: &Path) -> Result<()> {
+    pub(crate) fn save(&self, directory: &Path) -> Result<()> {
         FILES.into_iter().try_for_each(|name| self.write_copy(directory, name))
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub fn new(directory: PathBuf) -> Result<Self> {
+    pub(crate) fn new(directory: PathBuf) -> Result<Self> {
         let boot_id = foundation::boot::id().context("read", Path::new(foundation::boot::ID_PATH))?;
         Ok(Self {
             directory,
@@ -52,7 +52,7 @@ impl Failure {
     }
 
     /// Fails if an fsync failed since the boot, in any process.
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         let path = self.directory.join(FAILURE);
         let stored = optional(std::fs::read(&path).context("read", &path))?.unwrap_or_default();
         if self.is_set || stored.starts_with(&self.boot_id) {
@@ -63,7 +63,7 @@ impl Failure {
     }
 
     /// Makes the replica's files read as they are on the medium.
-    pub fn drop_cache(&self) -> Result<()> {
+    pub(crate) fn drop_cache(&self) -> Result<()> {
         for name in [IMAGE, CHECKSUMS, bitmap::FILE].into_iter().chain(metadata::FILES) {
             if let Some(file) = optional(DataFile::open(self.directory.join(name), Access::Write))? {
                 // Dirty pages would stay.
@@ -74,14 +74,14 @@ impl Failure {
         Ok(())
     }
 
-    pub fn clear(&mut self) -> Result<()> {
+    pub(crate) fn clear(&mut self) -> Result<()> {
         DataFile::open(self.directory.join(FAILURE), Access::Create)?.fill(0..FAILURE_BYTES)?;
         self.is_set = false;
         Ok(())
     }
 
     /// The file is not synced: it only has to last as long as the page cache.
-    pub fn set(&mut self) {
+    pub(crate) fn set(&mut self) {
         self.is_set = true;
         let _ =
             DataFile::open(self.directory.join(FAILURE), Access::Create).and_then(|file| file.write(0, &self.boot_id));
@@ -111,7 +111,7 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// Makes a durable replica of the image in `directory`.
-    pub fn format(directory: &Path, image: &Image, metadata: &Metadata) -> Result<()> {
+    pub(crate) fn format(directory: &Path, image: &Image, metadata: &Metadata) -> Result<()> {
         image.extend(metadata.size_bytes)?;
         image.sync()?;
         Bitmap::create(directory, metadata.size_bytes)?;
@@ -119,7 +119,7 @@ impl Replica {
         metadata.save(directory)
     }
 
-    pub fn open(directory: PathBuf) -> Result<Self> {
+    pub(crate) fn open(directory: PathBuf) -> Result<Self> {
         let metadata = Metadata::recover(&directory)?;
         let mut image = Image::open(&directory, metadata.size_bytes, Access::Write)?;
         let mut bitmap = Bitmap::open(&directory, metadata.size_bytes)?;
@@ -149,7 +149,7 @@ impl Replica {
         })
     }
 
-    pub fn metadata(&mut self) -> Result<Metadata> {
+    pub(crate) fn metadata(&mut self) -> Result<Metadata> {
         // Metadata is saved by path. Beside another image, it would pass off stale data as current.
         self.image.data.check_in_place()?;
         let metadata = self
@@ -160,7 +160,7 @@ impl Replica {
         Ok(self.metadata.insert(metadata).clone())
     }
 
-    pub fn update(&mut self, change: impl FnOnce(&mut Metadata)) -> Result<()> {
+    pub(crate) fn update(&mut self, change: impl FnOnce(&mut Metadata)) -> Result<()> {
         let mut metadata = self.metadata()?;
         change(&mut metadata);
         self.metadata = None;
@@ -170,7 +170,7 @@ impl Replica {
         Ok(())
     }
 
-    pub fn grow(&mut self, size_bytes: u64) -> Result<()> {
+    pub(crate) fn grow(&mut self, size_bytes: u64) -> Result<()> {
         if size_bytes <= self.metadata()?.size_bytes {
             return Ok(());
         }
@@ -181,7 +181,7 @@ impl Replica {
     }
 
     /// Reads past the page cache. An unreadable sector counts as corrupt, because overwriting it repairs it.
-    pub fn read_from_medium(&self, range: Range<u64>) -> Result<Bytes> {
+    pub(crate) fn read_from_medium(&self, range: Range<u64>) -> Result<Bytes> {
         self.image.data.check_in_place()?;
         self.image.evict(&range);
         let read = self.image.read(range.clone());
@@ -196,7 +196,7 @@ impl Replica {
     }
 
     /// Makes the content and its checksums durable, and the replica one that earlier releases refuse.
-    pub fn prepare_layer(&mut self) -> Result<()> {
+    pub(crate) fn prepare_layer(&mut self) -> Result<()> {
         if !planted!("layer-unflushed") {
             self.flush()?;
             self.image.sums.sync()?;
@@ -212,7 +212,7 @@ impl Replica {
         self.bitmap.contains(region) && !self.ahead.contains(region) && !self.spare.contains(region)
     }
 
-    pub fn check_marked(&self, range: &Range<u64>) -> Result<()> {
+    pub(crate) fn check_marked(&self, range: &Range<u64>) -> Result<()> {
         if regions_of(range).all(|region| self.is_marked(region)) {
             return Ok(());
         }
@@ -224,13 +224,13 @@ impl Replica {
     }
 
     /// Writes blocks with the checksums that they once had. It may use the host's reserve.
-    pub fn restore(&mut self, blocks: &Blocks) -> Result<()> {
+    pub(crate) fn restore(&mut self, blocks: &Blocks) -> Result<()> {
         self.check_marked(&blocks.range)?;
         self.note_change(&blocks.range);
         self.image.store(blocks)
     }
 
-    pub fn write(&mut self, range: Range<u64>, content: Content) -> Result<()> {
+    pub(crate) fn write(&mut self, range: Range<u64>, content: Content) -> Result<()> {
         let length = range.end - range.start;
         self.check_marked(&range)?;
         let needs_space = match content {
@@ -259,19 +259,19 @@ impl Replica {
     }
 
     /// Returns the file to sync, if a flush would do that.
-    pub fn begin_sync(&mut self) -> Option<DataFile> {
+    pub(crate) fn begin_sync(&mut self) -> Option<DataFile> {
         self.is_syncing = !self.unflushed.is_empty();
         self.is_syncing.then(|| self.image.data.try_clone().ok())?
     }
 
     /// Notes that the sync has succeeded.
-    pub fn end_sync(&mut self) {
+    pub(crate) fn end_sync(&mut self) {
         if std::mem::take(&mut self.is_syncing) {
             self.unflushed = Regions::default();
         }
     }
 
-    pub fn flush(&mut self) -> Result<()> {
+    pub(crate) fn flush(&mut self) -> Result<()> {
         // An fsync also succeeds on a deleted file.
         if self.next_place_check <= Instant::now() {
             self.image.data.check_in_place()?;
@@ -284,13 +284,13 @@ impl Replica {
         Ok(())
     }
 
-    pub fn marked(&mut self) -> Regions {
+    pub(crate) fn marked(&mut self) -> Regions {
         // The caller may rely on the marks that it sees.
         (self.to_refresh, self.refreshed) = Default::default();
         self.spare.hide_in(&self.bitmap.marked().without(&self.ahead))
     }
 
-    pub fn mark(&mut self, regions: &Regions) -> Result<()> {
+    pub(crate) fn mark(&mut self, regions: &Regions) -> Result<()> {
         self.keep_marks(regions.iter());
         let ahead = self.predict(regions);
         let holes = self.holes_around(regions).without(&ahead);
@@ -342,7 +342,7 @@ impl Replica {
     }
 
     /// Clears marks. Stale regions must be read first, which is left to [`Self::work`].
-    pub fn unmark(&mut self, regions: &Regions) -> Result<()> {
+    pub(crate) fn unmark(&mut self, regions: &Regions) -> Result<()> {
         // These were never written, so they need no sync. An idle replica must end up without marks.
         self.bitmap.unmark(&std::mem::take(&mut self.ahead))?;
         let marked = regions.iter().filter(|region| self.bitmap.contains(*region));
@@ -368,12 +368,12 @@ impl Replica {
         self.bitmap.unmark(regions)
     }
 
-    pub fn has_spare_marks(&self) -> bool {
+    pub(crate) fn has_spare_marks(&self) -> bool {
         self.spare.is_active()
     }
 
     /// Call it about once a second while there are spare marks.
-    pub fn age_spare_marks(&mut self) -> Result<()> {
+    pub(crate) fn age_spare_marks(&mut self) -> Result<()> {
         let mut expired = self.spare.tick();
         if planted!("release-unsynced") {
             return self.bitmap.unmark(&expired);
@@ -384,17 +384,17 @@ impl Replica {
         self.clear_marks(&expired)
     }
 
-    pub fn clear_spare_marks(&mut self) -> Result<()> {
+    pub(crate) fn clear_spare_marks(&mut self) -> Result<()> {
         let spare = self.spare.take_all();
         self.clear_marks(&spare)
     }
 
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         !self.to_refresh.is_empty() || !self.refreshed.is_empty()
     }
 
     /// Computes the checksums of one stale region. After an error, the region stays marked.
-    pub fn work(&mut self) -> Result<()> {
+    pub(crate) fn work(&mut self) -> Result<()> {
         let Some(region) = self.to_refresh.iter().next() else {
             let refreshed = std::mem::take(&mut self.refreshed);
             return self.unmark(&refreshed);

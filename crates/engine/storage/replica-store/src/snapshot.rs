@@ -21,7 +21,7 @@ pub(crate) struct ImageCopy {
 }
 
 impl ImageCopy {
-    pub fn start(source: &Image, directory: PathBuf) -> Result<Self> {
+    pub(crate) fn start(source: &Image, directory: PathBuf) -> Result<Self> {
         source.data.require_room(|now| Ok(now.admits_copy(0)))?;
         let staging = Staging::new(directory)?;
         let mut image = Image::open(staging.path(), source.size_bytes, Access::Create)?;
@@ -41,7 +41,7 @@ impl ImageCopy {
     }
 
     /// Copies those of the regions that are still missing. It must precede every change of the source.
-    pub fn preserve(&mut self, source: &Image, regions: impl IntoIterator<Item = u64>) -> Result<()> {
+    pub(crate) fn preserve(&mut self, source: &Image, regions: impl IntoIterator<Item = u64>) -> Result<()> {
         for region in regions {
             if self.remaining.contains(region) {
                 admit(&self.image.data, REGION_BYTES, Lifetime::Temporary)?;
@@ -53,7 +53,7 @@ impl ImageCopy {
     }
 
     /// Completes one more region. Returns false if none was left.
-    pub fn step(&mut self, source: &Image) -> Result<bool> {
+    pub(crate) fn step(&mut self, source: &Image) -> Result<bool> {
         let next = (self.remaining.iter().next(), self.image.stale.iter().next());
         match next {
             (Some(region), _) => self.preserve(source, [region])?,

@@ -36,7 +36,7 @@ pub(crate) struct Headroom {
 }
 
 impl Headroom {
-    pub fn of(file: &File) -> io::Result<Self> {
+    pub(crate) fn of(file: &File) -> io::Result<Self> {
         let status = rustix::fs::fstatfs(file)?;
         let block_bytes = status.f_frsize as u64;
         Ok(Self {
@@ -49,7 +49,7 @@ impl Headroom {
     }
 
     /// Like [`Self::of`], but never shows more space than is left. If it [lags](Self::lags), it may show less.
-    pub fn at_least(file: &File) -> io::Result<Self> {
+    pub(crate) fn at_least(file: &File) -> io::Result<Self> {
         let mut headroom = Self::of(file)?;
         if headroom.lags {
             let uncounted_bytes = btrfs::uncounted_bytes(file);
@@ -63,7 +63,7 @@ impl Headroom {
         (self.total_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX)
     }
 
-    pub fn space(self) -> Space {
+    pub(crate) fn space(self) -> Space {
         let reserve_bytes = self.reserve_bytes();
         let free_bytes = self.available_bytes.saturating_sub(reserve_bytes);
         Space {
@@ -74,31 +74,31 @@ impl Headroom {
     }
 
     /// Returns true if the reserve is too far away for a moment of writes to reach it.
-    pub fn is_ample(self) -> bool {
+    pub(crate) fn is_ample(self) -> bool {
         self.space().free_bytes >= AMPLE_BYTES
     }
 
-    pub fn admits_copy(self, bytes: u64) -> bool {
+    pub(crate) fn admits_copy(self, bytes: u64) -> bool {
         self.shortfall_of_copy(bytes) == 0
     }
 
     /// Returns the space that must be freed before a copy is admitted.
-    pub fn shortfall_of_copy(self, bytes: u64) -> u64 {
+    pub(crate) fn shortfall_of_copy(self, bytes: u64) -> u64 {
         (bytes + self.reserve_bytes() * 3 / 2).saturating_sub(self.available_bytes)
     }
 
     /// The last admitted write crosses the limit, so that [`Space::free_bytes`] is zero whenever one is refused.
-    pub fn admits_allocation(self, bytes: u64) -> bool {
+    pub(crate) fn admits_allocation(self, bytes: u64) -> bool {
         self.shortfall_of_allocation(bytes) == 0
     }
 
     /// Returns the space that must be freed before an allocation is admitted.
-    pub fn shortfall_of_allocation(self, bytes: u64) -> u64 {
+    pub(crate) fn shortfall_of_allocation(self, bytes: u64) -> u64 {
         let limit_bytes = self.reserve_bytes() / if bytes <= SMALL_WRITE_BYTES_MAX { 2 } else { 1 };
         (limit_bytes + 1).saturating_sub(self.available_bytes)
     }
 
-    pub fn admits_overwrite(self) -> bool {
+    pub(crate) fn admits_overwrite(self) -> bool {
         self.overwrites_in_place || self.available_bytes > self.reserve_bytes() / 4
     }
 }

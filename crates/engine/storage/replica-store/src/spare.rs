@@ -45,17 +45,17 @@ pub(crate) struct SpareMarks {
 }
 
 impl SpareMarks {
-    pub fn contains(&self, region: u64) -> bool {
+    pub(crate) fn contains(&self, region: u64) -> bool {
         self.young.contains(region) || self.old.contains(region)
     }
 
     /// Returns true while [`Self::tick`] should be called.
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.is_scattered || !self.young.is_empty() || !self.old.is_empty()
     }
 
     /// Returns the marks that are not spare.
-    pub fn hide_in(&self, marked: &Regions) -> Regions {
+    pub(crate) fn hide_in(&self, marked: &Regions) -> Regions {
         marked.without(&self.young).without(&self.old)
     }
 
@@ -63,14 +63,14 @@ impl SpareMarks {
         REGIONS_MAX.saturating_sub(self.young.len() + self.old.len()) as usize
     }
 
-    pub fn note_write(&mut self, bytes: u64) {
+    pub(crate) fn note_write(&mut self, bytes: u64) {
         self.writes += 1;
         self.written_bytes = self.written_bytes.saturating_add(bytes);
         self.idle_ticks = 0;
     }
 
     /// Notes that the protocol wants these marks, and that the holes around them were marked too.
-    pub fn note_marked(&mut self, wanted: &Regions, holes: &Regions) {
+    pub(crate) fn note_marked(&mut self, wanted: &Regions, holes: &Regions) {
         self.young.merge(holes);
         for region in wanted.iter() {
             self.young.remove(region);
@@ -79,7 +79,7 @@ impl SpareMarks {
     }
 
     /// Returns the regions around a new mark whose holes should be marked with it. Each zone is returned once.
-    pub fn zone_to_survey(&mut self, region: u64) -> Range<u64> {
+    pub(crate) fn zone_to_survey(&mut self, region: u64) -> Range<u64> {
         let zone = region / ZONE_REGIONS;
         if !self.is_scattered || self.surveyed.contains(zone) || self.room() < ZONE_REGIONS as usize {
             return 0..0;
@@ -89,7 +89,7 @@ impl SpareMarks {
     }
 
     /// Takes over the marks that a checkpoint clears, if their writes were scattered. Returns the others.
-    pub fn keep(&mut self, cleared: Regions) -> Regions {
+    pub(crate) fn keep(&mut self, cleared: Regions) -> Regions {
         let count = cleared.len();
         let writes = std::mem::take(&mut self.writes);
         let written_bytes = std::mem::take(&mut self.written_bytes);
@@ -105,7 +105,7 @@ impl SpareMarks {
     }
 
     /// Advances the time by about a second. Returns the marks to clear.
-    pub fn tick(&mut self) -> Regions {
+    pub(crate) fn tick(&mut self) -> Regions {
         self.idle_ticks += 1;
         self.age_ticks += 1;
         if self.idle_ticks > IDLE_TICKS {
@@ -119,7 +119,7 @@ impl SpareMarks {
         std::mem::replace(&mut self.old, std::mem::take(&mut self.young))
     }
 
-    pub fn take_all(&mut self) -> Regions {
+    pub(crate) fn take_all(&mut self) -> Regions {
         let Self { mut young, old, .. } = std::mem::take(self);
         young.merge(&old);
         young

@@ -32,7 +32,7 @@ fn seal(sums: &[u8]) -> Option<u32> {
 }
 
 impl View {
-    pub fn start(live: &Image, directory: PathBuf) -> Result<Self> {
+    pub(crate) fn start(live: &Image, directory: PathBuf) -> Result<Self> {
         let staging = Staging::new(directory)?;
         let image = Image::open(staging.path(), live.size_bytes, Access::Create)?;
         image.extend(live.size_bytes)?;
@@ -44,12 +44,12 @@ impl View {
         })
     }
 
-    pub fn takes_space(&self) -> bool {
+    pub(crate) fn takes_space(&self) -> bool {
         !self.seals.is_empty()
     }
 
     /// Copies the extents of `live` that the range touches. It must precede their change.
-    pub fn preserve(&mut self, live: &Image, range: &Range<u64>) -> Result<()> {
+    pub(crate) fn preserve(&mut self, live: &Image, range: &Range<u64>) -> Result<()> {
         for extent in extents_of(range, self.image.size_bytes) {
             let bytes = bytes_of(extent, self.image.size_bytes);
             if !self.extents.contains(extent) && !live.is_blank(&bytes)? {
@@ -78,7 +78,7 @@ impl View {
     }
 
     /// Reads a range and verifies it.
-    pub fn read(&self, live: &Image, range: Range<u64>) -> Result<Bytes> {
+    pub(crate) fn read(&self, live: &Image, range: Range<u64>) -> Result<Bytes> {
         let extents = extents_of(&range, self.image.size_bytes);
         if !extents.clone().any(|extent| self.extents.contains(extent)) {
             return live.read(range);
@@ -98,7 +98,7 @@ impl View {
     }
 
     /// Changes the view alone, as the replay of a journal does.
-    pub fn write(&mut self, live: &Image, range: Range<u64>, content: Content) -> Result<()> {
+    pub(crate) fn write(&mut self, live: &Image, range: Range<u64>, content: Content) -> Result<()> {
         self.preserve(live, &range)?;
         if !matches!(content, Content::Zeros) {
             admit(&live.data, range.end - range.start, Lifetime::Temporary)?;

@@ -25,7 +25,7 @@ pub(crate) struct Writeback {
 }
 
 impl Writeback {
-    pub fn note_write(&mut self, file: &DataFile, bytes: u64) {
+    pub(crate) fn note_write(&mut self, file: &DataFile, bytes: u64) {
         self.dirty_bytes += bytes;
         self.writes += 1;
         if self.dirty_bytes < BATCH_BYTES {
@@ -44,7 +44,7 @@ impl Writeback {
     }
 
     /// Starts a new batch, as after a sync.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.dirty_bytes = 0;
         self.writes = 0;
     }

@@ -49,12 +49,12 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
-    pub fn stamp(&self) -> Stamp {
+    pub(crate) fn stamp(&self) -> Stamp {
         (self.active, self.round)
     }
 
     /// Returns the departures that hold once the volume continues from this replica with the given write set.
-    pub fn departures_for(&self, write_set: &BTreeMap<String, u64>) -> Vec<Departure> {
+    pub(crate) fn departures_for(&self, write_set: &BTreeMap<String, u64>) -> Vec<Departure> {
         let stamp = if mutated!("depart-early") {
             self.confirmed
         } else {
@@ -73,7 +73,7 @@ impl Metadata {
             .collect()
     }
 
-    pub fn report(&self) -> ReplicaReport {
+    pub(crate) fn report(&self) -> ReplicaReport {
         ReplicaReport {
             instance: self.instance,
             size_bytes: self.size_bytes,

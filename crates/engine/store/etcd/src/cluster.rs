@@ -44,7 +44,7 @@ pub(crate) fn truncate_id(id: &[u8; 32]) -> u64 {
 
 impl Replica {
     /// Returns this member's etcd member ID.
-    pub fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         truncate_id(self.cluster.me().as_bytes())
     }
 }

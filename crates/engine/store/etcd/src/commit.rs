@@ -34,7 +34,7 @@ pub(crate) struct CommitQueue {
 
 impl CommitQueue {
     /// Creates the queue, and the receiver to pass to [`Replica::commit_all`].
-    pub fn new() -> (Self, mpsc::Receiver<QueuedWrite>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<QueuedWrite>) {
         let (writes, waiting) = mpsc::channel(WAITING_MAX);
         (
             Self {
@@ -46,7 +46,7 @@ impl CommitQueue {
     }
 
     /// Commits a transaction whose approximate size is `bytes`.
-    pub async fn commit(&self, txn: NestedTxn, bytes: usize) -> Result<TxnResponse, Status> {
+    pub(crate) async fn commit(&self, txn: NestedTxn, bytes: usize) -> Result<TxnResponse, Status> {
         let budget = self.bytes.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX));
         budget.map_err(|_| status::TOO_MANY_REQUESTS)?.forget();
         let (reply, receiver) = oneshot::channel();
@@ -66,7 +66,7 @@ impl CommitQueue {
 
 impl Replica {
     /// Commits queued writes until the future is dropped.
-    pub async fn commit_all(self, waiting: mpsc::Receiver<QueuedWrite>) {
+    pub(crate) async fn commit_all(self, waiting: mpsc::Receiver<QueuedWrite>) {
         let budget = &self.queue.bytes;
         let entries = futures_util::stream::unfold(waiting, |mut waiting| async move {
             let first = waiting.recv().await?;

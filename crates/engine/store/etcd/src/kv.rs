@@ -61,7 +61,7 @@ fn complete(store: &Store, mut done: TxnResponse) -> Result<TxnResponse, Status>
 }
 
 impl Replica {
-    pub async fn read(&self, req: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+    pub(crate) async fn read(&self, req: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let read = request::range(&req)?;
         if !req.serializable {
             self.linearize().await?;
@@ -82,7 +82,7 @@ impl Replica {
         })
     }
 
-    pub async fn transact(&self, req: &pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+    pub(crate) async fn transact(&self, req: &pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         let txn = request::txn(req, self.options.registry_writes)?;
         let bytes = req.encoded_len();
         if bytes > REQUEST_BYTES_MAX {
@@ -109,7 +109,7 @@ impl Replica {
     }
 
     /// Runs a single operation as a transaction.
-    pub async fn step(&self, step: Step) -> Result<(Option<pb::ResponseHeader>, Option<Done>), Status> {
+    pub(crate) async fn step(&self, step: Step) -> Result<(Option<pb::ResponseHeader>, Option<Done>), Status> {
         let mut done = self.transact(&request::single(step)).await?;
         Ok((done.header, done.responses.pop().and_then(|op| op.response)))
     }
@@ -152,7 +152,7 @@ impl Replica {
     }
 
     /// Dispatches a KV method. Returns `None` for an unknown method.
-    pub fn kv(self, method: &str, body: Body) -> Option<ResponseFuture> {
+    pub(crate) fn kv(self, method: &str, body: Body) -> Option<ResponseFuture> {
         Some(match method {
             "Range" => unary::call(body, |req| async move { self.read(req).await }),
             "Put" => unary::call(body, |req| self.put(req)),

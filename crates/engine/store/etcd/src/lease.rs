@@ -14,7 +14,7 @@ const TTL_S_MIN: i64 = 2;
 const KEEP_ALIVES_MAX: usize = 64;
 
 impl Replica {
-    pub async fn grant(&self, id: i64, ttl_s: i64) -> Result<pb::LeaseGrantResponse, Status> {
+    pub(crate) async fn grant(&self, id: i64, ttl_s: i64) -> Result<pb::LeaseGrantResponse, Status> {
         self.check_quota(0).await?;
         match self
             .propose(StoreCommand::LeaseGrant {

@@ -72,7 +72,7 @@ impl Replica {
     }
 
     /// Fails while a NOSPACE alarm is active. Raises the alarm if `growth_bytes` more would exceed the quota.
-    pub async fn check_quota(&self, growth_bytes: u64) -> Result<(), Status> {
+    pub(crate) async fn check_quota(&self, growth_bytes: u64) -> Result<(), Status> {
         if self.alarmed()?.is_empty() {
             let (bytes, quota_bytes) = (self.store().bytes(), self.options.quota_bytes);
             if bytes + growth_bytes <= quota_bytes {
@@ -89,7 +89,7 @@ impl Replica {
     }
 
     /// Waits until compactions and defragmentations have finished on disk.
-    pub async fn wait_for_compaction(&self) -> Result<(), Status> {
+    pub(crate) async fn wait_for_compaction(&self) -> Result<(), Status> {
         self.blocking(|store| {
             if store.wait_for_compaction(COMPACTION_DEADLINE) {
                 Ok(())

@@ -7,7 +7,7 @@ use crate::replica::Replica;
 
 impl Replica {
     /// Returns the metrics in the Prometheus text format.
-    pub fn metrics(&self, has_leader: bool) -> prometheus::Result<String> {
+    pub(crate) fn metrics(&self, has_leader: bool) -> prometheus::Result<String> {
         let stats = self.store().stats();
         let gauges = [
             (

@@ -64,7 +64,12 @@ impl std::ops::Deref for Replica {
 }
 
 impl Replica {
-    pub fn new(client: StoreClient, cluster: Arc<dyn Cluster>, options: EtcdOptions, queue: CommitQueue) -> Self {
+    pub(crate) fn new(
+        client: StoreClient,
+        cluster: Arc<dyn Cluster>,
+        options: EtcdOptions,
+        queue: CommitQueue,
+    ) -> Self {
         let term = Mutex::new((client.consensus.status().term, Instant::now()));
         Self(Arc::new(Shared {
             client,
@@ -76,12 +81,12 @@ impl Replica {
         }))
     }
 
-    pub fn store(&self) -> &Arc<Store> {
+    pub(crate) fn store(&self) -> &Arc<Store> {
         &self.client.store
     }
 
     /// Returns a response header with `revision`.
-    pub fn header_at(&self, revision: u64) -> Option<pb::ResponseHeader> {
+    pub(crate) fn header_at(&self, revision: u64) -> Option<pb::ResponseHeader> {
         let mut term = self.term.lock();
         if term.1.elapsed() > TERM_AGE_MAX {
             *term = (self.client.consensus.status().term, Instant::now());
@@ -94,12 +99,12 @@ impl Replica {
         })
     }
 
-    pub fn header(&self) -> Option<pb::ResponseHeader> {
+    pub(crate) fn header(&self) -> Option<pb::ResponseHeader> {
         self.header_at(self.store().revision())
     }
 
     /// Waits until this replica has applied everything that was committed before the call (Raft read index).
-    pub async fn linearize(&self) -> Result<(), Status> {
+    pub(crate) async fn linearize(&self) -> Result<(), Status> {
         self.client
             .linearizable(DEADLINE)
             .await
@@ -107,7 +112,7 @@ impl Replica {
             .map_err(status::of_read)
     }
 
-    pub async fn propose(&self, command: StoreCommand) -> Result<StoreResponse, Status> {
+    pub(crate) async fn propose(&self, command: StoreCommand) -> Result<StoreResponse, Status> {
         self.client
             .propose(&command, None, DEADLINE)
             .await
@@ -115,7 +120,7 @@ impl Replica {
     }
 
     /// Waits until this replica has applied `revision`, so that a client's next read or watch sees its own write.
-    pub async fn applied(&self, revision: u64) -> Result<(), Status> {
+    pub(crate) async fn applied(&self, revision: u64) -> Result<(), Status> {
         if self.store().wait_revision(revision, DEADLINE).await {
             Ok(())
         } else {
@@ -124,7 +129,7 @@ impl Replica {
     }
 
     /// Runs slow or disk-bound work on a blocking thread, so that it does not delay Raft heartbeats.
-    pub async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {

@@ -38,7 +38,7 @@ struct Versions {
 }
 
 impl Compaction {
-    pub fn new(revision: u64) -> Self {
+    pub(crate) fn new(revision: u64) -> Self {
         Self {
             revision,
             phase: Phase::Index(vec![b'k']),
@@ -48,7 +48,7 @@ impl Compaction {
     }
 
     /// Runs one step. Returns true if the compaction is complete.
-    pub fn step(&mut self, disk: &HistoryDb) -> Result<bool, HistoryError> {
+    pub(crate) fn step(&mut self, disk: &HistoryDb) -> Result<bool, HistoryError> {
         match &self.phase {
             Phase::Index(from) => {
                 let from = from.clone();
@@ -153,7 +153,7 @@ impl Compaction {
     /// Reclaims disk space once the versions deleted by this and earlier compactions outnumber the remaining ones.
     /// Until then, fjall's background compaction is relied on. A merge skips the tables that fjall is working on, so it
     /// is retried when far more than half of the data should go.
-    pub fn reclaim(&self, disk: &HistoryDb) -> Result<(), HistoryError> {
+    pub(crate) fn reclaim(&self, disk: &HistoryDb) -> Result<(), HistoryError> {
         let dropped = disk.dropped.fetch_add(self.dropped, Ordering::Relaxed) + self.dropped;
         if dropped <= self.kept || dropped <= ROWS_PER_BATCH {
             return Ok(());

@@ -40,7 +40,7 @@ pub(super) struct HistoryDb {
 impl HistoryDb {
     /// Opens the database, and recreates it if it is unreadable. Returns `None` if that also fails, or if another
     /// process holds the lock.
-    pub fn open(path: &Path) -> Option<Self> {
+    pub(crate) fn open(path: &Path) -> Option<Self> {
         match Self::try_open(path) {
             Ok(disk) => return Some(disk),
             Err(OpenError::Locked) => {
@@ -105,12 +105,17 @@ impl HistoryDb {
         }
     }
 
-    pub fn snapshot(&self) -> Snapshot {
+    pub(crate) fn snapshot(&self) -> Snapshot {
         self.db.snapshot()
     }
 
     /// Returns the version that the event at `revision` and `sub` created.
-    pub fn version_at(&self, snapshot: &Snapshot, revision: u64, sub: u32) -> Result<PreviousVersion, HistoryError> {
+    pub(crate) fn version_at(
+        &self,
+        snapshot: &Snapshot,
+        revision: u64,
+        sub: u32,
+    ) -> Result<PreviousVersion, HistoryError> {
         let missing = || HistoryError::broken("a reference points to a missing event");
         let row = snapshot
             .range(&self.events, rows::event_key(revision, sub)..)
@@ -124,18 +129,18 @@ impl HistoryDb {
     }
 
     /// Returns the size on disk, in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.table.disk_space() + self.events.disk_space()
     }
 
     /// Flushes the memtables to disk.
-    pub fn flush(&self) -> Result<(), HistoryError> {
+    pub(crate) fn flush(&self) -> Result<(), HistoryError> {
         self.table.rotate_memtable_and_wait()?;
         Ok(self.events.rotate_memtable_and_wait()?)
     }
 
     /// Rewrites the files without deleted rows (an LSM major compaction).
-    pub fn merge(&self) -> Result<(), HistoryError> {
+    pub(crate) fn merge(&self) -> Result<(), HistoryError> {
         self.dropped.store(0, Ordering::Relaxed);
         self.table.major_compact()?;
         Ok(self.events.major_compact()?)
@@ -143,7 +148,7 @@ impl HistoryDb {
 
     /// Writes the events of complete revisions. Also writes replaced versions at or before `floor`, since no other copy
     /// of them remains.
-    pub fn write(&self, events: &[Arc<Event>], floor: u64) -> Result<(), HistoryError> {
+    pub(crate) fn write(&self, events: &[Arc<Event>], floor: u64) -> Result<(), HistoryError> {
         let (mut batch, mut index) = (self.db.batch(), Vec::with_capacity(events.len()));
         let changes: Vec<Change> = events.iter().map(|event| Change::of(event)).collect();
         for (key, row) in rows::event_rows(&changes) {
@@ -173,7 +178,7 @@ impl HistoryDb {
     }
 
     /// Records that the history is complete up to `revision` and leads to the snapshot with `hash`.
-    pub fn mark(&self, revision: u64, hash: SnapshotHash) -> Result<(), HistoryError> {
+    pub(crate) fn mark(&self, revision: u64, hash: SnapshotHash) -> Result<(), HistoryError> {
         self.db.persist(PersistMode::SyncAll)?;
         let mut marks = self.marks()?;
         marks.retain(|mark| *mark != (revision, hash));
@@ -210,19 +215,19 @@ impl HistoryDb {
         Ok(self.db.persist(PersistMode::Buffer)?)
     }
 
-    pub fn set_floor(&self, floor: u64) -> Result<(), HistoryError> {
+    pub(crate) fn set_floor(&self, floor: u64) -> Result<(), HistoryError> {
         Ok(self.table.insert(META_FLOOR, floor.to_be_bytes())?)
     }
 
     /// Deletes all rows and restarts the history after `floor`.
-    pub fn clear(&self, floor: u64) -> Result<(), HistoryError> {
+    pub(crate) fn clear(&self, floor: u64) -> Result<(), HistoryError> {
         self.table.clear()?;
         self.events.clear()?;
         self.set_floor(floor)
     }
 
     /// Returns true if there are no events.
-    pub fn is_empty(&self) -> Result<bool, HistoryError> {
+    pub(crate) fn is_empty(&self) -> Result<bool, HistoryError> {
         let (start, end) = rows::event_span(0, u64::MAX);
         Ok(self
             .events
@@ -235,7 +240,7 @@ impl HistoryDb {
 
     /// Reuses the history from an earlier process if it leads to the snapshot at `revision` with `hash`, and returns
     /// its floor. Events after the snapshot are deleted, because replaying the Raft log recreates them.
-    pub fn adopt(&self, revision: u64, hash: SnapshotHash) -> Result<Option<u64>, HistoryError> {
+    pub(crate) fn adopt(&self, revision: u64, hash: SnapshotHash) -> Result<Option<u64>, HistoryError> {
         if !self.marks()?.contains(&(revision, hash)) {
             return Ok(None);
         }

@@ -153,7 +153,7 @@ struct ReadView {
 impl History {
     /// Opens the history in `path`; with `None`, there is no history. Existing data is unreadable until
     /// [`History::rebase`] or [`History::begin`] has adopted or discarded it.
-    pub fn open(path: Option<&Path>, is_deferred: bool) -> Self {
+    pub(crate) fn open(path: Option<&Path>, is_deferred: bool) -> Self {
         let shared = Arc::new(Shared {
             disk: RwLock::new(path.filter(|_| !is_deferred).and_then(HistoryDb::open).map(Arc::new)),
             is_deferred: AtomicBool::new(is_deferred && path.is_some()),
@@ -182,17 +182,17 @@ impl History {
     }
 
     /// Returns the oldest readable revision, or `u64::MAX` if there is none.
-    pub fn floor(&self) -> u64 {
+    pub(crate) fn floor(&self) -> u64 {
         self.shared.floor.load(Ordering::Acquire)
     }
 
     /// Returns the size on disk, in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.shared.disk.read().as_ref().map_or(0, |disk| disk.bytes())
     }
 
     /// Starts the history of an empty store.
-    pub fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.replace(0, false, |disk| {
             if !disk.is_empty()? {
                 tracing::info!("replaying the Raft log from the start; discarding the old MVCC history");
@@ -204,7 +204,7 @@ impl History {
 
     /// Handles a restore from the snapshot with `hash` at `revision`. Keeps the existing history if it leads up to that
     /// snapshot, and starts a new one otherwise.
-    pub fn rebase(&self, revision: u64, hash: SnapshotHash) {
+    pub(crate) fn rebase(&self, revision: u64, hash: SnapshotHash) {
         self.replace(revision, false, |disk| match disk.adopt(revision, hash) {
             Ok(Some(floor)) => Ok(floor),
             adopted => {
@@ -220,7 +220,7 @@ impl History {
 
     /// Removes the database files and restarts the history after `revision`. Deleting only the rows would leave their
     /// data in the journal.
-    pub fn erase(&self, revision: u64) {
+    pub(crate) fn erase(&self, revision: u64) {
         self.replace(revision, true, |disk| disk.clear(revision).map(|()| revision));
     }
 
@@ -270,7 +270,7 @@ impl History {
     }
 
     /// Queues the events of one revision. If the queue stays full for a bounded time, discards the history.
-    pub fn push(&self, events: &[Arc<Event>]) {
+    pub(crate) fn push(&self, events: &[Arc<Event>]) {
         let shared = &*self.shared;
         let Some(last) = events.last() else { return };
         if !shared.is_deferred.load(Ordering::Acquire) && shared.disk.read().is_none() {
@@ -304,19 +304,19 @@ impl History {
     }
 
     /// Returns a handle for snapshots, which outlive borrows of the store.
-    pub fn marker(&self) -> SnapshotMarker {
+    pub(crate) fn marker(&self) -> SnapshotMarker {
         SnapshotMarker {
             shared: self.shared.clone(),
         }
     }
 
     /// Returns a handle that closes the database, and does not keep it open.
-    pub fn closer(&self) -> HistoryCloser {
+    pub(crate) fn closer(&self) -> HistoryCloser {
         HistoryCloser(Arc::downgrade(&self.shared))
     }
 
     /// Makes revisions before `revision` unreadable, and deletes them in the background.
-    pub fn compact(&self, revision: u64) {
+    pub(crate) fn compact(&self, revision: u64) {
         let shared = &*self.shared;
         let floor = shared.floor.load(Ordering::Acquire);
         if floor == UNAVAILABLE || revision <= floor {
@@ -332,7 +332,7 @@ impl History {
     }
 
     /// Reclaims the disk space of deleted rows in the background.
-    pub fn defragment(&self) {
+    pub(crate) fn defragment(&self) {
         let mut queue = self.shared.queue.lock();
         if !matches!(queue.jobs.back(), Some(Job::Defragment)) {
             queue.jobs.push_back(Job::Defragment);
@@ -341,7 +341,7 @@ impl History {
     }
 
     /// Blocks until everything queued is written to disk. Returns false on timeout.
-    pub fn wait_for_history(&self, deadline: Duration) -> bool {
+    pub(crate) fn wait_for_history(&self, deadline: Duration) -> bool {
         self.wait_while(deadline, |queue| {
             queue.busy || !queue.pending.is_empty() || !queue.jobs.is_empty() || queue.clear.is_some()
         })
@@ -349,7 +349,7 @@ impl History {
 
     /// Blocks until no compaction or defragmentation is pending, regardless of concurrent writes. Returns false on
     /// timeout.
-    pub fn wait_for_compaction(&self, deadline: Duration) -> bool {
+    pub(crate) fn wait_for_compaction(&self, deadline: Duration) -> bool {
         self.wait_while(deadline, |queue| queue.at_job || !queue.jobs.is_empty())
     }
 
@@ -458,7 +458,7 @@ pub(crate) struct SnapshotMarker {
 }
 
 impl SnapshotMarker {
-    pub fn mark(&self, revision: u64, hash: SnapshotHash) {
+    pub(crate) fn mark(&self, revision: u64, hash: SnapshotHash) {
         self.shared.mark(revision, hash);
     }
 }

@@ -25,7 +25,7 @@ enum Source {
 impl History {
     /// Returns the keys of `range` that existed at `revision` and have versions in the history, except those that
     /// `skip` matches. Only the first `values_max` come with their key-value pair.
-    pub fn versions_at(
+    pub(crate) fn versions_at(
         &self,
         range: &KeyRange,
         revision: u64,
@@ -101,7 +101,7 @@ impl History {
     /// Returns the events of `range` with revisions in `(after, upto]`, oldest first, and the revision up to which they
     /// are complete. That revision is less than `upto` if the scan stopped after about `seen_max` events. Never splits
     /// a revision.
-    pub fn events(
+    pub(crate) fn events(
         &self,
         range: &KeyRange,
         after: u64,

@@ -147,13 +147,13 @@ pub(super) fn parse_index_key(row: &[u8]) -> Option<IndexKey> {
 }
 
 impl Reference {
-    pub fn encode(self) -> Vec<u8> {
+    pub(crate) fn encode(self) -> Vec<u8> {
         let mut out = vec![u8::from(self.delete)];
         out.put_u32(self.sub);
         out
     }
 
-    pub fn parse(mut row: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(mut row: &[u8]) -> Option<Self> {
         if row.len() != 5 {
             return None;
         }
@@ -192,7 +192,7 @@ pub(super) fn changes(mut row: &[u8]) -> impl Iterator<Item = Result<Change<'_>,
 }
 
 impl<'a> Change<'a> {
-    pub fn of(event: &'a Event) -> Self {
+    pub(crate) fn of(event: &'a Event) -> Self {
         Self {
             revision: event.mod_revision,
             sub: event.sub,
@@ -238,7 +238,7 @@ impl<'a> Change<'a> {
     }
 
     /// Returns the version that this event created.
-    pub fn to_version(self) -> PreviousVersion {
+    pub(crate) fn to_version(self) -> PreviousVersion {
         PreviousVersion {
             value: Bytes::copy_from_slice(self.value),
             create_revision: self.create,

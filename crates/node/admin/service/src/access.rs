@@ -18,17 +18,17 @@ use revoada_core::{Class, MemberId};
 const ID_DIGITS_MIN: usize = 6;
 
 /// Returns the reason to record in a block for the current admin request. It names the calling user.
-pub fn reason() -> String {
+pub(crate) fn reason() -> String {
     format!("asked for by {}", engenho_admin::caller())
 }
 
 /// Like [`reason`], but also names this member, for blocks whose event does not.
-pub fn reason_at(member: &Member) -> String {
+pub(crate) fn reason_at(member: &Member) -> String {
     format!("{} at {}", reason(), member_name(member, &member.id()))
 }
 
 /// Returns the valid tickets, and the recorded kubeconfigs that have neither expired nor lost their CA.
-pub fn lists(member: &Member) -> AccessLists {
+pub(crate) fn lists(member: &Member) -> AccessLists {
     let (view, now_ms) = (member.membership_view(), member.clock().unix_ms());
     let tickets = view.state().tickets(now_ms).into_iter().map(|ticket| TicketRow {
         id: ticket.id.to_string(),
@@ -66,7 +66,7 @@ pub fn lists(member: &Member) -> AccessLists {
 }
 
 /// Applies an access change.
-pub async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<AccessReply> {
+pub(crate) async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<AccessReply> {
     member.require_control()?;
     let (lists, was_recorded) = (lists(member), member.records_access());
     let change = match request {
@@ -106,7 +106,7 @@ pub async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<A
 }
 
 /// Expels a member, and reports the credentials that end with it.
-pub async fn expel(member: &Member, id: MemberId, request: &ExpelRequest) -> Result<ExpelReply, AdminError> {
+pub(crate) async fn expel(member: &Member, id: MemberId, request: &ExpelRequest) -> Result<ExpelReply, AdminError> {
     // The operator's text goes last, because a long reason is truncated.
     let reason = match member.records_access() {
         true => format!("{}: {}", reason_at(member), request.reason),
@@ -128,7 +128,7 @@ pub async fn expel(member: &Member, id: MemberId, request: &ExpelRequest) -> Res
 }
 
 /// Raises the format level if it has no blocks for access changes. A member may be down, as it is after a theft.
-pub async fn require_level(member: &Member) -> Result<(), AdminError> {
+pub(crate) async fn require_level(member: &Member) -> Result<(), AdminError> {
     if !member.records_access() {
         member.raise_level_with(AbsentMembers::TrustLastHeartbeat).await?;
     }
@@ -153,7 +153,11 @@ fn find<'a>(kind: &str, wanted: &str, ids: impl Iterator<Item = &'a String>) -> 
 }
 
 /// Records a kubeconfig's certificate in the chain, if the format level supports that.
-pub async fn record(member: &Member, subject: ClientSubject, issued: &IssuedCertificate) -> Result<(), AdminError> {
+pub(crate) async fn record(
+    member: &Member,
+    subject: ClientSubject,
+    issued: &IssuedCertificate,
+) -> Result<(), AdminError> {
     let Some(serial) = Serial::of(issued.certificate()).filter(|_| member.records_access()) else {
         return Ok(());
     };

@@ -13,7 +13,7 @@ use revoada_core::rotation::Step;
 use super::access::{reason, require_level};
 
 /// Returns the status of the keys. If they have ever been rotated, this queries the other members.
-pub async fn status(member: &Member, rotator: &Rotator) -> Result<KeysStatus> {
+pub(crate) async fn status(member: &Member, rotator: &Rotator) -> Result<KeysStatus> {
     member.require_control()?;
     let (key_store, rotations) = (rotator.key_store(), member.membership_view().state().rotations());
     let behind = match rotations.latest {
@@ -43,7 +43,7 @@ pub async fn status(member: &Member, rotator: &Rotator) -> Result<KeysStatus> {
 }
 
 /// Records a rotation request in the chain. The leader performs the rotation.
-pub async fn change(member: &Member, request: KeysRequest) -> Result<AccessReply> {
+pub(crate) async fn change(member: &Member, request: KeysRequest) -> Result<AccessReply> {
     member.require_control()?;
     let under_way = || member.membership_view().state().rotations().under_way();
     let step = match (request, under_way()) {

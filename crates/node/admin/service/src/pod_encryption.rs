@@ -5,7 +5,7 @@ use engenho_member::announce::{NodeAnnouncement, POD_ENCRYPTION_LEVEL};
 use revoada::{AdminError, Member};
 
 /// Groups the members that run pods by whether they announce encryption. Returns `None` if none does.
-pub fn summary(member: &Member) -> Option<PodEncryption> {
+pub(crate) fn summary(member: &Member) -> Option<PodEncryption> {
     let (view, peer_states) = (member.membership_view(), member.watch_peer_states().borrow().clone());
     let mut summary = PodEncryption::default();
     for (id, admitted) in view.chain().admitted() {
@@ -25,7 +25,7 @@ pub fn summary(member: &Member) -> Option<PodEncryption> {
 }
 
 /// Refuses to raise the format level if the encryption that this turns on would break pod traffic between members.
-pub fn check_finalize(member: &Member) -> Result<(), AdminError> {
+pub(crate) fn check_finalize(member: &Member) -> Result<(), AdminError> {
     let view = member.membership_view();
     if view.state().level() >= POD_ENCRYPTION_LEVEL {
         return Ok(());

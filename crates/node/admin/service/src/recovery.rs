@@ -11,7 +11,7 @@ const SHOWN_MS: u64 = 7 * 24 * 3600 * 1000;
 const LISTED_MAX: usize = 10;
 
 /// Returns the warnings for `engenho status`.
-pub fn warnings(member: &Member) -> Vec<String> {
+pub(crate) fn warnings(member: &Member) -> Vec<String> {
     let report = member.recovery_report();
     report.map_or_else(Vec::new, |report| describe(&report, member.clock().unix_ms()))
 }

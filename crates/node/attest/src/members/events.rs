@@ -19,7 +19,7 @@ use crate::GROUP;
 /// A new leader records the blocks of this period that its predecessor has missed. It is shorter than an Event's life.
 const CATCH_UP_MS: u64 = 10 * 60 * 1000;
 
-pub struct MemberEvents {
+pub(crate) struct MemberEvents {
     pub member: Member,
     pub client: Client,
     pub height: watch::Receiver<u64>,

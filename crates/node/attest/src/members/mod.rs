@@ -7,10 +7,10 @@ use engenho_controller_runtime::{Client, Manager};
 use revoada::Member;
 use tokio::sync::watch;
 
-pub use self::objects::ClusterObjects;
+pub(crate) use self::objects::ClusterObjects;
 
 /// Adds the controller of Events about Members. `height` signals each new block.
-pub fn add_controller(manager: &mut Manager, member: Member, client: Client, height: watch::Receiver<u64>) {
+pub(crate) fn add_controller(manager: &mut Manager, member: Member, client: Client, height: watch::Receiver<u64>) {
     manager.add_reconciler(events::MemberEvents {
         member,
         client,

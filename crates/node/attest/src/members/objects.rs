@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::GROUP;
 
-pub struct ClusterObjects(pub Member);
+pub(crate) struct ClusterObjects(pub Member);
 
 /// Formats the start of a key or hash as a UID.
-pub fn uid(id: impl std::fmt::Display) -> String {
+pub(crate) fn uid(id: impl std::fmt::Display) -> String {
     let hex = id.to_string();
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..32]].join("-")
 }

@@ -31,7 +31,7 @@ const TXN_BYTES_MAX: usize = 512 << 10;
 type Selection = (Vec<(Value, Receipt)>, Result<(), ControlError>);
 
 #[derive(Clone)]
-pub struct Batches {
+pub(crate) struct Batches {
     pub member: Member,
     pub server: Loopback,
     pub term: u64,
@@ -170,7 +170,7 @@ impl Batches {
     }
 
     /// Returns the proofs for an image digest, `NAMESPACE/WORKLOAD`, a receipt's name, or `all`.
-    pub async fn proofs(&self, wanted: &str) -> Result<Vec<ReceiptProof>, ControlError> {
+    pub(crate) async fn proofs(&self, wanted: &str) -> Result<Vec<ReceiptProof>, ControlError> {
         let digest = format!("@{}", wanted.rsplit('@').next().unwrap_or_default());
         let matches = |object: &Value, receipt: &Receipt| {
             wanted == "all"

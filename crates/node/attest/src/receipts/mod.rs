@@ -10,13 +10,13 @@ use engenho_controller_runtime::Manager;
 use engenho_tameshi::ReceiptProof;
 use revoada::Member;
 
-pub use self::batches::Batches;
+pub(crate) use self::batches::Batches;
 
 /// Timeout for the block of a batch to be sealed.
 const SEAL_DEADLINE: Duration = Duration::from_secs(9);
 
 /// Adds the controllers that record and delete receipts.
-pub fn add_controllers(manager: &mut Manager, batches: Batches) {
+pub(crate) fn add_controllers(manager: &mut Manager, batches: Batches) {
     let retention = retention::Retention {
         server: batches.server.clone(),
         term: batches.term,
@@ -27,7 +27,7 @@ pub fn add_controllers(manager: &mut Manager, batches: Batches) {
 }
 
 /// Waits until the blocks of `proofs` are sealed. Fails if there is none, naming the selector `wanted`.
-pub async fn wait_for_seal(member: &Member, proofs: &[ReceiptProof], wanted: &str) -> Result<()> {
+pub(crate) async fn wait_for_seal(member: &Member, proofs: &[ReceiptProof], wanted: &str) -> Result<()> {
     let last = proofs.iter().map(|proof| proof.status.block).max();
     let last = last.with_context(|| format!("no receipt matches {wanted:?}: see `kubectl get receipts -o wide`"))?;
     let mut views = member.watch_membership_view();

@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 const PAUSE: Duration = Duration::from_millis(200);
 const DELETES_PER_TXN: usize = 100;
 
-pub struct Retention {
+pub(crate) struct Retention {
     pub server: Loopback,
     pub term: u64,
     /// The namespace of each receipt, by the revision at which it was created and its key.

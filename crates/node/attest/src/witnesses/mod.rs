@@ -17,7 +17,7 @@ use engenho_tameshi::cosigning;
 use revoada::{Alarm, Member};
 use serde_json::Value;
 
-pub use self::publisher::Publisher;
+pub(crate) use self::publisher::Publisher;
 use crate::GROUP;
 
 const PREFIX: &str = storage_key::CHAIN_WITNESSES;
@@ -29,7 +29,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(100);
 
 /// Validates ChainWitnesses.
-pub struct WitnessValidation;
+pub(crate) struct WitnessValidation;
 
 #[async_trait]
 impl Admitter for WitnessValidation {
@@ -50,7 +50,7 @@ fn list(server: &Loopback) -> Result<Vec<Value>> {
 }
 
 /// Returns an alarm for each witness that knows another history.
-pub fn alarms(server: &Loopback) -> Vec<Alarm> {
+pub(crate) fn alarms(server: &Loopback) -> Vec<Alarm> {
     let alarm = |witness: &Value| {
         let condition = Readiness::condition(witness);
         let message = format!(
@@ -65,7 +65,7 @@ pub fn alarms(server: &Loopback) -> Vec<Alarm> {
 
 /// Returns the cosigned checkpoints, after a short wait for healthy witnesses to catch up with the chain. `server` is
 /// called for each attempt, because the replica may close meanwhile.
-pub async fn cosigned(member: &Member, server: impl Fn() -> Result<Loopback>) -> Result<Vec<String>> {
+pub(crate) async fn cosigned(member: &Member, server: impl Fn() -> Result<Loopback>) -> Result<Vec<String>> {
     let started = tokio::time::Instant::now();
     loop {
         let (witnesses, height) = (list(&server()?)?, member.membership_view().chain().height());

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-pub struct Publisher {
+pub(crate) struct Publisher {
     member: Member,
     client: Client,
     height: watch::Receiver<u64>,
@@ -72,7 +72,7 @@ impl Reconciler for Publisher {
 
 impl Publisher {
     /// Creates the controller. `height` signals each new block.
-    pub fn new(member: Member, client: Client, height: watch::Receiver<u64>) -> Self {
+    pub(crate) fn new(member: Member, client: Client, height: watch::Receiver<u64>) -> Self {
         Self {
             member,
             client,

@@ -47,7 +47,7 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    pub fn new(storage: &Arc<dyn Storage>, lock: Option<&Lock>, windows: Arc<Windows>) -> Arc<Self> {
+    pub(crate) fn new(storage: &Arc<dyn Storage>, lock: Option<&Lock>, windows: Arc<Windows>) -> Arc<Self> {
         Arc::new(Self {
             storage: storage.clone(),
             lease: lock.map(|lock| lock.lease.clone()),
@@ -63,7 +63,7 @@ impl Backend {
         })
     }
 
-    pub fn repository(self: &Arc<Self>) -> Result<rustic_core::Repository<()>> {
+    pub(crate) fn repository(self: &Arc<Self>) -> Result<rustic_core::Repository<()>> {
         let backend: Arc<Self> = self.clone();
         let options = RepositoryOptions::default().no_cache(true);
         Ok(rustic_core::Repository::new(
@@ -73,7 +73,7 @@ impl Backend {
     }
 
     /// Returns the last file of this kind that rustic_core wanted to write.
-    pub fn withheld(&self, kind: FileType) -> Result<Bytes> {
+    pub(crate) fn withheld(&self, kind: FileType) -> Result<Bytes> {
         let files = self.withheld.lock();
         let found = files.iter().rfind(|file| file.0 == kind);
         found
@@ -82,7 +82,7 @@ impl Backend {
     }
 
     /// Waits for the uploads. Returns the operation's first failure if it had one, and otherwise `result`.
-    pub fn outcome<T>(&self, result: Result<T>) -> Result<T> {
+    pub(crate) fn outcome<T>(&self, result: Result<T>) -> Result<T> {
         let mut uploads = self.uploads.lock();
         while self.finish_oldest(&mut uploads) {}
         self.failure.get().cloned().map_or(result, Err)

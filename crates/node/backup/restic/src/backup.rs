@@ -112,7 +112,12 @@ pub(crate) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub fn start(repository: &Repository, root: Arc<File>, path: &str, request: &'a BackupRequest) -> Result<Self> {
+    pub(crate) fn start(
+        repository: &Repository,
+        root: Arc<File>,
+        path: &str,
+        request: &'a BackupRequest,
+    ) -> Result<Self> {
         if path
             .strip_prefix('/')
             .is_none_or(|path| path.split('/').any(|name| matches!(name, "" | "." | "..")))
@@ -150,7 +155,7 @@ impl<'a> Run<'a> {
     }
 
     /// Stores the data of `entries`. Files that are as in `earlier`, or else in the request's parent, are not read.
-    pub fn draft(&mut self, earlier: Option<&Draft>, entries: &dyn Fn(Arc<Report>) -> Entries) -> Result<Draft> {
+    pub(crate) fn draft(&mut self, earlier: Option<&Draft>, entries: &dyn Fn(Arc<Report>) -> Entries) -> Result<Draft> {
         // A run can find a damaged tree. It may also store only one of a tree and a file with the same bytes, which is
         // a fault of rustic_core. The next run adds what is missing.
         let parents = match earlier.map(|earlier| hex(&earlier.snapshot.id)) {
@@ -249,7 +254,7 @@ impl<'a> Run<'a> {
     }
 
     /// Writes the snapshot file, which makes the draft a backup.
-    pub fn commit(self, draft: Draft) -> Result<Backup> {
+    pub(crate) fn commit(self, draft: Draft) -> Result<Backup> {
         if self.root.metadata().is_ok_and(|status| status.nlink() == 0) {
             return Err(Error::file(
                 "back up",

@@ -35,7 +35,7 @@ pub(crate) struct Index {
 
 impl Index {
     /// Loads the files that are new since the last call, or all if one has gone. Returns the intact ones as stored.
-    pub fn update(&mut self, storage: &dyn Storage, key: &MasterKey) -> Result<BTreeMap<Id, Bytes>> {
+    pub(crate) fn update(&mut self, storage: &dyn Storage, key: &MasterKey) -> Result<BTreeMap<Id, Bytes>> {
         let mut listed = storage.list(FileType::Index.dirname())?;
         let names = BTreeSet::from_iter(listed.iter().map(|file| file.0));
         if !self.files.keys().all(|id| names.contains(id)) {
@@ -89,23 +89,23 @@ impl Index {
     }
 
     /// Returns each copy of a blob, with the ID of its pack.
-    pub fn copies(&self, kind: BlobType, id: Id) -> impl Iterator<Item = (Id, &Blob)> {
+    pub(crate) fn copies(&self, kind: BlobType, id: Id) -> impl Iterator<Item = (Id, &Blob)> {
         let start = self.sorted.partition_point(|position| self.key(*position) < (kind, id));
         let copies = self.sorted[start..].iter().map(|position| self.at(*position));
         copies.take_while(move |(_, blob)| blob.kind == kind && blob.id == id)
     }
 
     /// Returns the entries of all files. Several can describe the same pack.
-    pub fn packs(&self) -> impl Iterator<Item = &Pack> {
+    pub(crate) fn packs(&self) -> impl Iterator<Item = &Pack> {
         self.packs.iter()
     }
 
-    pub fn files(&self) -> impl Iterator<Item = (Id, &[Pack])> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = (Id, &[Pack])> {
         self.files.iter().map(|(id, range)| (*id, &self.packs[range.clone()]))
     }
 
     /// Returns the packs that are missing from `sizes`, or too short.
-    pub fn lost_packs(&self, sizes: &BTreeMap<Id, u64>) -> BTreeSet<Id> {
+    pub(crate) fn lost_packs(&self, sizes: &BTreeMap<Id, u64>) -> BTreeSet<Id> {
         let is_lost = |pack: &&Pack| sizes.get(&pack.id).is_none_or(|bytes| *bytes < pack.bytes());
         self.packs().filter(is_lost).map(|pack| pack.id).collect()
     }

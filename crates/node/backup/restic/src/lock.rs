@@ -91,14 +91,14 @@ pub(crate) struct Lease {
 
 impl Lease {
     /// Fails unless the lock has been held without a gap.
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         let held = self.held.read();
         self.confirm(*held).map(drop)
     }
 
     /// Removes a file under the exclusive lock. A request that arrived after the lease could remove an index file that
     /// a backup has come to rely on, so this does not wait out an outage.
-    pub fn remove(&self, name: &str) -> Result<()> {
+    pub(crate) fn remove(&self, name: &str) -> Result<()> {
         let is_fresh = || self.age_seconds() <= i64::from(REMOVAL_SECONDS);
         if !is_fresh() {
             self.refresh()?;
@@ -144,7 +144,7 @@ impl Lease {
         }
     }
 
-    pub fn refresh(&self) -> Result<()> {
+    pub(crate) fn refresh(&self) -> Result<()> {
         let mut held = self.held.write();
         if held.is_none() {
             return Ok(());
@@ -235,7 +235,7 @@ pub(crate) struct Lock {
 }
 
 impl Lock {
-    pub fn acquire(storage: Arc<dyn Storage>, key: MasterKey, access: Access, wait: Duration) -> Result<Self> {
+    pub(crate) fn acquire(storage: Arc<dyn Storage>, key: MasterKey, access: Access, wait: Duration) -> Result<Self> {
         let lease = Arc::new(Lease {
             storage,
             key,

@@ -76,7 +76,7 @@ pub(crate) struct Extras {
 
 impl Extras {
     /// Returns `None` for an inode that has none.
-    pub fn read(handle: &File, status: &Status) -> io::Result<Option<Box<Self>>> {
+    pub(crate) fn read(handle: &File, status: &Status) -> io::Result<Option<Box<Self>>> {
         let mut extras = Self::default();
         if status.kind() == FileType::Symlink {
             let target = rustix::fs::readlinkat(handle, "", Vec::<u8>::new())?;

@@ -36,22 +36,22 @@ pub(crate) struct Blob {
 }
 
 impl Blob {
-    pub fn range(&self) -> Range<usize> {
+    pub(crate) fn range(&self) -> Range<usize> {
         self.offset as usize..self.offset as usize + self.length as usize
     }
 
     /// Returns whether the pack exists, and is long enough.
-    pub fn is_within(&self, pack_bytes: Option<&u64>) -> bool {
+    pub(crate) fn is_within(&self, pack_bytes: Option<&u64>) -> bool {
         pack_bytes.is_some_and(|bytes| self.range().end as u64 <= *bytes)
     }
 
-    pub fn plain_bytes(&self) -> usize {
+    pub(crate) fn plain_bytes(&self) -> usize {
         let stored = (self.length as usize).saturating_sub(OVERHEAD_BYTES);
         self.uncompressed_length.map_or(stored, |length| length.get() as usize)
     }
 
     /// Returns the verified content, or `None` if it is damaged. `part` is the pack from the offset `start`.
-    pub fn open(&self, key: &MasterKey, part: &[u8], start: usize) -> Option<Vec<u8>> {
+    pub(crate) fn open(&self, key: &MasterKey, part: &[u8], start: usize) -> Option<Vec<u8>> {
         let range = self.range();
         let mut plain = cipher::open(key, part.get(range.start.checked_sub(start)?..range.end - start)?)?;
         if self.uncompressed_length.is_some() {
@@ -70,12 +70,12 @@ pub(crate) struct Pack {
 }
 
 impl Pack {
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         file_name(FileType::Pack, &self.id)
     }
 
     /// Returns the size that the file must have.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         file_bytes(&self.blobs)
     }
 }

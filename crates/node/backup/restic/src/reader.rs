@@ -40,7 +40,7 @@ struct Request<'a> {
 
 impl Reader {
     /// Returns a reader with an empty index.
-    pub fn new(storage: &Arc<dyn Storage>, key: &MasterKey) -> Self {
+    pub(crate) fn new(storage: &Arc<dyn Storage>, key: &MasterKey) -> Self {
         Self {
             storage: storage.clone(),
             key: key.clone(),
@@ -50,12 +50,12 @@ impl Reader {
         }
     }
 
-    pub fn damaged_packs(&self) -> BTreeSet<Id> {
+    pub(crate) fn damaged_packs(&self) -> BTreeSet<Id> {
         self.damaged.lock().clone()
     }
 
     /// Returns the error for a blob without an intact copy.
-    pub fn loss(&self, kind: BlobType, id: Id) -> Error {
+    pub(crate) fn loss(&self, kind: BlobType, id: Id) -> Error {
         Error::Format(match self.index.copies(kind, id).next() {
             Some((pack, _)) => format!("{} is missing or damaged", file_name(FileType::Pack, &pack)),
             None => format!("the index lacks the blob {id}"),
@@ -84,7 +84,7 @@ impl Reader {
         Ok(None)
     }
 
-    pub fn prefetch_trees(&self, ids: impl Iterator<Item = Id>) -> Result<()> {
+    pub(crate) fn prefetch_trees(&self, ids: impl Iterator<Item = Id>) -> Result<()> {
         let copies = ids.filter_map(|id| self.copies(BlobType::Tree, id).next());
         match self.windows.prefetch(copies.map(|(pack, blob)| (pack, blob.range()))) {
             // A disk's error matters only if the tree is needed, and is reported then.
@@ -94,7 +94,7 @@ impl Reader {
     }
 
     /// Returns a tree, or `None` if it is lost. Reads its subtrees ahead.
-    pub fn tree_if_intact(&self, id: Id) -> Result<Option<Tree>> {
+    pub(crate) fn tree_if_intact(&self, id: Id) -> Result<Option<Tree>> {
         let Some((pack, blob)) = self.copies(BlobType::Tree, id).next() else {
             return Ok(None);
         };
@@ -110,12 +110,12 @@ impl Reader {
         Ok(tree)
     }
 
-    pub fn tree(&self, id: Id) -> Result<Tree> {
+    pub(crate) fn tree(&self, id: Id) -> Result<Tree> {
         self.tree_if_intact(id)?.ok_or_else(|| self.loss(BlobType::Tree, id))
     }
 
     /// Calls `visit` for every node below a tree.
-    pub fn walk(&self, root: Id, visit: &mut dyn FnMut(&Node) -> Result<()>) -> Result<()> {
+    pub(crate) fn walk(&self, root: Id, visit: &mut dyn FnMut(&Node) -> Result<()>) -> Result<()> {
         let mut pending = vec![(root, 0)];
         while let Some((id, depth)) = pending.pop() {
             // The trees above the directory that was backed up count too.
@@ -133,7 +133,7 @@ impl Reader {
     }
 
     /// Returns the length of a blob of file content.
-    pub fn data_bytes(&self, id: Id) -> Result<u64> {
+    pub(crate) fn data_bytes(&self, id: Id) -> Result<u64> {
         let copy = self.index.copies(BlobType::Data, id).next();
         copy.map(|(_, blob)| blob.plain_bytes() as u64)
             .ok_or_else(|| self.loss(BlobType::Data, id))
@@ -141,7 +141,7 @@ impl Reader {
 
     /// Passes each of these blobs of file content to `receive` once, or `None` if it is lost. Packs are started in the
     /// order in which `ids` first needs them.
-    pub fn read_data(
+    pub(crate) fn read_data(
         &self,
         ids: impl Iterator<Item = Id>,
         receive: &(dyn Fn(Id, Option<&[u8]>) -> Result<()> + Sync),

@@ -36,7 +36,7 @@ pub(crate) struct S3 {
 }
 
 impl S3 {
-    pub fn new(bucket: Bucket) -> Result<Self> {
+    pub(crate) fn new(bucket: Bucket) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()

@@ -21,7 +21,7 @@ pub(crate) struct SparseReader {
 }
 
 impl SparseReader {
-    pub fn new(file: File, status: &Metadata) -> Self {
+    pub(crate) fn new(file: File, status: &Metadata) -> Self {
         let is_sparse = status.blocks().saturating_mul(SECTOR_BYTES) < status.len();
         Self {
             file,

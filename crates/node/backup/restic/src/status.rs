@@ -27,12 +27,12 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub fn of(handle: &File) -> io::Result<Self> {
+    pub(crate) fn of(handle: &File) -> io::Result<Self> {
         Self::at(handle, OsStr::new(""))
     }
 
     /// Reads the status of an entry itself. A network file system asks its server.
-    pub fn at(directory: &File, name: &OsStr) -> io::Result<Self> {
+    pub(crate) fn at(directory: &File, name: &OsStr) -> io::Result<Self> {
         const FLAGS: AtFlags = AtFlags::EMPTY_PATH
             .union(AtFlags::SYMLINK_NOFOLLOW)
             .union(AtFlags::NO_AUTOMOUNT)
@@ -56,7 +56,7 @@ impl Status {
         })
     }
 
-    pub fn kind(&self) -> FileType {
+    pub(crate) fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }
 }

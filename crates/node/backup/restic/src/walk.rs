@@ -38,14 +38,14 @@ pub(crate) struct Report {
 
 impl Report {
     /// Returns whether the backup has failed, and records a cancellation as its failure.
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         if self.is_cancelled.load(Ordering::Relaxed) {
             self.failure.get_or_init(|| Error::Cancelled);
         }
         self.failure.get().is_some()
     }
 
-    pub fn warn(&self, path: &Path, text: &str) {
+    pub(crate) fn warn(&self, path: &Path, text: &str) {
         let mut warnings = self.warnings.lock();
         match warnings.len() {
             0..WARNINGS_MAX => warnings.push(format!(
@@ -57,7 +57,7 @@ impl Report {
         }
     }
 
-    pub fn fail(&self, path: &Path, error: &io::Error) {
+    pub(crate) fn fail(&self, path: &Path, error: &io::Error) {
         self.failure.get_or_init(|| Error::file("back up", path, error));
     }
 }
@@ -71,7 +71,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub fn entries(&self) -> Walk {
+    pub(crate) fn entries(&self) -> Walk {
         Walk {
             source: self.clone(),
             is_started: false,

@@ -38,7 +38,7 @@ fn keys(pack: Id, range: &Range<usize>) -> impl Iterator<Item = Key> + use<> {
 }
 
 impl Windows {
-    pub fn new(storage: &Arc<dyn Storage>) -> Arc<Self> {
+    pub(crate) fn new(storage: &Arc<dyn Storage>) -> Arc<Self> {
         Arc::new(Self {
             storage: storage.clone(),
             cache: Mutex::default(),
@@ -46,7 +46,7 @@ impl Windows {
     }
 
     /// Returns as much of `range` as the pack has, which is nothing if it is missing.
-    pub fn read(&self, pack: Id, range: Range<usize>) -> Result<Vec<u8>> {
+    pub(crate) fn read(&self, pack: Id, range: Range<usize>) -> Result<Vec<u8>> {
         let mut part = Vec::new();
         for key in keys(pack, &range) {
             let window = self.window(key)?;
@@ -60,7 +60,7 @@ impl Windows {
     }
 
     /// Reads the first windows of these parts that are not cached, several at a time.
-    pub fn prefetch(&self, parts: impl Iterator<Item = (Id, Range<usize>)>) -> Result<()> {
+    pub(crate) fn prefetch(&self, parts: impl Iterator<Item = (Id, Range<usize>)>) -> Result<()> {
         let mut wanted = BTreeSet::new();
         for key in parts.flat_map(|(pack, range)| keys(pack, &range)) {
             if wanted.len() == PREFETCH_MAX {

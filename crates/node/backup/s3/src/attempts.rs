@@ -34,7 +34,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub const NETWORK: Self = Self::Unavailable(Duration::ZERO);
+    pub(crate) const NETWORK: Self = Self::Unavailable(Duration::ZERO);
 }
 
 /// The state of the server, which all requests share.
@@ -53,18 +53,18 @@ struct State {
 }
 
 impl Availability {
-    pub fn record_success(&self) {
+    pub(crate) fn record_success(&self) {
         let mut state = self.0.lock();
         state.has_accepted = true;
         state.down_since = None;
     }
 
-    pub fn outage(&self) -> Option<String> {
+    pub(crate) fn outage(&self) -> Option<String> {
         let state = self.0.lock();
         (state.waiting > 0).then(|| state.outage.clone())
     }
 
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.lock().has_accepted = false;
     }
 }
@@ -81,7 +81,7 @@ pub(super) struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    pub fn new(server: &'a Availability, configured: Option<u32>) -> Self {
+    pub(crate) fn new(server: &'a Availability, configured: Option<u32>) -> Self {
         Self {
             server,
             configured,
@@ -93,7 +93,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Waits for the next attempt, or returns `error` if there is none.
-    pub async fn pause(&mut self, fault: Fault, error: anyhow::Error) -> anyhow::Result<()> {
+    pub(crate) async fn pause(&mut self, fault: Fault, error: anyhow::Error) -> anyhow::Result<()> {
         if self.wait(fault, &error).await {
             return Ok(());
         }
@@ -101,7 +101,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Waits for the next attempt, or returns false if there is none.
-    pub async fn wait(&mut self, fault: Fault, error: &anyhow::Error) -> bool {
+    pub(crate) async fn wait(&mut self, fault: Fault, error: &anyhow::Error) -> bool {
         let Some(pause) = self.next_pause(fault, error) else {
             return false;
         };

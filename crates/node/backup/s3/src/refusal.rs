@@ -22,7 +22,7 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    pub fn new(status: StatusCode, headers: &HeaderMap, body: &str) -> Self {
+    pub(crate) fn new(status: StatusCode, headers: &HeaderMap, body: &str) -> Self {
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let region = header("x-amz-bucket-region").map(str::to_owned);
         let location = header("location").and_then(|url| Url::parse(url).ok());
@@ -40,24 +40,24 @@ impl Refusal {
         }
     }
 
-    pub fn may_be_misaddressed(&self) -> bool {
+    pub(crate) fn may_be_misaddressed(&self) -> bool {
         matches!(self.status.as_u16(), 301 | 307 | 400)
     }
 
     /// Alibaba's OSS and Tencent's COS accept a bucket's name only as part of the host name.
-    pub fn wants_virtual_host(&self) -> bool {
+    pub(crate) fn wants_virtual_host(&self) -> bool {
         matches!(
             self.code.as_str(),
             "SecondLevelDomainForbidden" | "PathStyleDomainForbidden"
         )
     }
 
-    pub fn is_missing_object(&self) -> bool {
+    pub(crate) fn is_missing_object(&self) -> bool {
         self.status == StatusCode::NOT_FOUND && self.code != "NoSuchBucket"
     }
 
     /// Returns whether the answer to a deletion means that the object is protected, by a lock or by permissions.
-    pub fn is_protected(&self) -> bool {
+    pub(crate) fn is_protected(&self) -> bool {
         match self.code.as_str() {
             "InvalidAccessKeyId"
             | "SignatureDoesNotMatch"
@@ -70,7 +70,7 @@ impl Refusal {
         }
     }
 
-    pub fn fault(&self) -> Fault {
+    pub(crate) fn fault(&self) -> Fault {
         if self.is_throttled() {
             Fault::Throttled(self.retry_after)
         } else if self.status == StatusCode::INSUFFICIENT_STORAGE || self.code == "BadDigest" {
@@ -103,7 +103,7 @@ impl Refusal {
     }
 
     /// Returns the error, which begins with `failed`.
-    pub fn error(&self, failed: &str) -> anyhow::Error {
+    pub(crate) fn error(&self, failed: &str) -> anyhow::Error {
         let advice = match (self.status.as_u16(), self.code.as_str()) {
             (_, "ExpiredToken" | "InvalidToken") => "set new credentials, with their AWS_SESSION_TOKEN",
             (_, "RequestTimeTooSkewed" | "ExpiredRequest") => "check this machine's clock",
@@ -124,7 +124,7 @@ impl Refusal {
     }
 
     /// Returns the error with this advice.
-    pub fn advise(&self, failed: &str, advice: &str) -> anyhow::Error {
+    pub(crate) fn advise(&self, failed: &str, advice: &str) -> anyhow::Error {
         let mut details = format!("{}, {}", self.status, self.code);
         details.extend(self.region.iter().map(|region| format!(", region {region}")));
         details.extend(

@@ -30,7 +30,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Resolves the settings. A profile is read only if the environment has no keys, so it cannot redirect those.
-    pub fn resolve(server: &Server, environment: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
+    pub(crate) fn resolve(server: &Server, environment: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
         // A file of variables that was saved on Windows leaves a carriage return in each.
         let variable = |name: &str| Some(environment(name)?.trim().to_owned()).filter(|value| !value.is_empty());
         let (credentials, profile) = match keys(&variable) {
@@ -73,7 +73,7 @@ impl Settings {
     }
 
     /// Returns the address of a bucket in `region`. With `is_virtual`, its name goes before a custom endpoint's host.
-    pub fn bucket(&self, name: &str, region: &str, is_virtual: bool) -> Result<Bucket> {
+    pub(crate) fn bucket(&self, name: &str, region: &str, is_virtual: bool) -> Result<Bucket> {
         let suffix = match region.split_once('-') {
             Some(("cn", _)) => "com.cn",
             Some(("eusc", _)) => "eu",
@@ -167,9 +167,9 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub const KEYS: &str = "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=key";
+    pub(crate) const KEYS: &str = "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=key";
 
-    pub fn resolve(variables: &str) -> Result<Settings> {
+    pub(crate) fn resolve(variables: &str) -> Result<Settings> {
         let variables = BTreeMap::from_iter(variables.split(' ').filter_map(|pair| pair.split_once('=')));
         Settings::resolve(&Server::default(), &|name| {
             variables.get(name).copied().map(str::to_owned)

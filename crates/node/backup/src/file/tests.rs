@@ -9,7 +9,7 @@ use crate::work_factor;
 const FIXED_BYTES: u64 = 8 << 20;
 
 /// Returns the two JSON lines of a snapshot of this cluster.
-pub fn lines(cluster: u8) -> String {
+pub(crate) fn lines(cluster: u8) -> String {
     let manifest = Manifest {
         format: FORMAT,
         format_level: 1,
@@ -33,11 +33,11 @@ pub fn lines(cluster: u8) -> String {
     format!("{}\n{}\n", serde_json::json!(manifest), serde_json::json!(secrets))
 }
 
-pub fn passphrase() -> Passphrase {
+pub(crate) fn passphrase() -> Passphrase {
     crate::passphrase::of_cluster(&keys())
 }
 
-pub fn encrypted(plaintext: &str, passphrase: &Passphrase) -> Vec<u8> {
+pub(crate) fn encrypted(plaintext: &str, passphrase: &Passphrase) -> Vec<u8> {
     age::encrypt(&envelope::recipient(passphrase), plaintext.as_bytes()).unwrap()
 }
 

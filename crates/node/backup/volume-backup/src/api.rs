@@ -46,7 +46,7 @@ pub(crate) struct ClaimEvents<'a> {
 
 impl ClaimEvents<'_> {
     /// Creates an Event. A failure is only logged.
-    pub async fn record(&self, kind: &str, reason: &str, message: &str) {
+    pub(crate) async fn record(&self, kind: &str, reason: &str, message: &str) {
         let ClaimName { namespace, name } = self.claim;
         let now = jiff::Timestamp::now().to_string();
         let event = json!({

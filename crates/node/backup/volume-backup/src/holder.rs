@@ -138,7 +138,7 @@ impl Writer {
     }
 
     /// Fails if another epoch holds the repository. Returns the term of the record that this member lacks. Blocks.
-    pub fn check(&self, repository: &Repository) -> Result<Option<u64>> {
+    pub(crate) fn check(&self, repository: &Repository) -> Result<Option<u64>> {
         match self.decide(&self.records(repository)?, || self.past(repository))? {
             Decision::Write => Ok(None),
             Decision::Enter(term) => Ok(Some(term)),
@@ -159,13 +159,13 @@ impl Writer {
     }
 
     /// Fails if another epoch holds the repository, and else makes sure that this one does. Blocks.
-    pub fn hold(&self, repository: &Repository) -> Result<()> {
+    pub(crate) fn hold(&self, repository: &Repository) -> Result<()> {
         self.check(repository)?
             .map_or(Ok(()), |term| self.enter(repository, term))
     }
 
     /// Makes this epoch the holder, in place of any other. Blocks.
-    pub fn take_over(&self, repository: &Repository) -> Result<()> {
+    pub(crate) fn take_over(&self, repository: &Repository) -> Result<()> {
         match holder(&self.records(repository)?) {
             Some(holder) if holder.epoch == self.epoch && holder.term > 0 => Ok(()),
             holder => self.enter(repository, holder.map_or(0, |holder| holder.term) + 1),

@@ -41,7 +41,7 @@ pub(crate) struct Hook {
 
 impl Hook {
     /// Returns whether the command names a program that freezes or thaws a file system, also inside a shell script.
-    pub fn freezes(&self) -> bool {
+    pub(crate) fn freezes(&self) -> bool {
         let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"_-.".contains(c);
         let mut words = self.command.iter().flat_map(|argument| argument.split(is_separator));
         words.any(|word| word == "fsfreeze" || word == "xfs_freeze")
@@ -49,7 +49,7 @@ impl Hook {
 
     /// Returns false if the hook's container mounts none of the local-path claims `directories`, or if the command
     /// names the path of another claim and none of theirs.
-    pub fn may_reach(&self, pod: &Pod, directories: &[&str]) -> bool {
+    pub(crate) fn may_reach(&self, pod: &Pod, directories: &[&str]) -> bool {
         let Some(spec) = &pod.spec else { return true };
         let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let container = containers.find(|container| container.name == self.container);
@@ -79,7 +79,7 @@ pub(crate) struct Hooks {
 
 impl Hooks {
     /// Returns the hooks of the running pods that use `claim`. `pods` are of the claim's namespace.
-    pub fn of(pods: &[Pod], claim: &str) -> Result<Self> {
+    pub(crate) fn of(pods: &[Pod], claim: &str) -> Result<Self> {
         let mut hooks = Self::default();
         for pod in pods
             .iter()

@@ -32,7 +32,7 @@ pub(crate) struct Expected {
 
 impl Expected {
     /// Combines the members' identities of `location`. The last chosen repository wins, or else the first used.
-    pub fn of(location: &str, own_node: &str, known: &[(&str, Identity)]) -> Self {
+    pub(crate) fn of(location: &str, own_node: &str, known: &[(&str, Identity)]) -> Self {
         let used = known
             .iter()
             .filter(|(_, known)| known.location == location && known.since_ms > 0);
@@ -58,7 +58,7 @@ impl Expected {
     }
 
     /// Fails unless the repository with the ID `found`, or a missing one, is as expected.
-    pub fn check(&self, found: Option<&str>) -> Result<()> {
+    pub(crate) fn check(&self, found: Option<&str>) -> Result<()> {
         let Some(Identity { location, id, .. }) = &self.identity else {
             return Ok(());
         };
@@ -78,7 +78,7 @@ impl Expected {
     }
 
     /// Returns the identity to remember after the use of the repository `id`.
-    pub fn after_use(&self, location: &str, id: &str, now_ms: u64) -> Identity {
+    pub(crate) fn after_use(&self, location: &str, id: &str, now_ms: u64) -> Identity {
         let replaced = self.identity.as_ref().filter(|known| !known.id.is_empty());
         match replaced {
             Some(known) if known.id == id => known.clone(),

@@ -93,7 +93,7 @@ pub(crate) struct Runner {
 
 impl Runner {
     /// Runs a job of the member's schedule. Its child inherits the S3 credentials in the environment.
-    pub async fn run(
+    pub(crate) async fn run(
         &self,
         job: &Job,
         writer: &Writer,
@@ -107,7 +107,7 @@ impl Runner {
     }
 
     /// Runs a step of a task. Its child has only that task's S3 settings.
-    pub async fn run_step(&self, step: &Step, limit: Duration) -> Result<Outcome> {
+    pub(crate) async fn run_step(&self, step: &Step, limit: Duration) -> Result<Outcome> {
         let mut command = Job::Task.command()?;
         for (name, _) in std::env::vars_os() {
             if ["AWS_", "ENGENHO_S3_"]

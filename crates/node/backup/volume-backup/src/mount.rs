@@ -25,12 +25,12 @@ pub(crate) struct MountedImage {
 
 impl MountedImage {
     /// Mounts an image with options such as `ro`. The replay of its journal writes to it in any case.
-    pub fn new(path: &Path, fs_type: &str, options: &[&str]) -> Result<Self> {
+    pub(crate) fn new(path: &Path, fs_type: &str, options: &[&str]) -> Result<Self> {
         Self::open(path, true, fs_type, options)
     }
 
     /// Mounts an image without ever writing to it. That fails if its journal needs a replay.
-    pub fn read_only(path: &Path, fs_type: &str) -> Result<Self> {
+    pub(crate) fn read_only(path: &Path, fs_type: &str) -> Result<Self> {
         Self::open(path, false, fs_type, &["ro"])
     }
 
@@ -58,18 +58,18 @@ impl MountedImage {
     }
 
     /// Returns a path to the root directory, for this process only.
-    pub fn root(&self) -> PathBuf {
+    pub(crate) fn root(&self) -> PathBuf {
         format!("/proc/self/fd/{}/.", self.mount.as_raw_fd()).into()
     }
 
     /// Returns whether the file system has no inode or hardly any space left.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         rustix::fs::fstatvfs(&self.mount)
             .is_ok_and(|free| free.f_ffree == 0 || free.f_bavail * free.f_frsize < FULL_BYTES)
     }
 
     /// Leaves a clean file system on the disk. Unlike dropping, it reports errors.
-    pub fn finish(self) -> io::Result<()> {
+    pub(crate) fn finish(self) -> io::Result<()> {
         rustix::fs::syncfs(File::open(self.root())?)?;
         fsconfig_set_flag(&self.context, "ro")?;
         fsconfig_reconfigure(&self.context)?;

@@ -56,14 +56,14 @@ fn is_zero(number: &u64) -> bool {
 
 impl Notice {
     /// Reads a Node's annotation. A missing or invalid one is empty.
-    pub fn of(node: &Node) -> Self {
+    pub(crate) fn of(node: &Node) -> Self {
         let text = node.annotations().get(ANNOTATION);
         text.and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default()
     }
 
     /// Returns the value of the annotation, or `None` if there is nothing to tell.
-    pub fn encode(&self) -> Option<String> {
+    pub(crate) fn encode(&self) -> Option<String> {
         serde_json::to_string(self).ok().filter(|_| *self != Self::default())
     }
 }

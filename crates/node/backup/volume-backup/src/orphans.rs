@@ -35,7 +35,7 @@ pub(crate) struct Orphan {
 
 impl Orphan {
     /// Returns `None` if there is no image, or one that a resync has left incomplete.
-    pub fn of_image(entry: &Entry) -> Option<Self> {
+    pub(crate) fn of_image(entry: &Entry) -> Option<Self> {
         let image = entry.image.as_ref().filter(|_| !is_incomplete(entry))?;
         Some(Self {
             name: entry.volume.clone(),
@@ -46,7 +46,7 @@ impl Orphan {
     }
 
     /// Returns `None` for an empty directory.
-    pub fn of_directory(volume: &LocalVolume) -> Option<Self> {
+    pub(crate) fn of_directory(volume: &LocalVolume) -> Option<Self> {
         // A program can set the modification time of a file, but not the time of its inode's change.
         let changed_ms = last_change_ms(&volume.path, |entry| (entry.ctime(), entry.ctime_nsec()))?;
         Some(Self {

@@ -37,7 +37,7 @@ impl Room {
     }
 
     /// Measures a namespace's room. Data that no backup needs is freed first if it is in the way. Blocks.
-    pub fn measure(repository: &Repository, writer: &Writer, namespace: &str) -> Result<Self> {
+    pub(crate) fn measure(repository: &Repository, writer: &Writer, namespace: &str) -> Result<Self> {
         let limit = writer.namespace_bytes_max;
         let free = repository.free_bytes()?;
         if free.is_none() && limit.is_none() {
@@ -59,7 +59,7 @@ impl Room {
         Ok(Self::of(usage.selected_bytes, repository.free_bytes()?, limit))
     }
 
-    pub fn bytes(self) -> Option<u64> {
+    pub(crate) fn bytes(self) -> Option<u64> {
         match self {
             Self::Unlimited => None,
             Self::OnDisk(left) | Self::WithinLimit { left, .. } => Some(left),
@@ -67,7 +67,7 @@ impl Room {
     }
 
     /// Returns the error for a backup that did not fit.
-    pub fn refusal(self, namespace: &str) -> anyhow::Error {
+    pub(crate) fn refusal(self, namespace: &str) -> anyhow::Error {
         let (cause, remedy) = match self {
             Self::WithinLimit { limit, .. } => (
                 format!("the namespace's limit of {}", bytes(limit)),

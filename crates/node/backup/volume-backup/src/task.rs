@@ -143,14 +143,14 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    pub fn failed(error: String) -> Self {
+    pub(crate) fn failed(error: String) -> Self {
         Self {
             error: Some(error),
             ..Self::default()
         }
     }
 
-    pub fn unavailable(error: String) -> Self {
+    pub(crate) fn unavailable(error: String) -> Self {
         Self {
             is_unavailable: true,
             ..Self::failed(error)
@@ -171,7 +171,7 @@ pub(crate) struct Step {
 
 impl Step {
     /// Blocks.
-    pub fn run(&self) -> Outcome {
+    pub(crate) fn run(&self) -> Outcome {
         let config = RepositoryConfig {
             location: self.access.location.clone(),
             // It is never read: the passphrase reaches no disk.

@@ -191,7 +191,7 @@ pub(crate) struct ReadBack {
 impl ReadBack {
     /// Returns the check that follows the one of part `done`. `newest` has each claim's time of verification and newest
     /// backup, of which as large a share is rehearsed, the longest unverified first.
-    pub fn after(done: u32, parts: u32, mut newest: Vec<(u64, String)>) -> Self {
+    pub(crate) fn after(done: u32, parts: u32, mut newest: Vec<(u64, String)>) -> Self {
         let parts = parts.clamp(1, PARTS_MAX);
         newest.order();
         let rehearsals = newest.len().div_ceil(parts as usize);
@@ -222,7 +222,7 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    pub fn lists_all_damage(&self) -> bool {
+    pub(crate) fn lists_all_damage(&self) -> bool {
         self.damaged.len() < FINDINGS_MAX
     }
 }

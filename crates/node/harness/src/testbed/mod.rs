@@ -24,7 +24,7 @@ pub use self::sites::Uplink;
 use crate::process::{Addresses, MemberProcess};
 
 /// Maximum number of hosts.
-pub const HOSTS_MAX: u8 = 32;
+pub(crate) const HOSTS_MAX: u8 = 32;
 /// The first three bytes of all addresses.
 const NETWORK: [u8; 3] = [192, 168, 77];
 /// The first five bytes of the MAC addresses of the bridge and the hosts.

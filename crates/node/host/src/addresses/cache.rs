@@ -20,12 +20,12 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 pub(super) struct NetworkCache<T>(Mutex<Option<(T, Instant, OwnedFd)>>);
 
 impl<T: Clone> NetworkCache<T> {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self(Mutex::new(None))
     }
 
     /// Returns the cached value, or else that of `read`.
-    pub fn get(&self, now: Instant, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn get(&self, now: Instant, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let mut cached = self.0.lock();
         if let Some((value, read_at, changes)) = &*cached
             && now < *read_at + AGE_MAX

@@ -15,7 +15,7 @@ pub struct Reason {
     pub text: &'static str,
 }
 
-pub const fn reason(code: &'static str, text: &'static str) -> Reason {
+pub(crate) const fn reason(code: &'static str, text: &'static str) -> Reason {
     Reason { code, text }
 }
 
@@ -34,7 +34,7 @@ pub enum Decision {
 pub type Rule<'a> = dyn FnMut(&mut Value, &mut Report) -> Decision + 'a;
 
 /// An object on its way through the rules.
-pub struct Edit<'a> {
+pub(crate) struct Edit<'a> {
     pub resource: &'a Resource,
     pub object: &'a mut Value,
     report: &'a mut Report,
@@ -43,7 +43,7 @@ pub struct Edit<'a> {
 }
 
 impl<'a> Edit<'a> {
-    pub fn new(resource: &'a Resource, object: &'a mut Value, report: &'a mut Report) -> Self {
+    pub(crate) fn new(resource: &'a Resource, object: &'a mut Value, report: &'a mut Report) -> Self {
         put(object, "", "apiVersion", resource.api_version().into());
         put(object, "", "kind", resource.kind.as_str().into());
         remove(object, "metadata", "resourceVersion selfLink");
@@ -56,39 +56,45 @@ impl<'a> Edit<'a> {
         }
     }
 
-    pub fn record(&mut self, is_changed: bool, reason: Reason) -> bool {
+    pub(crate) fn record(&mut self, is_changed: bool, reason: Reason) -> bool {
         if is_changed && !self.changes.contains(&reason) {
             self.changes.push(reason);
         }
         is_changed
     }
 
-    pub fn remove(&mut self, path: &str, fields: &str, reason: Reason) -> bool {
+    pub(crate) fn remove(&mut self, path: &str, fields: &str, reason: Reason) -> bool {
         let is_changed = remove(self.object, path, fields);
         self.record(is_changed, reason)
     }
 
-    pub fn remove_items(&mut self, path: &str, field: &str, matches: &dyn Fn(&Value) -> bool, reason: Reason) -> bool {
+    pub(crate) fn remove_items(
+        &mut self,
+        path: &str,
+        field: &str,
+        matches: &dyn Fn(&Value) -> bool,
+        reason: Reason,
+    ) -> bool {
         let is_changed = crate::object::remove_items(self.object, path, field, matches);
         self.record(is_changed, reason)
     }
 
-    pub fn put(&mut self, path: &str, field: &str, value: Value, reason: Reason) -> bool {
+    pub(crate) fn put(&mut self, path: &str, field: &str, value: Value, reason: Reason) -> bool {
         let is_changed = put(self.object, path, field, value);
         self.record(is_changed, reason)
     }
 
-    pub fn warn(&mut self, code: &'static str, problem: &str, remedy: &str) {
+    pub(crate) fn warn(&mut self, code: &'static str, problem: &str, remedy: &str) {
         self.findings
             .push(Finding::new(Severity::Warning, code, problem, remedy));
     }
 
-    pub fn note(&mut self, code: &'static str, problem: &str, remedy: &str) {
+    pub(crate) fn note(&mut self, code: &'static str, problem: &str, remedy: &str) {
         self.findings.push(Finding::new(Severity::Note, code, problem, remedy));
     }
 
     /// Applies the caller's rule, and enters the result in the report.
-    pub fn finish(mut self, skip: Option<Reason>, rule: &mut Rule<'_>) -> Decision {
+    pub(crate) fn finish(mut self, skip: Option<Reason>, rule: &mut Rule<'_>) -> Decision {
         let decision = match skip.map_or_else(|| rule(self.object, self.report), Decision::Skip) {
             Decision::Copy if !self.changes.is_empty() => Decision::Change(self.changes),
             Decision::Change(more) => Decision::Change([self.changes, more].concat()),

@@ -57,12 +57,12 @@ const GROUPS: &str =
 const K3S_ADDONS: &str = "ccm coredns local-storage rolebindings runtimes aggregated-metrics-reader auth-delegator \
     auth-reader metrics-apiservice metrics-server-deployment metrics-server-service resource-reader";
 const K3S_CHARTS: &str = "traefik traefik-crd gateway-api-crd";
-pub const K0S_STACKS: &str = "api-config autopilot bootstraprbac calico calico_init coredns etcd-member helm \
+pub(crate) const K0S_STACKS: &str = "api-config autopilot bootstraprbac calico calico_init coredns etcd-member helm \
     konnectivity kubeproxy kuberouter metrics metricserver windows k0s-worker-config-*";
-pub const K0S_STACK: &str = "k0s.k0sproject.io/stack";
-pub const OWNER_KIND: &str = "objectset.rio.cattle.io/owner-gvk";
+pub(crate) const K0S_STACK: &str = "k0s.k0sproject.io/stack";
+pub(crate) const OWNER_KIND: &str = "objectset.rio.cattle.io/owner-gvk";
 /// The start of the URL of a chart that k3s serves itself.
-pub const K3S_CHART_URL: &str = "https://%{KUBERNETES_API}%/";
+pub(crate) const K3S_CHART_URL: &str = "https://%{KUBERNETES_API}%/";
 
 /// Kinds, and the names of their objects in kube-system or without a namespace.
 type Names = &'static [(&'static str, &'static str)];
@@ -123,12 +123,12 @@ const ENGENHO: Names = &[
     ("CSIDriver", crate::object::OUR_DRIVER),
 ];
 
-pub fn is_own_group(group: &str) -> bool {
+pub(crate) fn is_own_group(group: &str) -> bool {
     group.contains('.') && is_in(GROUPS, group)
 }
 
 /// Returns the name of the k3s manifest that an object comes from.
-pub fn k3s_addon(object: &Value) -> Option<&str> {
+pub(crate) fn k3s_addon(object: &Value) -> Option<&str> {
     (annotation(object, OWNER_KIND) == "k3s.cattle.io/v1, Kind=Addon")
         .then(|| annotation(object, "objectset.rio.cattle.io/owner-name"))
 }
@@ -144,7 +144,7 @@ fn release(object: &Value) -> Option<(&str, &str)> {
 
 /// The source's distribution, and the optional components that it runs.
 #[derive(Default)]
-pub struct Components {
+pub(crate) struct Components {
     pub distribution: Distribution,
     /// True if k3s marks its objects, so that an object without a mark is the user's.
     has_addon_marks: bool,
@@ -154,7 +154,7 @@ pub struct Components {
 }
 
 impl Components {
-    pub fn new(source: &Source) -> Self {
+    pub(crate) fn new(source: &Source) -> Self {
         let serves = |group: &str| source.resources.iter().any(|resource| resource.group == group);
         let distribution = match source.version.split_once('+').unwrap_or_default().1 {
             build if build.starts_with("engenho") => Engenho,
@@ -168,7 +168,7 @@ impl Components {
         }
     }
 
-    pub fn observe(&mut self, resource: &Resource, object: &Value) {
+    pub(crate) fn observe(&mut self, resource: &Resource, object: &Value) {
         self.has_addon_marks |= k3s_addon(object).is_some_and(|addon| is_in(K3S_ADDONS, addon));
         // Its replicas do not count, because users scale workloads to 0 before the last pass.
         self.has_traefik_workload |= matches!(resource.group_kind(), ("apps", "Deployment" | "DaemonSet"))
@@ -196,34 +196,34 @@ impl Components {
     }
 
     /// Returns whether k3s's packaged charts are copied, which needs Traefik's workload.
-    pub fn keeps_traefik(&self) -> bool {
+    pub(crate) fn keeps_traefik(&self) -> bool {
         self.charts.contains("traefik") && self.has_traefik_workload
     }
 
     /// Returns whether k3s's Traefik is enabled but not installed, so that the built-in gateway takes its place.
-    pub fn replaces_traefik(&self) -> bool {
+    pub(crate) fn replaces_traefik(&self) -> bool {
         self.charts.contains("traefik") && !self.has_traefik_workload
     }
 
     /// Returns whether the built-in gateway takes over a class name of the distribution.
-    pub fn serves_class(&self, class: &str) -> bool {
+    pub(crate) fn serves_class(&self, class: &str) -> bool {
         self.replaces_traefik() && class == "traefik"
     }
 
     /// Returns the names of k3s's packaged HelmCharts that are copied.
-    pub fn kept_charts(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn kept_charts(&self) -> impl Iterator<Item = &String> {
         self.charts.iter().filter(|_| self.keeps_traefik())
     }
 
     /// Returns whether an object is one of k3s's packaged charts, its settings, or part of its release.
-    pub fn is_packaged(&self, resource: &Resource, object: &Value) -> bool {
+    pub(crate) fn is_packaged(&self, resource: &Resource, object: &Value) -> bool {
         let own = (resource.group == HELM).then(|| (namespace(object), name(object)));
         own.or_else(|| release(object))
             .is_some_and(|(namespace, name)| namespace == SYSTEM && self.charts.contains(name))
     }
 
     /// Returns whether the distribution installed an object.
-    pub fn contains(&self, resource: &Resource, object: &Value) -> bool {
+    pub(crate) fn contains(&self, resource: &Resource, object: &Value) -> bool {
         let (kind, namespace, name) = (resource.kind.as_str(), namespace(object), name(object));
         match resource.group_kind() {
             // Other CRDs stay, because they hold the user's objects.

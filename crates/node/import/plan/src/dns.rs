@@ -33,7 +33,7 @@ impl Survey {
 }
 
 #[derive(Default)]
-pub struct Dns {
+pub(crate) struct Dns {
     check: Option<DnsCheck>,
     /// The data of the ConfigMaps `coredns` and `coredns-custom`.
     coredns: BTreeMap<String, String>,
@@ -64,7 +64,7 @@ fn selects(service: &Value, labels: &Value) -> bool {
 
 impl Dns {
     /// Takes the facts from an object. `is_packaged` is true if the distribution installed it.
-    pub fn observe(&mut self, resource: &Resource, object: &Value, is_packaged: bool) {
+    pub(crate) fn observe(&mut self, resource: &Resource, object: &Value, is_packaged: bool) {
         let is_system = namespace(object) == SYSTEM;
         match resource.group_kind() {
             ("", "Node") => {
@@ -137,7 +137,7 @@ impl Dns {
     }
 
     /// Returns whether an object is copied although the distribution installed it.
-    pub fn keeps(&self, resource: &Resource, object: &Value) -> bool {
+    pub(crate) fn keeps(&self, resource: &Resource, object: &Value) -> bool {
         if !is_in("coredns system:coredns", name(object)) || ![SYSTEM, ""].contains(&namespace(object)) {
             return false;
         }
@@ -146,7 +146,7 @@ impl Dns {
     }
 
     /// Returns whether an object is the Service kube-dns, and the pods that it selects move too.
-    pub fn keeps_service(&self, resource: &Resource, object: &Value) -> bool {
+    pub(crate) fn keeps_service(&self, resource: &Resource, object: &Value) -> bool {
         resource.group_kind() == ("", "Service")
             && key(object) == SERVICE
             && (self.has_own_server || self.reason_to_keep().is_some())
@@ -154,7 +154,7 @@ impl Dns {
 }
 
 /// Reports what becomes of the source's DNS server and its settings.
-pub fn report(survey: &Survey, edit: &mut Edit<'_>) {
+pub(crate) fn report(survey: &Survey, edit: &mut Edit<'_>) {
     let dns = &survey.dns;
     let reason = || dns.reason_to_keep();
     if namespace(edit.object) != SYSTEM {

@@ -10,15 +10,15 @@ use crate::decision::{Edit, Reason, reason};
 use crate::object::*;
 use crate::survey::Survey;
 
-pub const SERVICES: &str = "default/kubernetes kube-system/kube-dns";
+pub(crate) const SERVICES: &str = "default/kubernetes kube-system/kube-dns";
 const CONFIG_MAPS: &str = "*/kube-root-ca.crt kube-public/cluster-info kube-system/extension-apiserver-authentication \
     kube-system/kube-apiserver-legacy-service-account-token-tracking kube-system/engenho-import-baseline";
 const TOKEN: &str = "kubernetes.io/service-account-token";
-pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+pub(crate) const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
-pub const BOOTSTRAP: Reason = reason("bootstrap", "every cluster has its own");
-pub const DERIVED: Reason = reason("derived", "its controller creates it again");
-pub const TERMINATING: Reason = reason("terminating", "it, or its namespace, is being deleted");
+pub(crate) const BOOTSTRAP: Reason = reason("bootstrap", "every cluster has its own");
+pub(crate) const DERIVED: Reason = reason("derived", "its controller creates it again");
+pub(crate) const TERMINATING: Reason = reason("terminating", "it, or its namespace, is being deleted");
 const STATIC_POD: Reason = reason("static-pod", "it mirrors a file on a node");
 const NEW_TOKEN: Reason = reason("new-token", "the new cluster fills in its own token and CA");
 const UNDELETED: Reason = reason(
@@ -27,10 +27,10 @@ const UNDELETED: Reason = reason(
 );
 
 /// The default RBAC objects and the controllers' ServiceAccounts, by kind and key, with the subjects of bindings.
-pub struct Bootstrap(BTreeMap<(String, String), Value>);
+pub(crate) struct Bootstrap(BTreeMap<(String, String), Value>);
 
 impl Bootstrap {
-    pub fn new(catalog: &Catalog) -> Self {
+    pub(crate) fn new(catalog: &Catalog) -> Self {
         let mut objects = BTreeMap::new();
         for object in boot::objects_for_version(catalog.kubernetes_version()) {
             if let Some(account) = name(&object).strip_prefix("system:controller:") {
@@ -69,7 +69,7 @@ impl Bootstrap {
 }
 
 /// Returns the reason to skip an object that the new cluster makes for itself, or that is on its way out.
-pub fn skip(survey: &Survey, bootstrap: &Bootstrap, edit: &mut Edit<'_>) -> Option<Reason> {
+pub(crate) fn skip(survey: &Survey, bootstrap: &Bootstrap, edit: &mut Edit<'_>) -> Option<Reason> {
     let object = &*edit.object;
     if survey.terminating_namespaces.contains(namespace(object)) {
         return Some(TERMINATING);
@@ -134,7 +134,7 @@ pub fn skip(survey: &Survey, bootstrap: &Bootstrap, edit: &mut Edit<'_>) -> Opti
 }
 
 /// Removes the values of a token Secret that only the old cluster accepts.
-pub fn clear_token(edit: &mut Edit<'_>) {
+pub(crate) fn clear_token(edit: &mut Edit<'_>) {
     if edit.object["type"] == TOKEN && edit.remove("data", "token ca.crt", NEW_TOKEN) {
         edit.warn(
             "new-token",
@@ -145,7 +145,7 @@ pub fn clear_token(edit: &mut Edit<'_>) {
 }
 
 /// Cancels the deletion of a claim or volume. Only its use held that back, and no pod runs in the new cluster at first.
-pub fn keep_data(edit: &mut Edit<'_>) {
+pub(crate) fn keep_data(edit: &mut Edit<'_>) {
     if matches!(
         edit.resource.group_kind(),
         ("", "PersistentVolume" | "PersistentVolumeClaim")

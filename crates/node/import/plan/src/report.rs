@@ -59,7 +59,7 @@ impl Finding {
 }
 
 /// Bounds a text that quotes the source, and replaces its control characters.
-pub fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let chars = text.chars().take(TEXT_CHARS_MAX);
     chars.map(|char| if char.is_control() { ' ' } else { char }).collect()
 }
@@ -76,7 +76,7 @@ pub struct Counts {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
+pub(crate) struct Row {
     #[serde(flatten)]
     pub counts: Counts,
     pub changes: BTreeMap<String, Tally>,
@@ -85,7 +85,7 @@ pub struct Row {
 
 /// The objects of one resource with one reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
+pub(crate) struct Tally {
     pub reason: String,
     pub count: u64,
     pub examples: Vec<String>,

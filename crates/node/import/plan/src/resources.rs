@@ -35,26 +35,26 @@ const SETTINGS: usize = 3;
 const CUSTOM: usize = 4;
 
 /// Returns the minor number of a version such as `v1.34.1+k3s1`.
-pub fn minor(version: &str) -> Option<u32> {
+pub(crate) fn minor(version: &str) -> Option<u32> {
     let rest = version.trim_start_matches('v').strip_prefix("1.")?;
     rest.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
 }
 
 /// Returns the catalog of a version, or of the default one if it is unknown.
-pub fn catalog(version: &str) -> &'static Catalog {
+pub(crate) fn catalog(version: &str) -> &'static Catalog {
     let known = KubernetesVersion::KNOWN
         .iter()
         .find(|known| Some(known.minor()) == minor(version));
     Catalog::for_version(known.copied().unwrap_or(KubernetesVersion::DEFAULT))
 }
 
-pub fn is_built_in(catalog: &Catalog, resource: &Resource) -> bool {
+pub(crate) fn is_built_in(catalog: &Catalog, resource: &Resource) -> bool {
     catalog
         .resource(&resource.group, &resource.version, &resource.plural)
         .is_some()
 }
 
-pub fn stage(catalog: &Catalog, resource: &Resource) -> usize {
+pub(crate) fn stage(catalog: &Catalog, resource: &Resource) -> usize {
     let name = resource.name();
     match is_built_in(catalog, resource) {
         true => STAGES.iter().position(|stage| is_in(stage, &name)).unwrap_or(SETTINGS),
@@ -63,7 +63,7 @@ pub fn stage(catalog: &Catalog, resource: &Resource) -> usize {
 }
 
 /// Returns the resources to read, and a report of the others.
-pub fn select(survey: &Survey, catalog: &Catalog) -> (Vec<Resource>, Report) {
+pub(crate) fn select(survey: &Survey, catalog: &Catalog) -> (Vec<Resource>, Report) {
     let mut chosen = BTreeMap::<String, &Resource>::new();
     for resource in &survey.source.resources {
         let name = resource.name();

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::object::{containers, is_in};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Software {
+pub(crate) enum Software {
     Calico,
     PodNetwork,
     Dns,
@@ -59,31 +59,31 @@ const IMAGES: &[(&str, Software)] = &[
 ];
 
 impl Software {
-    pub fn is_ingress_controller(self) -> bool {
+    pub(crate) fn is_ingress_controller(self) -> bool {
         matches!(self, Self::Traefik | Self::IngressNginx | Self::Ingress)
     }
 }
 
 /// Returns an image's name without its tag and digest.
-pub fn repository(image: &str) -> &str {
+pub(crate) fn repository(image: &str) -> &str {
     let image = image.split('@').next().unwrap_or_default();
     let tagged = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     tagged.map_or(image, |(repository, _)| repository)
 }
 
 /// Returns the known software of a container.
-pub fn of_container(container: &Value) -> Option<Software> {
+pub(crate) fn of_container(container: &Value) -> Option<Software> {
     let repository = repository(text(&container["image"]));
     Some(IMAGES.iter().find(|(images, _)| is_in(images, repository))?.1)
 }
 
 /// Returns the known software among the images of a pod spec.
-pub fn of(spec: &Value) -> Vec<Software> {
+pub(crate) fn of(spec: &Value) -> Vec<Software> {
     containers(spec).filter_map(of_container).collect()
 }
 
 /// Returns whether a pod spec has kube-vip with its load balancer for Services turned on.
-pub fn is_kube_vip_for_services(spec: &Value) -> bool {
+pub(crate) fn is_kube_vip_for_services(spec: &Value) -> bool {
     let is_on = |variable: &Value| variable["name"] == "svc_enable" && is_in("true True 1", text(&variable["value"]));
     containers(spec).any(|container| {
         of_container(container) == Some(Software::KubeVip)
@@ -92,13 +92,13 @@ pub fn is_kube_vip_for_services(spec: &Value) -> bool {
 }
 
 /// Returns the literal value of a container's environment variable, or an empty string.
-pub fn variable<'a>(container: &'a Value, name: &str) -> &'a str {
+pub(crate) fn variable<'a>(container: &'a Value, name: &str) -> &'a str {
     let found = items(&container["env"]).iter().rfind(|entry| entry["name"] == name);
     found.map_or("", |entry| text(&entry["value"]))
 }
 
 /// Returns the address that a container of kube-vip holds for the control plane.
-pub fn kube_vip_address(container: &Value) -> Option<&str> {
+pub(crate) fn kube_vip_address(container: &Value) -> Option<&str> {
     let is_on =
         of_container(container) == Some(Software::KubeVip) && is_in("true True 1", variable(container, "cp_enable"));
     let addresses = ["address", "vip_address"].map(|name| variable(container, name));

@@ -13,8 +13,8 @@ use crate::facts::{Resource, Source};
 use crate::object::*;
 use crate::software::{self, Software};
 
-pub const DEFAULT_STORAGE_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
-pub const DEFAULT_INGRESS_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
+pub(crate) const DEFAULT_STORAGE_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+pub(crate) const DEFAULT_INGRESS_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 
 /// The lists of a survey. Those that identify the distribution come first, and owners precede their dependents.
 const READS: &[(&str, &str, Option<&str>)] = &[
@@ -50,7 +50,7 @@ pub struct Read {
 
 /// A set of names or uids that stores 8 bytes for each.
 #[derive(Default)]
-pub struct Fingerprints(BTreeSet<u64>);
+pub(crate) struct Fingerprints(BTreeSet<u64>);
 
 impl Fingerprints {
     fn of(text: &str) -> u64 {
@@ -63,12 +63,12 @@ impl Fingerprints {
         self.0.insert(Self::of(text));
     }
 
-    pub fn contains(&self, text: &str) -> bool {
+    pub(crate) fn contains(&self, text: &str) -> bool {
         !text.is_empty() && self.0.contains(&Self::of(text))
     }
 }
 
-pub struct Crd {
+pub(crate) struct Crd {
     pub storage_version: String,
     pub has_status: bool,
 }
@@ -311,12 +311,12 @@ impl Survey {
     }
 }
 
-pub fn cidrs<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpNet> {
+pub(crate) fn cidrs<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpNet> {
     texts.filter_map(|text| text.parse().ok()).collect()
 }
 
 /// Returns the first forward zone of a Corefile's `kubernetes` plugin.
-pub fn domain(corefile: &str) -> Option<String> {
+pub(crate) fn domain(corefile: &str) -> Option<String> {
     corefile.lines().find_map(|line| {
         let mut words = line.split(['#', '{']).next()?.split_whitespace();
         words.next().filter(|plugin| *plugin == "kubernetes")?;

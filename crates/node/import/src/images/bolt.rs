@@ -15,7 +15,7 @@ const BUCKET_ELEMENT: u32 = 1;
 /// The size of a page is that of the writer's memory pages.
 const PAGE_SIZES: [usize; 3] = [4 << 10, 16 << 10, 64 << 10];
 /// The start of a file that has both meta pages, whatever its page size.
-pub const HEAD_BYTES: usize = (64 << 10) + PAGE_HEADER_BYTES + META_BYTES + 8;
+pub(crate) const HEAD_BYTES: usize = (64 << 10) + PAGE_HEADER_BYTES + META_BYTES + 8;
 const DAMAGED: &str = "the database is damaged";
 
 fn bytes<const N: usize>(from: &[u8], at: usize) -> Result<[u8; N]> {
@@ -39,7 +39,7 @@ fn fnv1a(content: &[u8]) -> u64 {
 
 /// The latest committed transaction. The pages that it uses do not change before the next one is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Meta {
+pub(crate) struct Meta {
     transaction: u64,
     page_bytes: usize,
     root: u64,
@@ -47,7 +47,7 @@ pub struct Meta {
 
 impl Meta {
     /// Reads it from the first [`HEAD_BYTES`] of a file, or more.
-    pub fn of(file: &[u8]) -> Result<Self> {
+    pub(crate) fn of(file: &[u8]) -> Result<Self> {
         let read = |start: usize| {
             let meta: [u8; META_BYTES] = bytes(file, start + PAGE_HEADER_BYTES)?;
             let page_bytes = u32_at(&meta, 8)? as usize;
@@ -67,7 +67,7 @@ impl Meta {
 
 /// A bucket, with its values and inner buckets in the order of their keys.
 #[derive(Clone, Default)]
-pub struct Bucket<'a> {
+pub(crate) struct Bucket<'a> {
     file: &'a [u8],
     page_bytes: usize,
     /// Keys and values, with true for buckets.
@@ -75,7 +75,7 @@ pub struct Bucket<'a> {
 }
 
 impl<'a> Bucket<'a> {
-    pub fn root(file: &'a [u8]) -> Result<Self> {
+    pub(crate) fn root(file: &'a [u8]) -> Result<Self> {
         let Meta { page_bytes, root, .. } = Meta::of(file)?;
         let empty = Self {
             file,
@@ -85,12 +85,12 @@ impl<'a> Bucket<'a> {
         empty.read(empty.page(root)?)
     }
 
-    pub fn value(&self, key: &str) -> Option<&'a [u8]> {
+    pub(crate) fn value(&self, key: &str) -> Option<&'a [u8]> {
         self.find(key, false)
     }
 
     /// Returns the bucket at a path of keys. A missing one is empty.
-    pub fn at(&self, path: &[&str]) -> Result<Self> {
+    pub(crate) fn at(&self, path: &[&str]) -> Result<Self> {
         let Some((key, rest)) = path.split_first() else {
             return Ok(self.clone());
         };
@@ -104,7 +104,7 @@ impl<'a> Bucket<'a> {
         self.read(page)?.at(rest)
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a str> {
         self.entries.iter().filter_map(|(key, ..)| str::from_utf8(key).ok())
     }
 
@@ -187,7 +187,7 @@ pub(super) mod tests {
     }
 
     /// Returns a database whose root is a branch, with one leaf for each key.
-    pub fn database(root: &Value) -> Vec<u8> {
+    pub(crate) fn database(root: &Value) -> Vec<u8> {
         let entries = sorted(root.as_object().unwrap());
         let (mut file, mut branch) = (vec![0; 3 * PAGE], header(BRANCH_PAGE, entries.len()));
         for entry in entries {

@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 use super::bolt::{self, Bucket, Meta};
 
 /// The roots of k3s, RKE2, k0s, MicroK8s and containerd's own packages.
-pub const ROOTS: [&str; 5] = [
+pub(crate) const ROOTS: [&str; 5] = [
     "/var/lib/rancher/k3s/agent/containerd",
     "/var/lib/rancher/rke2/agent/containerd",
     "/var/lib/k0s/containerd",
     "/var/snap/microk8s/common/var/lib/containerd",
     "/var/lib/containerd",
 ];
-pub const DATABASE: &str = "io.containerd.metadata.v1.bolt/meta.db";
+pub(crate) const DATABASE: &str = "io.containerd.metadata.v1.bolt/meta.db";
 const BLOBS: &str = "io.containerd.content.v1.content/blobs";
 const DATABASE_BYTES_MAX: u64 = 512 << 20;
 const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
@@ -34,20 +34,20 @@ const GO_EPOCH_SECS: u64 = 62_135_596_800;
 
 /// The target of a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub digest: Digest,
     /// The time of its pull, unless it was built or loaded on this machine.
     pub pulled_secs: Option<u64>,
 }
 
-pub struct Store {
+pub(crate) struct Store {
     blobs: PathBuf,
     /// The images of Kubernetes.
     pub images: BTreeMap<Reference, Entry>,
 }
 
 impl Store {
-    pub fn open(root: &Path) -> Result<Self> {
+    pub(crate) fn open(root: &Path) -> Result<Self> {
         let path = root.join(DATABASE);
         let images = snapshot(&path).and_then(|file| images(&file));
         let images = images.with_context(|| format!("failed to read containerd's metadata {}", path.display()))?;
@@ -58,7 +58,7 @@ impl Store {
     }
 
     /// Returns a store without names, for a directory of blobs in the layout of OCI.
-    pub fn of_blobs(blobs: PathBuf) -> Self {
+    pub(crate) fn of_blobs(blobs: PathBuf) -> Self {
         Self {
             blobs,
             images: BTreeMap::new(),
@@ -66,7 +66,7 @@ impl Store {
     }
 
     /// Returns an image. A digest is found under any name, and also as one platform of an index.
-    pub fn find(&self, name: &Reference) -> Option<Entry> {
+    pub(crate) fn find(&self, name: &Reference) -> Option<Entry> {
         let by_digest = || match name.version() {
             Version::Digest(digest) if self.blob(digest).is_file() => Some(Entry {
                 digest: digest.clone(),
@@ -82,7 +82,7 @@ impl Store {
     }
 
     /// Returns the blobs of those platforms of an image that are complete, or `None` if none is.
-    pub fn blobs(&self, top: &Digest) -> Result<Option<BTreeSet<Digest>>> {
+    pub(crate) fn blobs(&self, top: &Digest) -> Result<Option<BTreeSet<Digest>>> {
         let digest_of = |descriptor: &Value| text(&descriptor["digest"]).parse::<Digest>().ok();
         let (mut blobs, mut pending, mut is_complete) = (BTreeSet::new(), vec![top.clone()], false);
         for _ in 0..DOCUMENTS_MAX {
@@ -116,7 +116,13 @@ impl Store {
     }
 
     /// Writes an OCI layout into a new directory. On the same file system, it takes no space.
-    pub fn write_layout(&self, to: &Path, top: &Digest, blobs: &BTreeSet<Digest>, carried: &Carried) -> Result<()> {
+    pub(crate) fn write_layout(
+        &self,
+        to: &Path,
+        top: &Digest,
+        blobs: &BTreeSet<Digest>,
+        carried: &Carried,
+    ) -> Result<()> {
         for digest in blobs {
             let (from, directory) = (self.blob(digest), to.join("blobs").join(digest.algorithm()));
             let link = directory.join(digest.hex());

@@ -35,12 +35,12 @@ async fn holders(members: &Client, image: &str) -> Option<Holders> {
 }
 
 /// Returns whether a member is known to have an image.
-pub async fn is_held(members: &Client, image: &str) -> bool {
+pub(crate) async fn is_held(members: &Client, image: &str) -> bool {
     holders(members, image).await.is_some_and(|holders| !holders.is_empty())
 }
 
 /// Returns the holders of the images that could be looked up. Without a cluster, there are none.
-pub async fn look_up(members: Option<&Client>, needs: &BTreeMap<String, Need>) -> BTreeMap<String, Holders> {
+pub(crate) async fn look_up(members: Option<&Client>, needs: &BTreeMap<String, Need>) -> BTreeMap<String, Holders> {
     let Some(members) = members else {
         return needs.keys().map(|image| (image.clone(), Holders::new())).collect();
     };
@@ -55,7 +55,7 @@ pub async fn look_up(members: Option<&Client>, needs: &BTreeMap<String, Need>) -
 }
 
 /// Returns the findings on the needed images. A warning's code starts with `image-` and means that pods cannot start.
-pub fn findings(
+pub(crate) fn findings(
     inventory: &Inventory,
     needs: &BTreeMap<String, Need>,
     held: &BTreeMap<String, Holders>,

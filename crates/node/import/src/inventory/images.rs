@@ -26,7 +26,7 @@ pub(super) const DNS_SERVERS: [&str; 7] = [
 /// The use of one image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Need {
+pub(crate) struct Need {
     pub workloads: BTreeSet<String>,
     pub is_always_pulled: bool,
     pub is_never_pulled: bool,
@@ -34,12 +34,12 @@ pub struct Need {
 
 impl Need {
     /// Returns the namespace of each workload.
-    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn namespaces(&self) -> impl Iterator<Item = &str> {
         let keys = self.workloads.iter().filter_map(|workload| workload.split_once(' '));
         keys.filter_map(|(_, key)| Some(key.split_once('/')?.0))
     }
 
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.workloads.extend(other.workloads.iter().cloned());
         self.is_always_pulled |= other.is_always_pulled;
         self.is_never_pulled |= other.is_never_pulled;
@@ -48,7 +48,7 @@ impl Need {
 
 impl Inventory {
     /// Returns the images of pods and workloads by their full names. Earlier revisions and finished Jobs need none.
-    pub fn images(&self) -> BTreeMap<String, Need> {
+    pub(crate) fn images(&self) -> BTreeMap<String, Need> {
         let mut images = BTreeMap::<String, Need>::new();
         for (controller, template) in &self.templates {
             for (image, own) in &template.images {
@@ -63,7 +63,7 @@ impl Inventory {
     }
 
     /// Returns the workloads that serve port 53 outside the cluster, so that the machines may use them as resolvers.
-    pub fn dns_servers(&self) -> BTreeSet<String> {
+    pub(crate) fn dns_servers(&self) -> BTreeSet<String> {
         let is_dns = |service: &&Value| {
             let is_exposed = service["spec"]["type"] == "LoadBalancer" || addresses(service).next().is_some();
             let mut ports = items(&service["spec"]["ports"]).iter();
@@ -84,7 +84,7 @@ impl Inventory {
     }
 
     /// Returns the object that serves a registry, given as `HOST[:PORT]`, if that appears to be in this cluster.
-    pub fn server_of(&self, registry: &str) -> Option<String> {
+    pub(crate) fn server_of(&self, registry: &str) -> Option<String> {
         let with_port = registry
             .rsplit_once(':')
             .and_then(|(host, port)| Some((host, port.parse::<i64>().ok()?)));

@@ -13,7 +13,7 @@ use engenho_import_plan::Resource;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use self::images::Need;
+pub(crate) use self::images::Need;
 use crate::reader::Reader;
 
 const GATEWAY: &str = "gateway.networking.k8s.io";
@@ -29,7 +29,7 @@ const COUNTED: [&str; 5] = [
 
 /// The number of a workload's pods.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Readiness {
+pub(crate) struct Readiness {
     pub ready: i64,
     pub desired: i64,
 }
@@ -46,7 +46,7 @@ struct Template {
 
 /// A summary of a cluster's objects. They are named `KIND NAMESPACE/NAME`, and Services and Gateways without the kind.
 #[derive(Default)]
-pub struct Inventory {
+pub(crate) struct Inventory {
     /// The names and addresses of the nodes, with their types.
     nodes: Vec<(String, String)>,
     architectures: BTreeSet<String>,
@@ -111,14 +111,14 @@ fn program(image: &str) -> &str {
 }
 
 /// Returns whether only its pods show a workload, which is then an operator's.
-pub fn is_of_operator(workload: &str) -> bool {
+pub(crate) fn is_of_operator(workload: &str) -> bool {
     let kind = workload.split(' ').next().unwrap_or_default();
     kind != "Pod" && !COUNTED.contains(&kind)
 }
 
 impl Inventory {
     /// Returns whether [`Self::observe`] needs the objects of a resource.
-    pub fn wants(resource: &Resource) -> bool {
+    pub(crate) fn wants(resource: &Resource) -> bool {
         match (resource.group.as_str(), resource.kind.as_str()) {
             ("", "Node" | "Pod" | "Service" | "ReplicationController")
             | ("batch", "Job" | "CronJob")
@@ -131,7 +131,7 @@ impl Inventory {
     }
 
     /// Reads the inventory of a whole cluster.
-    pub async fn read(cluster: &Reader) -> anyhow::Result<Self> {
+    pub(crate) async fn read(cluster: &Reader) -> anyhow::Result<Self> {
         let own = ["", "apps", "batch", "discovery.k8s.io", "networking.k8s.io", GATEWAY];
         let is_wanted = |group: &str| own.contains(&group) || TRAEFIK.contains(&group);
         let (mut inventory, mut seen) = (Self::default(), BTreeSet::new());
@@ -147,7 +147,7 @@ impl Inventory {
     }
 
     /// Takes the facts from one object. A workload counts only if it `moves` to the new cluster.
-    pub fn observe(&mut self, kind: &str, object: &Value, moves: bool) {
+    pub(crate) fn observe(&mut self, kind: &str, object: &Value, moves: bool) {
         let (metadata, spec) = (&object["metadata"], &object["spec"]);
         let name = format!("{kind} {}", key(object));
         let summary = || {
@@ -257,7 +257,7 @@ impl Inventory {
     }
 
     /// Returns the readiness of each workload, by counting its pods.
-    pub fn workloads(&self) -> BTreeMap<String, Readiness> {
+    pub(crate) fn workloads(&self) -> BTreeMap<String, Readiness> {
         let mut workloads = BTreeMap::<String, Readiness>::new();
         for (controller, pods) in &self.pods {
             let workload = workloads.entry(self.workload(controller).clone()).or_default();
@@ -271,7 +271,7 @@ impl Inventory {
     }
 
     /// Like [`Self::workloads`], and also believes their statuses, which only the source's controllers have written.
-    pub fn reported_workloads(&self) -> BTreeMap<String, Readiness> {
+    pub(crate) fn reported_workloads(&self) -> BTreeMap<String, Readiness> {
         let mut workloads = self.workloads();
         for (name, workload) in &mut workloads {
             let reported = self.declared.get(name).map_or(0, |declared| declared.ready);
@@ -282,7 +282,7 @@ impl Inventory {
     }
 
     /// Returns whether the nodes have different architectures.
-    pub fn is_mixed(&self) -> bool {
+    pub(crate) fn is_mixed(&self) -> bool {
         self.architectures.len() > 1
     }
 }

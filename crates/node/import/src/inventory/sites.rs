@@ -135,7 +135,7 @@ struct Frontend {
 
 impl Inventory {
     /// Returns the checks of all load balancers and sites, without answers.
-    pub fn checks(&self) -> Vec<Check> {
+    pub(crate) fn checks(&self) -> Vec<Check> {
         let (mut checks, listeners) = (Checks::default(), self.listeners());
         for (name, service) in &self.services {
             self.add_service(&mut checks, name, service);

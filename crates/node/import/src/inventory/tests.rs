@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 
 /// Returns the inventory of objects that are named `KIND NAMESPACE/NAME`.
-pub fn inventory(objects: &[(&str, Value)]) -> Inventory {
+pub(crate) fn inventory(objects: &[(&str, Value)]) -> Inventory {
     let mut inventory = Inventory::default();
     for (name, object) in objects {
         let ((kind, key), mut object) = (name.split_once(' ').unwrap(), object.clone());
@@ -17,14 +17,14 @@ pub fn inventory(objects: &[(&str, Value)]) -> Inventory {
     inventory
 }
 
-pub fn balancer(app: &str, ip: &str, ports: Value) -> Value {
+pub(crate) fn balancer(app: &str, ip: &str, ports: Value) -> Value {
     json!({
         "spec": {"type": "LoadBalancer", "selector": {"app": app}, "ports": ports},
         "status": {"loadBalancer": {"ingress": [{"ip": ip}]}},
     })
 }
 
-pub fn deployment(app: &str, image: &str, policy: &str) -> Value {
+pub(crate) fn deployment(app: &str, image: &str, policy: &str) -> Value {
     let spec = json!({"containers": [{"image": image, "imagePullPolicy": policy}]});
     json!({"spec": {"replicas": 2, "template": {"metadata": {"labels": {"app": app}}, "spec": spec}}})
 }

@@ -2,14 +2,14 @@
 
 /// The hosts and paths that a rule names, other than in a negation.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Matchers {
+pub(crate) struct Matchers {
     pub hosts: Vec<String>,
     pub paths: Vec<String>,
     /// True if it matches hosts by a regular expression.
     pub has_host_pattern: bool,
 }
 
-pub fn matchers(rule: &str) -> Matchers {
+pub(crate) fn matchers(rule: &str) -> Matchers {
     let (mut found, mut chars) = (Matchers::default(), rule.chars());
     // The open parentheses, each with its function and whether it is negated.
     let mut open = Vec::<(String, bool)>::new();

@@ -25,7 +25,7 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    pub async fn open(context: &KubeContext) -> anyhow::Result<Self> {
+    pub(crate) async fn open(context: &KubeContext) -> anyhow::Result<Self> {
         let path = context.path.display();
         let mut config = context.load().await.map_err(|error| match error.downcast_ref() {
             Some(KubeconfigError::CurrentContextNotSet) => anyhow!(
@@ -62,7 +62,7 @@ impl Transport {
     }
 
     /// Sends a GET, and reads a body of at most `bytes_max` bytes.
-    pub async fn get(&self, path: &str, bytes_max: usize) -> engenho_client::Result<Response<Bytes>> {
+    pub(crate) async fn get(&self, path: &str, bytes_max: usize) -> engenho_client::Result<Response<Bytes>> {
         let request = Request::get(path)
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, USER_AGENT)

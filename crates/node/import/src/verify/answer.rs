@@ -13,7 +13,7 @@ const TRAEFIK_DEFAULT: &str = "CN=TRAEFIK DEFAULT CERT";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Answer {
+pub(crate) enum Answer {
     /// Nothing came in time, or there is no route.
     Silent,
     Refused,
@@ -27,7 +27,7 @@ pub enum Answer {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Response {
+pub(crate) struct Response {
     pub status: u16,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub redirect: String,
@@ -39,7 +39,7 @@ pub struct Response {
 
 impl Answer {
     /// Ranks how well a server works, from 0 for no answer. Stopped workloads give the lower ranks.
-    pub fn rank(&self) -> u8 {
+    pub(crate) fn rank(&self) -> u8 {
         match self {
             Self::Silent => 0,
             Self::Refused | Self::Broken => 1,
@@ -50,7 +50,7 @@ impl Answer {
     }
 
     /// Returns the status of an HTTP response.
-    pub fn status(&self) -> Option<u16> {
+    pub(crate) fn status(&self) -> Option<u16> {
         match self {
             Self::Http(response) => Some(response.status),
             _ => None,
@@ -58,12 +58,12 @@ impl Answer {
     }
 
     /// Returns whether a server has responded.
-    pub fn is_response(&self) -> bool {
+    pub(crate) fn is_response(&self) -> bool {
         self.rank() > 1
     }
 
     /// Returns whether it shows a workload that runs.
-    pub fn is_good(&self) -> bool {
+    pub(crate) fn is_good(&self) -> bool {
         self.rank() == 4
     }
 }
@@ -108,7 +108,7 @@ fn masked(text: &str) -> String {
 }
 
 /// Returns a `Location` without credentials, parameters, query, fragment and tokens.
-pub fn redirect(location: &str) -> String {
+pub(crate) fn redirect(location: &str) -> String {
     let location = location.trim().split(['?', '#']).next().unwrap_or_default();
     let (origin, path) = match location.split_once("//").filter(|(scheme, _)| !scheme.contains('/')) {
         Some((scheme, rest)) => {
@@ -126,7 +126,7 @@ pub fn redirect(location: &str) -> String {
 }
 
 /// Returns the scheme and realm of a `WWW-Authenticate` header, without its nonces.
-pub fn challenge(header: &str) -> String {
+pub(crate) fn challenge(header: &str) -> String {
     let scheme = header
         .split_whitespace()
         .next()
@@ -141,7 +141,7 @@ pub fn challenge(header: &str) -> String {
 }
 
 /// Describes a server's certificate.
-pub fn certificate(der: &[u8]) -> String {
+pub(crate) fn certificate(der: &[u8]) -> String {
     let digest = Digest::of(der);
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else {
         return format!("SHA-256 {:.16}", digest.hex());

@@ -25,11 +25,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// An address or name that an object reports, with a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Endpoint(pub String, pub u16);
+pub(crate) struct Endpoint(pub String, pub u16);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub enum Probe {
+pub(crate) enum Probe {
     /// A GET. Without a host, it names the address.
     Http {
         is_tls: bool,
@@ -44,7 +44,7 @@ pub enum Probe {
 
 /// One URL of a route, or one port of a load balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Check {
+pub(crate) struct Check {
     pub object: String,
     pub target: String,
     pub probe: Probe,
@@ -58,7 +58,7 @@ pub struct Check {
 }
 
 impl Check {
-    pub fn new(object: String, target: String, probe: Probe) -> Self {
+    pub(crate) fn new(object: String, target: String, probe: Probe) -> Self {
         Self {
             object,
             target,
@@ -70,15 +70,15 @@ impl Check {
         }
     }
 
-    pub fn key(&self) -> (&str, &str) {
+    pub(crate) fn key(&self) -> (&str, &str) {
         (&self.object, &self.target)
     }
 
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{} {}", self.object, self.target)
     }
 
-    pub fn shown_endpoints(&self) -> String {
+    pub(crate) fn shown_endpoints(&self) -> String {
         let shown = self
             .endpoints
             .iter()
@@ -92,7 +92,7 @@ impl Check {
         }
     }
 
-    pub fn best(&self) -> Option<&Answer> {
+    pub(crate) fn best(&self) -> Option<&Answer> {
         self.answers.values().flatten().max_by_key(|answer| answer.rank())
     }
 
@@ -111,7 +111,7 @@ impl Check {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Baseline {
+pub(crate) struct Baseline {
     /// The uid of the source's namespace `kube-system`.
     pub source: String,
     /// The time of the latest pass.
@@ -128,7 +128,7 @@ pub struct Baseline {
 
 impl Baseline {
     /// Takes those entries of an earlier record that are better than this one's, and returns their names.
-    pub fn keep_better(&mut self, earlier: Self) -> Vec<String> {
+    pub(crate) fn keep_better(&mut self, earlier: Self) -> Vec<String> {
         let mut kept = Vec::new();
         for mut old in earlier.checks {
             old.released.clear();
@@ -172,7 +172,7 @@ impl Baseline {
     }
 
     /// Drops and counts entries until the record fits into its ConfigMap.
-    pub fn fit(&mut self) {
+    pub(crate) fn fit(&mut self) {
         fn bytes(part: &impl Serialize) -> usize {
             serde_json::to_vec(part).map_or(0, |json| json.len())
         }
@@ -197,7 +197,7 @@ impl Baseline {
     }
 
     /// Reads the record of a source, if the target has one.
-    pub async fn read(target: &Destination, source: &str) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn read(target: &Destination, source: &str) -> anyhow::Result<Option<Self>> {
         let Some(stored) = target.reader.optional(&Self::path()).await? else {
             return Ok(None);
         };
@@ -211,7 +211,7 @@ impl Baseline {
         Ok(Some(baseline).filter(|baseline| baseline.source == source))
     }
 
-    pub async fn write(&self, target: &Destination) -> anyhow::Result<()> {
+    pub(crate) async fn write(&self, target: &Destination) -> anyhow::Result<()> {
         let object = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",

@@ -109,7 +109,7 @@ impl fmt::Display for Comparison {
 
 /// The evidence that the source no longer answers at its addresses.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Evidence {
+pub(crate) enum Evidence {
     None,
     /// The probes of the finish.
     Finish,
@@ -118,14 +118,14 @@ pub enum Evidence {
 }
 
 /// The new cluster's behaviour.
-pub struct Observed {
+pub(crate) struct Observed {
     pub checks: Vec<Check>,
     pub workloads: BTreeMap<String, Readiness>,
     pub has_probed: bool,
     pub evidence: Evidence,
 }
 
-pub fn compare(before: &Baseline, now: &Observed) -> Vec<Comparison> {
+pub(crate) fn compare(before: &Baseline, now: &Observed) -> Vec<Comparison> {
     let current = BTreeMap::from_iter(now.checks.iter().map(|check| (check.key(), check)));
     let served = before
         .checks

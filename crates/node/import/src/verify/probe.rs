@@ -31,7 +31,7 @@ const HEADERS_MAX: usize = 200;
 const DNS_QUERY: [u8; 17] = [0x65, 0x6e, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1];
 
 /// Returns false for addresses that no cluster serves, such as this machine's loopback and clouds' metadata services.
-pub fn is_allowed(ip: IpAddr) -> bool {
+pub(crate) fn is_allowed(ip: IpAddr) -> bool {
     let is_special = match ip.to_canonical() {
         IpAddr::V4(ip) => {
             ip.is_link_local() || ip.is_broadcast() || ip.octets()[0] == 0 || ip.octets() == [100, 100, 100, 200]
@@ -42,14 +42,14 @@ pub fn is_allowed(ip: IpAddr) -> bool {
 }
 
 /// The HTTP probe of `import verify` and `import gateway`.
-pub struct HttpProbe {
+pub(crate) struct HttpProbe {
     tls: TlsConnector,
     time_max: Duration,
 }
 
 impl HttpProbe {
     /// `time_max` limits each request, including its connection.
-    pub fn new(time_max: Duration) -> anyhow::Result<Self> {
+    pub(crate) fn new(time_max: Duration) -> anyhow::Result<Self> {
         // The certificate is recorded, and nothing secret is sent.
         let mut config = engenho_http::tls_config(&Trust::Unverified, None)?;
         config.resumption = Resumption::disabled();
@@ -58,14 +58,18 @@ impl HttpProbe {
     }
 
     /// Sends one GET to `address`, whatever DNS says about `host`.
-    pub async fn get(&self, address: SocketAddr, is_tls: bool, host: &str, path: &str) -> Answer {
+    pub(crate) async fn get(&self, address: SocketAddr, is_tls: bool, host: &str, path: &str) -> Answer {
         let request = Box::pin(get(address, is_tls.then_some(&self.tls), host, path));
         within(self.time_max, request).await
     }
 }
 
 /// Replaces the answers of the checks. An address that is not probed within the limits gets `None`.
-pub async fn run(checks: &mut [Check], time_max: Duration, is_allowed: fn(IpAddr) -> bool) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    checks: &mut [Check],
+    time_max: Duration,
+    is_allowed: fn(IpAddr) -> bool,
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + time_max;
     let http = &HttpProbe::new(RESPONSE_TIMEOUT)?;
     let (mut resolved, mut jobs) = (BTreeMap::new(), Vec::new());

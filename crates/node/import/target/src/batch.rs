@@ -19,7 +19,7 @@ use crate::transaction::Transaction;
 use crate::wire::{BATCH_OBJECTS_MAX, Phase, Problem, Written};
 
 /// The annotation of a local PersistentVolume until the finish. Its node makes no scheduled backup of it.
-pub const PENDING: &str = "engenho.io/import-pending";
+pub(crate) const PENDING: &str = "engenho.io/import-pending";
 /// Maximum length of a storage key. A valid name is far shorter.
 const KEY_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of characters in a message about one object.
@@ -28,7 +28,7 @@ const MESSAGE_CHARS_MAX: usize = 2_000;
 /// The fields that identify an object.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Head {
+pub(crate) struct Head {
     api_version: String,
     kind: String,
     metadata: Name,
@@ -55,13 +55,13 @@ impl From<Status> for Failure {
 }
 
 /// Returns the room in the store quota, if there is a quota.
-pub fn free_bytes(server: &Loopback) -> Option<u64> {
+pub(crate) fn free_bytes(server: &Loopback) -> Option<u64> {
     let used = server.storage().client().store.live_bytes();
     server.store_quota().get().map(|quota| quota.saturating_sub(used))
 }
 
 /// Fails unless the store quota has room for `bytes`.
-pub fn check_room(server: &Loopback, bytes: u64) -> Result<(), Status> {
+pub(crate) fn check_room(server: &Loopback, bytes: u64) -> Result<(), Status> {
     match free_bytes(server).filter(|free| *free < bytes) {
         None => Ok(()),
         Some(free) => Err(refusal(format!(
@@ -74,7 +74,7 @@ pub fn check_room(server: &Loopback, bytes: u64) -> Result<(), Status> {
 }
 
 /// Stores the objects in `body`, which has one on each line.
-pub async fn write(server: &Loopback, state: &State, body: &Bytes) -> Result<Written, Status> {
+pub(crate) async fn write(server: &Loopback, state: &State, body: &Bytes) -> Result<Written, Status> {
     if state.progress.phase != Phase::Copying || !state.swept.is_empty() {
         return Err(refusal("this pass of the import has ended: run the import again"));
     }
@@ -96,7 +96,7 @@ pub async fn write(server: &Loopback, state: &State, body: &Bytes) -> Result<Wri
 }
 
 /// Splits a batch into its objects.
-pub fn split(body: &Bytes) -> Result<Vec<(Head, Bytes)>, Status> {
+pub(crate) fn split(body: &Bytes) -> Result<Vec<(Head, Bytes)>, Status> {
     let mut objects = Vec::new();
     for line in body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         let fits = |head: &Head| {

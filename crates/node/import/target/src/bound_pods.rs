@@ -8,7 +8,7 @@ use engenho_apiserver::storage::TxnExtras;
 use serde_json::Value;
 
 /// The admission plugin that keeps such pods off claims until the finish, because two writers would corrupt a volume.
-pub struct BoundPods;
+pub(crate) struct BoundPods;
 
 #[async_trait::async_trait]
 impl Admitter for BoundPods {

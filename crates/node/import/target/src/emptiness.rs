@@ -10,7 +10,7 @@ use crate::id::{Id, SYSTEM_NAMESPACES};
 use crate::wire::Sample;
 
 /// Returns the objects that show that the cluster is in use.
-pub fn occupants(server: &Loopback) -> Result<Sample, Status> {
+pub(crate) fn occupants(server: &Loopback) -> Result<Sample, Status> {
     let catalog = server.catalog();
     let writable = catalog
         .resources()

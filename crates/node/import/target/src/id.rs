@@ -5,11 +5,11 @@ use std::fmt;
 use engenho_apimachinery::storage_key;
 
 /// The namespaces that every cluster has.
-pub const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
+pub(crate) const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
 
 /// A key of the form `/registry/GROUP/PLURAL/[NAMESPACE/]NAME`, where the core group is `core`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Id<'a> {
+pub(crate) struct Id<'a> {
     pub group: &'a str,
     pub plural: &'a str,
     pub namespace: &'a str,
@@ -17,7 +17,7 @@ pub struct Id<'a> {
 }
 
 impl<'a> Id<'a> {
-    pub fn of(key: &'a str) -> Self {
+    pub(crate) fn of(key: &'a str) -> Self {
         let mut parts = key.strip_prefix(storage_key::ROOT).unwrap_or(key).splitn(3, '/');
         let [group, plural, rest] = [(); 3].map(|()| parts.next().unwrap_or_default());
         let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
@@ -30,12 +30,12 @@ impl<'a> Id<'a> {
     }
 
     /// Returns whether the object is of this resource of the core group.
-    pub fn is_core(&self, plural: &str) -> bool {
+    pub(crate) fn is_core(&self, plural: &str) -> bool {
         self.group == "core" && self.plural == plural
     }
 
     /// Returns the resource's name as kubectl writes it.
-    pub fn resource(&self) -> String {
+    pub(crate) fn resource(&self) -> String {
         match self.group {
             "core" => self.plural.to_owned(),
             group => format!("{}.{group}", self.plural),
@@ -51,11 +51,11 @@ impl fmt::Display for Id<'_> {
 }
 
 /// Returns the key of a Service that is given as `NAMESPACE/NAME`.
-pub fn service_key(service: &str) -> String {
+pub(crate) fn service_key(service: &str) -> String {
     [storage_key::SERVICES, service].concat()
 }
 
 /// Splits an `apiVersion` into its group and version.
-pub fn group_version(api_version: &str) -> (&str, &str) {
+pub(crate) fn group_version(api_version: &str) -> (&str, &str) {
     api_version.split_once('/').unwrap_or(("", api_version))
 }

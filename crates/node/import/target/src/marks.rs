@@ -8,15 +8,15 @@ use engenho_catalog::Resource;
 use engenho_store::{KeyRange, Op, RangeRequest};
 use serde::{Deserialize, Serialize};
 
-pub const PREFIX: &str = storage_key::IMPORT_MARKS;
+pub(crate) const PREFIX: &str = storage_key::IMPORT_MARKS;
 /// The size of a typical mark with its key, plus that of the object's key.
-pub const OVERHEAD_BYTES: u64 = 300;
+pub(crate) const OVERHEAD_BYTES: u64 = 300;
 /// Number of marks in one read.
 const PAGE: usize = 1_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Mark {
+pub(crate) struct Mark {
     /// The latest pass that sent the object.
     pub pass: u64,
     /// The hash of the object as it was sent; empty if no version of it was stored.
@@ -36,19 +36,19 @@ pub struct Mark {
 }
 
 /// Returns the key of the mark of the object at `key`.
-pub fn key_of(key: &str) -> String {
+pub(crate) fn key_of(key: &str) -> String {
     format!("{PREFIX}{}", key.strip_prefix(storage_key::ROOT).unwrap_or(key))
 }
 
 impl Mark {
     /// Reads the mark of the object at `key`, or returns an empty one.
-    pub fn read(server: &Loopback, key: &str) -> Result<Self, Status> {
+    pub(crate) fn read(server: &Loopback, key: &str) -> Result<Self, Status> {
         let stored = server.storage().get(&key_of(key))?;
         stored.map_or_else(|| Ok(Self::default()), |stored| Self::decode(&stored))
     }
 
     /// Returns the next marks after the object key `after`, each with its object's key.
-    pub fn page(server: &Loopback, after: &str) -> Result<Vec<(String, Self)>, Status> {
+    pub(crate) fn page(server: &Loopback, after: &str) -> Result<Vec<(String, Self)>, Status> {
         let (storage, mut range) = (server.storage(), KeyRange::prefix(PREFIX));
         range.start = format!("{}\0", key_of(after)).into();
         let read = storage.client().store.range_page(&RangeRequest::new(range).limit(PAGE));
@@ -68,12 +68,12 @@ impl Mark {
     }
 
     /// Returns whether the import has stored the object.
-    pub fn is_stored(&self) -> bool {
+    pub(crate) fn is_stored(&self) -> bool {
         !self.digest.is_empty()
     }
 
     /// Returns the write of this mark. That of a Secret is encrypted, because its digest would confirm a guessed value.
-    pub fn put(&self, server: &Loopback, resource: Option<&Resource>, key: &str) -> Result<Op, Status> {
+    pub(crate) fn put(&self, server: &Loopback, resource: Option<&Resource>, key: &str) -> Result<Op, Status> {
         let (storage, mark) = (server.storage(), serde_json::to_value(self).map_err(Status::internal)?);
         match resource.filter(|resource| storage.is_encrypted(resource)) {
             Some(resource) => storage.put(resource, &key_of(key), &object::encode(&mark, "Mark", "v1")),

@@ -11,7 +11,7 @@ use crate::marks::Mark;
 
 /// Removes an object's references to missing owners, and retains a PersistentVolume whose claim is missing. Returns
 /// whether it changed the object. A stored object counts as missing unless `remains` is true for its key.
-pub fn protect(
+pub(crate) fn protect(
     server: &Loopback,
     key: &str,
     dependent: &mut Value,
@@ -62,6 +62,6 @@ struct Uid {
 }
 
 /// Gives a PersistentVolume the policy `Retain`. Returns whether it had another.
-pub fn retain(volume: &mut Value) -> bool {
+pub(crate) fn retain(volume: &mut Value) -> bool {
     std::mem::replace(&mut volume["spec"]["persistentVolumeReclaimPolicy"], "Retain".into()) != "Retain"
 }

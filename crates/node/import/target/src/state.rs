@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use crate::wire::{Phase, Progress};
 
 /// The record's key. Clients of the etcd API cannot write below `/registry/`.
-pub const KEY: &str = storage_key::IMPORT_STATE;
+pub(crate) const KEY: &str = storage_key::IMPORT_STATE;
 /// The format of the record. Its version covers the marks too.
-pub const FORMAT: Format = Format { version: 1 };
+pub(crate) const FORMAT: Format = Format { version: 1 };
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct State {
+pub(crate) struct State {
     pub progress: Progress,
     /// The last key that the end of this pass has examined; empty while the pass accepts objects.
     pub swept: String,
@@ -36,7 +36,7 @@ pub struct State {
 
 impl State {
     /// Reads the record from the local replica.
-    pub fn read(store: &Store) -> Result<Option<Self>, Status> {
+    pub(crate) fn read(store: &Store) -> Result<Option<Self>, Status> {
         let Some(stored) = store.get(KEY.as_bytes()) else {
             return Ok(None);
         };
@@ -48,13 +48,13 @@ impl State {
     }
 
     /// Reads the record of an import that must have begun.
-    pub fn require(store: &Store) -> Result<Self, Status> {
+    pub(crate) fn require(store: &Store) -> Result<Self, Status> {
         let none = || refusal("no import has begun in this cluster: run `engenho import --from KUBECONFIG`");
         Self::read(store)?.ok_or_else(none)
     }
 
     /// Fails unless `pass` is the latest pass of an import that is open.
-    pub fn check_pass(&self, pass: u64) -> Result<(), Status> {
+    pub(crate) fn check_pass(&self, pass: u64) -> Result<(), Status> {
         match self.progress.phase {
             Phase::Stopping => Err(Status::unavailable("the leader has not stopped its controllers yet")),
             Phase::Copying | Phase::Copied if pass == self.progress.pass => Ok(()),
@@ -66,7 +66,7 @@ impl State {
     }
 
     /// Returns the reason why a finished import takes no more objects.
-    pub fn finished(&self) -> String {
+    pub(crate) fn finished(&self) -> String {
         format!(
             "the import from {} is finished, and another pass would overwrite running workloads: use kubectl for single \
              objects, or import into a new cluster",
@@ -76,7 +76,7 @@ impl State {
 }
 
 /// Returns the error for a request that the state of the cluster does not allow.
-pub fn refusal(message: impl Into<String>) -> Status {
+pub(crate) fn refusal(message: impl Into<String>) -> Status {
     Status {
         code: 409,
         reason: "Conflict".to_owned(),

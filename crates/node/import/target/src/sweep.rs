@@ -12,7 +12,7 @@ use crate::transaction::Transaction;
 use crate::wire::{EndPass, Phase};
 
 /// Examines the next page of marks, and commits its removals together with the counts.
-pub async fn step(server: &Loopback, state: &mut State, request: &EndPass) -> Result<(), Status> {
+pub(crate) async fn step(server: &Loopback, state: &mut State, request: &EndPass) -> Result<(), Status> {
     let (sweep, mut txn) = (Sweep { server, request }, Transaction::new(server, state, None));
     let page = Mark::page(server, &state.swept)?;
     if page.is_empty() {

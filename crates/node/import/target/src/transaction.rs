@@ -21,7 +21,7 @@ use crate::wire::Phase;
 const BYTES_FULL: usize = 1 << 20;
 const OPS_FULL: usize = 1_000;
 
-pub struct Transaction<'a> {
+pub(crate) struct Transaction<'a> {
     server: &'a Loopback,
     state_revision: u64,
     fence: Option<u64>,
@@ -32,7 +32,7 @@ pub struct Transaction<'a> {
 
 impl<'a> Transaction<'a> {
     /// Starts a transaction. `fence` is the term, for a write of the leader.
-    pub fn new(server: &'a Loopback, state: &State, fence: Option<u64>) -> Self {
+    pub(crate) fn new(server: &'a Loopback, state: &State, fence: Option<u64>) -> Self {
         Self {
             server,
             state_revision: state.revision,
@@ -43,17 +43,17 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes >= BYTES_FULL || self.txn.success.len() >= OPS_FULL
     }
 
     /// Returns whether the transaction depends on a key. Reads do not see its writes.
-    pub fn touches(&self, key: &str) -> bool {
+    pub(crate) fn touches(&self, key: &str) -> bool {
         self.keys.contains(key.as_bytes())
     }
 
     /// Returns the number of bytes by which the store would grow.
-    pub fn growth(&self) -> u64 {
+    pub(crate) fn growth(&self) -> u64 {
         let store = &self.server.storage().client().store;
         let replaced = self.txn.success.iter().filter_map(|op| match op {
             Op::Put { key, .. } => store.get(key).map(|kv| key.len() + kv.value.len()),
@@ -62,7 +62,7 @@ impl<'a> Transaction<'a> {
         self.bytes.saturating_sub(replaced.sum()) as u64
     }
 
-    pub fn add(&mut self, writes: TxnExtras) {
+    pub(crate) fn add(&mut self, writes: TxnExtras) {
         let Txn { compares, success, .. } = writes.into_txn();
         self.keys
             .extend(compares.iter().map(|compare| compare.range.start.clone()));
@@ -76,26 +76,26 @@ impl<'a> Transaction<'a> {
     }
 
     /// Adds an operation on a key that must still be at `revision`.
-    pub fn change(&mut self, key: &str, revision: u64, op: Op) {
+    pub(crate) fn change(&mut self, key: &str, revision: u64, op: Op) {
         let mut writes = TxnExtras::default();
         writes.replace(op, key.to_owned(), revision);
         self.add(writes);
     }
 
     /// Deletes a key that must still be at `revision`.
-    pub fn delete(&mut self, key: &str, revision: u64) {
+    pub(crate) fn delete(&mut self, key: &str, revision: u64) {
         self.change(key, revision, Op::delete(key.to_owned()));
     }
 
     /// Writes an object that is in its storage form.
-    pub fn put(&mut self, resource: &Resource, key: &str, revision: u64, new: &Value) -> Result<(), Status> {
+    pub(crate) fn put(&mut self, resource: &Resource, key: &str, revision: u64, new: &Value) -> Result<(), Status> {
         let encoded = object::encode(new, &resource.kind, text(&new["apiVersion"]));
         self.change(key, revision, self.server.storage().put(resource, key, &encoded)?);
         Ok(())
     }
 
     /// Writes back an object that was read from the store, unless its kind is no longer served.
-    pub fn update(&mut self, key: &str, changed: &Value) -> Result<(), Status> {
+    pub(crate) fn update(&mut self, key: &str, changed: &Value) -> Result<(), Status> {
         let (catalog, (group, _)) = (self.server.catalog(), group_version(text(&changed["apiVersion"])));
         let mut resources = catalog.resources();
         match resources.find(|resource| *resource.group == *group && changed["kind"] == *resource.kind) {
@@ -105,7 +105,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Removes a stored object with its allocations, regardless of finalizers.
-    pub fn remove(&mut self, key: &str, stored: &Value) -> Result<(), Status> {
+    pub(crate) fn remove(&mut self, key: &str, stored: &Value) -> Result<(), Status> {
         if Id::of(key).is_core("services")
             && let Some(services) = self.server.catalog().resource("", "v1", "services")
         {
@@ -116,7 +116,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Commits the writes so far, and waits until the local replica has them.
-    pub async fn commit(&mut self) -> Result<(), Status> {
+    pub(crate) async fn commit(&mut self) -> Result<(), Status> {
         let mut txn = std::mem::take(&mut self.txn);
         (self.keys, self.bytes) = Default::default();
         if txn.success.is_empty() {
@@ -135,7 +135,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Commits together with a new record, and holds or releases the controllers according to its phase.
-    pub async fn commit_with(mut self, state: &State) -> Result<(), Status> {
+    pub(crate) async fn commit_with(mut self, state: &State) -> Result<(), Status> {
         let record = FORMAT.encode(state).map_err(Status::internal)?;
         self.txn.success.push(Op::put(state::KEY, record));
         self.txn.success.extend(match state.progress.phase {
@@ -152,7 +152,7 @@ fn revision_of(stored: &Value) -> u64 {
 }
 
 /// Waits until the local replica has every committed write.
-pub async fn linearize(server: &Loopback) -> Result<(), Status> {
+pub(crate) async fn linearize(server: &Loopback) -> Result<(), Status> {
     let storage = server.storage();
     storage.linearize().await.map_err(|error| storage.read_status(&error))
 }

@@ -17,14 +17,14 @@ use tokio::net::TcpListener;
 /// Returns the status and body for a path with its query, or `None` for the usual response.
 type Script = Box<dyn FnMut(&str) -> Option<(u16, Value)> + Send>;
 
-pub struct Server {
+pub(crate) struct Server {
     pub directory: tempfile::TempDir,
     pub context: KubeContext,
     pub kubeconfig: String,
 }
 
 impl Server {
-    pub async fn start(script: Script) -> Self {
+    pub(crate) async fn start(script: Script) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let kubeconfig = format!(
             "clusters:\n- name: c\n  cluster:\n    server: http://{}\nusers:\n- name: u\n  user:\n    token: s3cret\n\
@@ -61,7 +61,7 @@ impl Server {
         }
     }
 
-    pub async fn reader(&self) -> Reader {
+    pub(crate) async fn reader(&self) -> Reader {
         Reader::open(&self.context).await.unwrap()
     }
 }
@@ -80,7 +80,7 @@ fn usual(path: &str) -> Value {
     }
 }
 
-pub fn page(names: &[String], token: &str) -> Value {
+pub(crate) fn page(names: &[String], token: &str) -> Value {
     let items = names
         .iter()
         .map(|name| json!({"metadata": {"name": name, "namespace": "default"}}));
@@ -89,7 +89,7 @@ pub fn page(names: &[String], token: &str) -> Value {
 
 /// Asserts that a call has failed with this text, and without the token.
 #[track_caller]
-pub fn assert_fails<T>(result: anyhow::Result<T>, part: &str) {
+pub(crate) fn assert_fails<T>(result: anyhow::Result<T>, part: &str) {
     let text = format!("{:#}", result.err().expect(part));
     assert!(text.contains(part) && !text.contains("s3cret"), "{part}: {text}");
 }

@@ -20,7 +20,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub fn of(node: &Value) -> Self {
+    pub(crate) fn of(node: &Value) -> Self {
         let (info, addresses) = (&node["status"]["nodeInfo"], items(&node["status"]["addresses"]));
         let internal = addresses.iter().filter(|address| address["type"] == "InternalIP");
         Self {
@@ -32,23 +32,23 @@ impl Machine {
         }
     }
 
-    pub fn named(name: &str) -> Self {
+    pub(crate) fn named(name: &str) -> Self {
         Self {
             name: name.into(),
             ..Self::default()
         }
     }
 
-    pub fn hostname(&self) -> &str {
+    pub(crate) fn hostname(&self) -> &str {
         self.labels[HOSTNAME].as_str().unwrap_or(&self.name)
     }
 
-    pub fn has_ids(&self) -> bool {
+    pub(crate) fn has_ids(&self) -> bool {
         !self.machine_id.is_empty() || !self.boot_id.is_empty()
     }
 
     /// Returns whether a term of a node selector selects this Node.
-    pub fn matches(&self, term: &Value) -> bool {
+    pub(crate) fn matches(&self, term: &Value) -> bool {
         let fields = json!({"matchExpressions": term["matchFields"]});
         json_selector::matches(term, &self.labels)
             && json_selector::matches(&fields, &json!({"metadata.name": self.name}))
@@ -58,7 +58,7 @@ impl Machine {
     ///
     /// One fact is enough only if the others are unknown: clones of a disk image share the machine ID and often the
     /// name, containers share the boot ID, and separate networks share addresses.
-    pub fn likeness(&self, other: &Self) -> Option<usize> {
+    pub(crate) fn likeness(&self, other: &Self) -> Option<usize> {
         let compare = |one: &str, other: &str| (!one.is_empty() && !other.is_empty()).then(|| one == other);
         let machine = compare(&self.machine_id, &other.machine_id);
         let boot = compare(&self.boot_id, &other.boot_id);

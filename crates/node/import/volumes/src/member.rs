@@ -39,7 +39,7 @@ pub(crate) struct Imported {
 
 impl Imported {
     /// Returns `None` also for a PV that was made from an imported one, with another path.
-    pub fn of(object: &Value) -> Result<Option<Self>> {
+    pub(crate) fn of(object: &Value) -> Result<Option<Self>> {
         let record = Record::of(object)?.filter(|record| path_of(object) == Some(record.directory()));
         // The restore of a backup takes a volume to another node, and leaves an outdated directory behind.
         let restored_on = object["metadata"]["annotations"][MOVED_TO].as_str();
@@ -52,16 +52,16 @@ impl Imported {
         }))
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         name(&self.object)
     }
 
     /// Returns the name that users know.
-    pub fn title(&self) -> String {
+    pub(crate) fn title(&self) -> String {
         claim(&self.object).unwrap_or_else(|| self.name().to_owned())
     }
 
-    pub fn typed(&self) -> Result<Box<PersistentVolume>> {
+    pub(crate) fn typed(&self) -> Result<Box<PersistentVolume>> {
         Ok(Box::new(PersistentVolume::from_exact_json(&serde_json::to_vec(
             &self.object,
         )?)?))

@@ -74,7 +74,7 @@ pub(crate) fn terms(volume: &Value) -> &[Value] {
 
 impl Facts {
     /// Returns the source's nodes that may hold a volume's data.
-    pub fn holders(&self, volume: &Value) -> Vec<Machine> {
+    pub(crate) fn holders(&self, volume: &Value) -> Vec<Machine> {
         let terms = terms(volume);
         let mut nodes = self.sources.clone();
         nodes.retain(|node| terms.is_empty() || terms.iter().any(|term| node.matches(term)));
@@ -102,11 +102,11 @@ impl Facts {
     }
 
     /// Returns whether every machine that may hold a volume's data has a member.
-    pub fn has_all_twins(&self, volume: &Value) -> bool {
+    pub(crate) fn has_all_twins(&self, volume: &Value) -> bool {
         self.holders(volume).iter().all(|holder| self.twin(holder).is_some())
     }
 
-    pub fn target(&self, name: &str) -> Option<&Machine> {
+    pub(crate) fn target(&self, name: &str) -> Option<&Machine> {
         self.targets.iter().find(|node| node.name == name)
     }
 
@@ -140,7 +140,7 @@ impl Facts {
         self.target(self.here.as_ref().filter(|_| is_likely)?)
     }
 
-    pub fn place(&self, volume: &Value, path: &Path) -> Placement<'_> {
+    pub(crate) fn place(&self, volume: &Value, path: &Path) -> Placement<'_> {
         let holders = self.holders(volume);
         let own_request = self.requested(&|old| is_called(volume, old));
         let twins: Vec<&Machine> = match own_request {

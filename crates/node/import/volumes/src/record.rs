@@ -47,7 +47,7 @@ pub(crate) enum State {
 }
 
 impl State {
-    pub fn is_ready(self) -> bool {
+    pub(crate) fn is_ready(self) -> bool {
         matches!(self, Self::Empty | Self::CopiedInUse | Self::Ready)
     }
 }
@@ -76,7 +76,7 @@ pub(crate) struct Record {
 
 impl Record {
     /// Returns the record of an imported PV.
-    pub fn of(volume: &Value) -> Result<Option<Self>> {
+    pub(crate) fn of(volume: &Value) -> Result<Option<Self>> {
         let Some(stored) = volume["metadata"]["annotations"][ANNOTATION].as_str() else {
             return Ok(None);
         };
@@ -95,30 +95,30 @@ impl Record {
         Ok(Some(record))
     }
 
-    pub fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let bytes = FORMAT.encode(self).expect("the paths were made from strings");
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
     /// Returns whether both records bring the same data to the same place.
-    pub fn has_placement_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_placement_of(&self, other: &Self) -> bool {
         (&self.origin, &self.node, self.method, &self.destination)
             == (&other.origin, &other.node, other.method, &other.destination)
             && self.is_takeover() == other.is_takeover()
     }
 
     /// Returns whether the directory is adopted, and leaves the source's directories in the last pass.
-    pub fn is_takeover(&self) -> bool {
+    pub(crate) fn is_takeover(&self) -> bool {
         self.method == Method::Copy && self.is_moving
     }
 
     /// Returns the method of the placement, for which a takeover is an adoption.
-    pub fn chosen_method(&self) -> Method {
+    pub(crate) fn chosen_method(&self) -> Method {
         if self.is_takeover() { Method::Adopt } else { self.method }
     }
 
     /// Returns the directory that pods use.
-    pub fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         match self.method {
             Method::Adopt => &self.origin.path,
             Method::Copy => &self.destination,

@@ -23,7 +23,7 @@ pub(super) enum Client {
 
 impl Client {
     /// Reads the forwarding headers.
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
         let Some(Peer(address)) = Peer::from_headers(headers) else {
             return Self::Member;
         };
@@ -34,7 +34,7 @@ impl Client {
     }
 
     /// Returns a number below [`LANES`].
-    pub fn lane(&self) -> usize {
+    pub(crate) fn lane(&self) -> usize {
         let (Self::User(name) | Self::Address(name)) = self else {
             return 0;
         };

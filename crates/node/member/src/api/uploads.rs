@@ -43,7 +43,7 @@ impl Default for Uploads {
 
 impl Uploads {
     /// Reads a body. Its size counts against the budget until the permit is dropped.
-    pub async fn read(&self, client: &Client, body: Body) -> Result<(Bytes, Option<Share>), Status> {
+    pub(crate) async fn read(&self, client: &Client, body: Body) -> Result<(Bytes, Option<Share>), Status> {
         let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
         let permit = if bytes > SMALL_BYTES {
             let share = match client {

@@ -50,7 +50,7 @@ pub(super) struct Host {
 
 impl Host {
     /// Records the state of the process, and returns whether to probe now.
-    pub fn is_due(&mut self, process: Process, now_ms: u64) -> bool {
+    pub(crate) fn is_due(&mut self, process: Process, now_ms: u64) -> bool {
         if (process == Process::Running) != (self.process == Process::Running) {
             (self.misses, self.accepts, self.due_ms) = (0, 0, now_ms);
         }
@@ -61,7 +61,7 @@ impl Host {
     }
 
     /// Records the answer to a probe in a cluster of `members`.
-    pub fn record(&mut self, answer: Answer, members: usize, now_ms: u64) {
+    pub(crate) fn record(&mut self, answer: Answer, members: usize, now_ms: u64) {
         let is_answer = answer >= Answer::Accepted;
         let interval_ms = INTERVAL_MS.max(members as u64 * INTERVAL_PER_MEMBER_MS);
         let wait_ms = if self.process == Process::Running {
@@ -95,7 +95,7 @@ impl Host {
 
     /// Returns whether the machine is dead to the cluster. A host that hides closed ports falls silent when the process
     /// ends, too.
-    pub fn is_dead(&self) -> bool {
+    pub(crate) fn is_dead(&self) -> bool {
         let is_telling = match self.process {
             Process::Running => false,
             Process::Silent => true,

@@ -64,7 +64,7 @@ impl KeyFile {
         Ok((file, envelope))
     }
 
-    pub fn open_clear(data_dir: &Path, owner: MemberId) -> Result<Self> {
+    pub(crate) fn open_clear(data_dir: &Path, owner: MemberId) -> Result<Self> {
         let (file, envelope) = Self::read(data_dir, owner)?;
         ensure!(
             envelope.is_none(),
@@ -74,7 +74,7 @@ impl KeyFile {
         Ok(file)
     }
 
-    pub async fn open(data_dir: &Path, owner: MemberId, protection: &Protection) -> Result<Self> {
+    pub(crate) async fn open(data_dir: &Path, owner: MemberId, protection: &Protection) -> Result<Self> {
         let (mut file, envelope) = Self::read(data_dir, owner)?;
         if let Some(envelope) = envelope {
             let opened = open_envelope(&envelope, protection).await;
@@ -102,19 +102,19 @@ impl KeyFile {
         Ok(file)
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub fn content(&self) -> Option<&[u8]> {
+    pub(crate) fn content(&self) -> Option<&[u8]> {
         self.content.as_deref()
     }
 
-    pub fn data_key(&self) -> Option<&DataKey> {
+    pub(crate) fn data_key(&self) -> Option<&DataKey> {
         self.data_key.as_ref()
     }
 
-    pub fn write(&mut self, content: &[u8]) -> Result<()> {
+    pub(crate) fn write(&mut self, content: &[u8]) -> Result<()> {
         let stored = match (&self.stored, &self.data_key) {
             (Some(stored), _) if self.content() == Some(content) => stored.clone(),
             (_, Some(key)) => key.wrap(content)?,
@@ -136,29 +136,29 @@ impl KeyFile {
     }
 
     /// Wraps the keys with a new data key. If the write fails, the old data key stays in use.
-    pub fn rewrap(&mut self, data_key: DataKey) -> Result<()> {
+    pub(crate) fn rewrap(&mut self, data_key: DataKey) -> Result<()> {
         let (old, _) = (self.data_key.replace(data_key), self.stored.take());
         let written = self.content.clone().map_or(Ok(()), |content| self.write(&content));
         written.inspect_err(|_| self.data_key = old)
     }
 
-    pub fn passphrases(&self) -> &[String] {
+    pub(crate) fn passphrases(&self) -> &[String] {
         self.passphrases.all()
     }
 
     /// Does nothing unless the member has wrapped keys.
-    pub fn add_passphrases(&mut self, newest: &[String]) -> Result<()> {
+    pub(crate) fn add_passphrases(&mut self, newest: &[String]) -> Result<()> {
         match self.data_key.as_ref().filter(|_| self.content.is_some()) {
             Some(key) => self.passphrases.wrap(newest, key, false),
             None => Ok(()),
         }
     }
 
-    pub fn remove_passphrases(&mut self) -> io::Result<()> {
+    pub(crate) fn remove_passphrases(&mut self) -> io::Result<()> {
         self.passphrases.remove()
     }
 
-    pub fn remove(&mut self) -> io::Result<()> {
+    pub(crate) fn remove(&mut self) -> io::Result<()> {
         (self.content, self.stored) = (None, None);
         copy::remove(&self.path)
     }

@@ -30,7 +30,7 @@ pub(super) struct WrappedPassphrases {
 }
 
 impl WrappedPassphrases {
-    pub fn unopened(data_dir: &Path) -> Self {
+    pub(crate) fn unopened(data_dir: &Path) -> Self {
         Self {
             path: data_dir.join(WRAPPED_PASSPHRASES_FILE),
             passphrases: Vec::new(),
@@ -39,7 +39,7 @@ impl WrappedPassphrases {
     }
 
     /// Unwraps the file. A failure is only logged, because the member can serve without it.
-    pub async fn open(&mut self, protection: &Protection) {
+    pub(crate) async fn open(&mut self, protection: &Protection) {
         if let Err(error) = self.try_open(protection).await {
             tracing::error!(
                 path = %self.path.display(),
@@ -49,7 +49,7 @@ impl WrappedPassphrases {
         }
     }
 
-    pub async fn try_open(&mut self, protection: &Protection) -> Result<()> {
+    pub(crate) async fn try_open(&mut self, protection: &Protection) -> Result<()> {
         if let Some(raw) = read(&self.path)? {
             let envelope = Envelope::parse(&raw).context("the file is damaged")?;
             let (content, data_key) = open_envelope(&envelope, protection).await?;
@@ -58,13 +58,13 @@ impl WrappedPassphrases {
         Ok(())
     }
 
-    pub fn all(&self) -> &[String] {
+    pub(crate) fn all(&self) -> &[String] {
         &self.passphrases
     }
 
     /// Adds `newest` and the content of the plaintext files, and then removes those files. Writes nothing if the file is
     /// up to date, so that a member can start on a full disk.
-    pub fn wrap(&mut self, newest: &[String], data_key: &DataKey, is_new_key: bool) -> Result<()> {
+    pub(crate) fn wrap(&mut self, newest: &[String], data_key: &DataKey, is_new_key: bool) -> Result<()> {
         let mut all = newest.to_vec();
         for name in PLAINTEXT_FILES {
             all.extend(self.read_plaintext(name)?);
@@ -81,7 +81,7 @@ impl WrappedPassphrases {
     }
 
     /// Moves the passphrases to the plaintext file of the earlier ones.
-    pub fn move_to_plaintext(&mut self) -> Result<()> {
+    pub(crate) fn move_to_plaintext(&mut self) -> Result<()> {
         if self.provider.is_some() {
             let all = self.preceded_by(self.read_plaintext(PREVIOUS_PASSPHRASES_FILE)?);
             write(
@@ -95,7 +95,7 @@ impl WrappedPassphrases {
     }
 
     /// Removes the wrapped and the plaintext files.
-    pub fn remove(&mut self) -> std::io::Result<()> {
+    pub(crate) fn remove(&mut self) -> std::io::Result<()> {
         self.remove_plaintext().and(self.remove_wrapped())
     }
 

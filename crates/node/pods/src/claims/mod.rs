@@ -43,7 +43,7 @@ pub(crate) struct Claims {
 
 impl Claims {
     /// Starts reading the recorded claims.
-    pub fn start(deps: &KubeletDeps, network: &Network, reader: &Client, stop: &CancellationToken) -> Arc<Self> {
+    pub(crate) fn start(deps: &KubeletDeps, network: &Network, reader: &Client, stop: &CancellationToken) -> Arc<Self> {
         let (sender, recorded) = watch::channel(None);
         let (member, reader, node) = (deps.member.clone(), reader.clone(), deps.name.clone());
         let read = move || read_recorded(member.clone(), reader.clone(), node.clone(), sender.clone());
@@ -63,7 +63,7 @@ impl Claims {
     ///
     /// `source` is the pod's config source. A static pod must start without the API. It then avoids only the IPs in
     /// the kubelet's checkpoints.
-    pub async fn prepare(&self, source: Option<&str>) -> Result<AddressClaims, NetworkError> {
+    pub(crate) async fn prepare(&self, source: Option<&str>) -> Result<AddressClaims, NetworkError> {
         let is_known = || self.recorded.borrow().is_some() && self.slot.get().is_some();
         let _ = Wait::new("the pod IPs", LIST_DEADLINE).until_true(is_known).await;
         let mut stored = self.stored.lock().await;
@@ -87,7 +87,7 @@ impl Claims {
     }
 
     /// Refuses another pod's IP while no status can be recorded. The IPAM of other CNI plugins knows no claims.
-    pub fn check(&self, claims: &AddressClaims, uid: &str, given: &[IpAddr]) -> Result<(), NetworkError> {
+    pub(crate) fn check(&self, claims: &AddressClaims, uid: &str, given: &[IpAddr]) -> Result<(), NetworkError> {
         if !lacks_quorum(&self.member) {
             return Ok(());
         }

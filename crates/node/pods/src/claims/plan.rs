@@ -11,13 +11,13 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Returns whether a pod has ended for good.
-pub fn is_finished(pod: &Pod) -> bool {
+pub(crate) fn is_finished(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// Returns the IPs in a pod's status.
-pub fn addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {
     let listed = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
     listed.filter_map(|listed| listed.ip.parse().ok())
 }
@@ -36,7 +36,7 @@ fn add(claims: &mut AddressClaims, address: IpAddr, uid: Option<&String>) {
 }
 
 /// Returns the claims that the API has recorded for a node: those of its pods, and those of endpoints.
-pub fn recorded(
+pub(crate) fn recorded(
     node: &str,
     pods: impl Iterator<Item = Pod>,
     slices: impl Iterator<Item = EndpointSlice>,
@@ -64,7 +64,7 @@ pub fn recorded(
 }
 
 /// Adds the IPs that the kubelet knows, which may not have been recorded. The recorded ones take precedence.
-pub fn with_known<'a>(recorded: &AddressClaims, pods: impl Iterator<Item = &'a Pod>) -> AddressClaims {
+pub(crate) fn with_known<'a>(recorded: &AddressClaims, pods: impl Iterator<Item = &'a Pod>) -> AddressClaims {
     let (mut claims, served) = (AddressClaims::new(), BTreeSet::from_iter(recorded.values().flatten()));
     for pod in pods {
         let owner = pod.metadata.uid.as_ref().filter(|uid| !served.contains(uid));
@@ -75,7 +75,7 @@ pub fn with_known<'a>(recorded: &AddressClaims, pods: impl Iterator<Item = &'a P
 }
 
 /// Returns the IP among `given` that the pod must not have.
-pub fn foreign(claims: &AddressClaims, uid: &str, given: &[IpAddr]) -> Option<IpAddr> {
+pub(crate) fn foreign(claims: &AddressClaims, uid: &str, given: &[IpAddr]) -> Option<IpAddr> {
     let is_foreign = |address: &IpAddr| claims.get(address).is_some_and(|owner| owner.as_deref() != Some(uid));
     given.iter().copied().find(is_foreign)
 }

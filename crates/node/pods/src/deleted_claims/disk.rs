@@ -60,7 +60,12 @@ fn read_disk(path: &Path, thresholds: &Thresholds) -> Option<Disk> {
 }
 
 impl Keeper {
-    pub fn new(inventory: Inventory, images: PathBuf, thresholds: Thresholds, marked: CancellationToken) -> Self {
+    pub(crate) fn new(
+        inventory: Inventory,
+        images: PathBuf,
+        thresholds: Thresholds,
+        marked: CancellationToken,
+    ) -> Self {
         Self {
             inventory,
             images,
@@ -105,7 +110,7 @@ impl Keeper {
 
     /// Returns the report on each entry. `shared` names the kept directories that all nodes see. Another node may be in
     /// charge of them, but they are no orphans here either.
-    pub fn pass(
+    pub(crate) fn pass(
         &mut self,
         own: &[Arc<DeletedClaim>],
         shared: &[String],

@@ -19,12 +19,12 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const NAMED_MAX: usize = 5;
 
 /// A kubelet's pods, by `NAMESPACE/NAME`.
-pub type Report = BTreeMap<String, ObservedPod>;
+pub(crate) type Report = BTreeMap<String, ObservedPod>;
 
 /// The state of a pod on its node. Members of adjacent releases exchange it, so fields may only be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ObservedPod {
+pub(crate) struct ObservedPod {
     /// `None` for a static pod, whose endpoints have the UID of its mirror pod.
     pub uid: Option<String>,
     /// The IPs at which it is ready; none if it is not.
@@ -32,14 +32,14 @@ pub struct ObservedPod {
 }
 
 /// Returns `NAMESPACE/NAME`.
-pub fn key(namespace: Option<&String>, name: Option<&String>) -> String {
+pub(crate) fn key(namespace: Option<&String>, name: Option<&String>) -> String {
     let [namespace, name] = [namespace, name].map(|part| part.map_or("", String::as_str));
     format!("{namespace}/{name}")
 }
 
 impl ObservedPod {
     /// Returns `None` while the status is still that of the kubelet's last run.
-    pub fn new(pod: &Pod, has_sandbox: bool) -> Option<Self> {
+    pub(crate) fn new(pod: &Pod, has_sandbox: bool) -> Option<Self> {
         let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
         let is_serving = is_ready && pod.metadata.deletion_timestamp.is_none();
@@ -52,7 +52,7 @@ impl ObservedPod {
 
 /// The readiness of the pods on the nodes that this member reaches.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Observed {
+pub(crate) struct Observed {
     /// By node. A node speaks only for its own endpoints.
     pub reports: BTreeMap<String, Report>,
     /// The Services with `publishNotReadyAddresses`, as `NAMESPACE/NAME`.
@@ -61,7 +61,7 @@ pub struct Observed {
 
 impl Observed {
     /// Sets the conditions that the EndpointSlice controller would set. It adds no endpoint and changes no address.
-    pub fn amend(&self, slice: &mut EndpointSlice) {
+    pub(crate) fn amend(&self, slice: &mut EndpointSlice) {
         let label = |name: &str| slice.metadata.labels.as_ref()?.get(name);
         let service = key(slice.metadata.namespace.as_ref(), label(SERVICE_NAME));
         if label(MANAGED_BY.0).is_none_or(|manager| manager != MANAGED_BY.1) || self.always_ready.contains(&service) {
@@ -89,7 +89,7 @@ impl Observed {
 }
 
 /// Returns the warning about the pods that are in this state, if there are any.
-pub fn warning(state: &str, pods: &[String]) -> Option<String> {
+pub(crate) fn warning(state: &str, pods: &[String]) -> Option<String> {
     let named = pods[..pods.len().min(NAMED_MAX)].join(", ");
     let more = match pods.len().saturating_sub(NAMED_MAX) {
         0 => String::new(),

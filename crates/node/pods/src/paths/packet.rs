@@ -6,17 +6,17 @@
 use super::tracker::{BURST, Probe};
 
 /// The first four bytes of an echo request's data.
-pub const PROBE: [u8; 4] = *b"egP1";
-pub const HELLO: [u8; 4] = *b"egH1";
+pub(crate) const PROBE: [u8; 4] = *b"egP1";
+pub(crate) const HELLO: [u8; 4] = *b"egH1";
 
 /// Size of the ICMP header, in bytes.
-pub const HEADER_BYTES: usize = 8;
+pub(crate) const HEADER_BYTES: usize = 8;
 /// Size of a small probe with its IP header, in bytes.
-pub const SMALL_BYTES: u32 = 80;
+pub(crate) const SMALL_BYTES: u32 = 80;
 
 /// The differences between ICMP and ICMPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Family {
+pub(crate) struct Family {
     pub is_ipv6: bool,
     request: u8,
     pub reply: u8,
@@ -26,7 +26,7 @@ pub struct Family {
 
 impl Family {
     /// Returns the constants of an IP family.
-    pub const fn new(is_ipv6: bool) -> Self {
+    pub(crate) const fn new(is_ipv6: bool) -> Self {
         let (request, reply, time_exceeded, ip_header_bytes) = if is_ipv6 { (128, 129, 3, 40) } else { (8, 0, 11, 20) };
         Self {
             is_ipv6,
@@ -38,7 +38,7 @@ impl Family {
     }
 
     /// Returns the payload of an IP packet.
-    pub fn payload(self, packet: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn payload(self, packet: &[u8]) -> Option<&[u8]> {
         match self.is_ipv6 {
             true => packet.get(self.ip_header_bytes..),
             false => packet.get(usize::from(packet.first()? & 0xf) * 4..),
@@ -48,7 +48,7 @@ impl Family {
 
 /// The identity of a probe, which its answer repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Token {
+pub(crate) struct Token {
     /// A random number of the sending process.
     pub nonce: u32,
     /// The serial number of the path.
@@ -59,13 +59,13 @@ pub struct Token {
 
 /// A message that was received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Message {
+pub(crate) enum Message {
     Answer(Token),
     Hello { mtu: u32 },
 }
 
 /// Builds a probe that makes an IP packet of `bytes`.
-pub fn probe(family: Family, token: Token, bytes: u32) -> Vec<u8> {
+pub(crate) fn probe(family: Family, token: Token, bytes: u32) -> Vec<u8> {
     let kind = match token.probe {
         Probe::Full(index) => u32::from(index),
         Probe::Small => 100,
@@ -77,7 +77,7 @@ pub fn probe(family: Family, token: Token, bytes: u32) -> Vec<u8> {
 }
 
 /// Builds a hello.
-pub fn hello(family: Family, nonce: u32, mtu: u32) -> Vec<u8> {
+pub(crate) fn hello(family: Family, nonce: u32, mtu: u32) -> Vec<u8> {
     request(family, nonce, &[HELLO, mtu.to_be_bytes()], SMALL_BYTES)
 }
 
@@ -100,7 +100,7 @@ fn request(family: Family, nonce: u32, words: &[[u8; 4]], bytes: u32) -> Vec<u8>
 }
 
 /// Parses an ICMP message, of which the first 128 bytes are enough.
-pub fn parse(family: Family, message: &[u8]) -> Option<Message> {
+pub(crate) fn parse(family: Family, message: &[u8]) -> Option<Message> {
     let (kind, data) = (*message.first()?, message.get(HEADER_BYTES..)?);
     if kind == family.request {
         let [mtu] = words(data.strip_prefix(&HELLO)?)?;

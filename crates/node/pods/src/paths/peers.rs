@@ -54,11 +54,11 @@ fn is_remote(address: &IpAddr) -> bool {
 
 /// Reads the members from memory.
 #[derive(Default)]
-pub struct Peers(BTreeMap<MemberId, Announced>);
+pub(crate) struct Peers(BTreeMap<MemberId, Announced>);
 
 impl Peers {
     /// Returns this member and the other admitted ones.
-    pub fn read(&mut self, member: &Member, slot: &KubeletSlot) -> (Own, BTreeMap<MemberId, Peer>) {
+    pub(crate) fn read(&mut self, member: &Member, slot: &KubeletSlot) -> (Own, BTreeMap<MemberId, Peer>) {
         let (view, states) = (member.membership_view(), member.watch_peer_states().borrow().clone());
         let (admitted, routes) = (view.chain().admitted(), slot.routes());
         let links: BTreeMap<_, _> = member.mesh().links().into_iter().map(|it| (it.peer, it)).collect();

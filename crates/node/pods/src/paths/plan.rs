@@ -13,8 +13,8 @@ use super::packet::SMALL_BYTES;
 use super::tracker::{Probe, TICKS_PER_S, Tracker, Urgency};
 
 /// Maximum number of paths that get a round at one tick: those in need of one, and the others in turn.
-pub const URGENT_MAX: usize = 8;
-pub const ROUTINE_MAX: usize = 8;
+pub(crate) const URGENT_MAX: usize = 8;
+pub(crate) const ROUTINE_MAX: usize = 8;
 
 /// Interval between hellos on a path.
 const HELLO_TICKS: u32 = 10 * TICKS_PER_S;
@@ -23,7 +23,7 @@ const MTU_MIN: u32 = 576;
 
 /// The mesh's link to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Link {
+pub(crate) enum Link {
     /// There is none, and no sign of NAT.
     Absent,
     Direct,
@@ -35,7 +35,7 @@ pub enum Link {
 
 /// An address to probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Target {
+pub(crate) struct Target {
     pub address: IpAddr,
     pub layer: PathLayer,
     /// The pod CIDR whose gateway the address is. `None` for a host's address.
@@ -44,7 +44,7 @@ pub struct Target {
 
 /// Another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub(crate) struct Peer {
     pub targets: Vec<Target>,
     /// The addresses of its host.
     pub addresses: Vec<IpAddr>,
@@ -58,7 +58,7 @@ pub struct Peer {
 
 /// This member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Own {
+pub(crate) struct Own {
     pub ranges: Vec<IpNet>,
     pub addresses: Vec<IpAddr>,
     /// The pod MTU, in bytes.
@@ -69,7 +69,7 @@ pub struct Own {
 
 /// One packet to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Packet {
+pub(crate) enum Packet {
     Probe {
         to: IpAddr,
         probe: Probe,
@@ -87,7 +87,7 @@ pub enum Packet {
 
 impl Packet {
     /// Returns the index of a full-size probe in its round.
-    pub fn full_index(&self) -> Option<u8> {
+    pub(crate) fn full_index(&self) -> Option<u8> {
         match self {
             Self::Probe {
                 probe: Probe::Full(index),
@@ -112,7 +112,7 @@ struct Path {
 
 /// All paths from this member.
 #[derive(Default)]
-pub struct Paths {
+pub(crate) struct Paths {
     now: u32,
     own: Own,
     peers: BTreeMap<MemberId, Peer>,
@@ -123,17 +123,17 @@ pub struct Paths {
 
 impl Paths {
     /// Returns the current tick.
-    pub fn now(&self) -> u32 {
+    pub(crate) fn now(&self) -> u32 {
         self.now
     }
 
     /// Returns whether there is no path to probe.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.paths.is_empty()
     }
 
     /// Replaces the members.
-    pub fn update(&mut self, own: Own, peers: BTreeMap<MemberId, Peer>) {
+    pub(crate) fn update(&mut self, own: Own, peers: BTreeMap<MemberId, Peer>) {
         let mut missing = BTreeMap::new();
         for (id, peer) in &peers {
             missing.extend(peer.targets.iter().map(|target| ((*id, target.address), *target)));
@@ -170,7 +170,7 @@ impl Paths {
     }
 
     /// Records an ICMP answer, unless it is from another host than the peer.
-    pub fn answer(&mut self, serial: u32, from: IpAddr, tick: u32, probe: Probe) {
+    pub(crate) fn answer(&mut self, serial: u32, from: IpAddr, tick: u32, probe: Probe) {
         let Some(path) = self.paths.get_mut(&serial) else {
             return;
         };
@@ -183,7 +183,7 @@ impl Paths {
     }
 
     /// Records a peer's pod MTU.
-    pub fn hello(&mut self, from: IpAddr, mtu: u32) {
+    pub(crate) fn hello(&mut self, from: IpAddr, mtu: u32) {
         for path in self.paths.values_mut() {
             if from == path.target.address || self.peers[&path.peer].addresses.contains(&from) {
                 path.mtu = Some(mtu.max(MTU_MIN));
@@ -192,17 +192,17 @@ impl Paths {
     }
 
     /// Returns the tracker of a path.
-    pub fn tracker(&mut self, serial: u32) -> Option<&mut Tracker> {
+    pub(crate) fn tracker(&mut self, serial: u32) -> Option<&mut Tracker> {
         self.paths.get_mut(&serial).map(|path| &mut path.tracker)
     }
 
     /// Forgets all unanswered probes.
-    pub fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.paths.values_mut().for_each(|path| path.tracker.discard());
     }
 
     /// Advances by one tick. Returns the packets to send, for each path's serial number.
-    pub fn tick(&mut self, me: MemberId, verdicts: &Verdicts) -> Vec<(u32, Vec<Packet>)> {
+    pub(crate) fn tick(&mut self, me: MemberId, verdicts: &Verdicts) -> Vec<(u32, Vec<Packet>)> {
         self.now += 1;
         let mut needs = Vec::with_capacity(self.paths.len());
         for (serial, path) in &mut self.paths {
@@ -223,7 +223,7 @@ impl Paths {
     }
 
     /// Returns the measured paths, with the most severe fault of each peer.
-    pub fn report(&self) -> BTreeMap<MemberId, Option<FaultyPath>> {
+    pub(crate) fn report(&self) -> BTreeMap<MemberId, Option<FaultyPath>> {
         let mut report = BTreeMap::new();
         for path in self.paths.values() {
             let is_shown = |fault: &PathFault| *fault != PathFault::Down || path.reports_down(&self.peers[&path.peer]);
@@ -238,7 +238,7 @@ impl Paths {
     }
 
     /// Returns the pod CIDRs for which WireGuard should look for another path. No grace period hides them.
-    pub fn suspects(&self) -> BTreeSet<IpNet> {
+    pub(crate) fn suspects(&self) -> BTreeSet<IpNet> {
         let encrypted = self
             .paths
             .values()
@@ -248,7 +248,7 @@ impl Paths {
     }
 
     /// Returns the addresses that traffic should avoid.
-    pub fn avoided(&self, me: MemberId, verdicts: &Verdicts) -> Avoided {
+    pub(crate) fn avoided(&self, me: MemberId, verdicts: &Verdicts) -> Avoided {
         let mut avoided = Avoided::default();
         avoided.unreachable.extend(&self.own.blocked);
         let has = |id: &MemberId, matches: fn(Cause) -> bool| verdicts.of(id).iter().any(|it| matches(it.cause()));

@@ -18,7 +18,7 @@ const HOP_LIMIT: u32 = 64;
 const CONNECT_PORT: u16 = 9;
 
 /// An ICMP socket of one IP family. As for a pod, the kernel sets DF unless it has learned a lower path MTU.
-pub struct IcmpSocket {
+pub(crate) struct IcmpSocket {
     /// The standard library's type, for its safe `recv_from`.
     socket: UdpSocket,
     pub family: Family,
@@ -28,7 +28,7 @@ pub struct IcmpSocket {
 
 impl IcmpSocket {
     /// Opens a raw socket, or else an unprivileged one, which receives only echo replies.
-    pub fn open(is_ipv6: bool) -> io::Result<Self> {
+    pub(crate) fn open(is_ipv6: bool) -> io::Result<Self> {
         let (domain, protocol) = match is_ipv6 {
             true => (Domain::IPV6, Some(Protocol::ICMPV6)),
             false => (Domain::IPV4, Some(Protocol::ICMPV4)),
@@ -52,7 +52,7 @@ impl IcmpSocket {
     }
 
     /// Sends a message. One that `expires` does so at the first host that would forward it.
-    pub fn send(&self, to: IpAddr, message: &[u8], expires: bool) -> io::Result<()> {
+    pub(crate) fn send(&self, to: IpAddr, message: &[u8], expires: bool) -> io::Result<()> {
         let set_hop_limit = |hops| match (expires, self.family.is_ipv6) {
             (false, _) => Ok(()),
             (true, true) => SockRef::from(&self.socket).set_unicast_hops_v6(hops),
@@ -64,7 +64,7 @@ impl IcmpSocket {
     }
 
     /// Passes on the messages that have arrived. Returns false if the buffer may have overflowed.
-    pub fn receive(&self, mut handle: impl FnMut(IpAddr, Message)) -> bool {
+    pub(crate) fn receive(&self, mut handle: impl FnMut(IpAddr, Message)) -> bool {
         let (mut buffer, mut queued_bytes) = ([0; 160], 0);
         for _ in 0..READS_MAX {
             let (length, from) = match self.socket.recv_from(&mut buffer) {
@@ -118,11 +118,11 @@ fn filter(family: Family) -> [SockFilter; 10] {
 }
 
 /// A TCP connection attempt. It shows that a path works where a firewall drops all ICMP.
-pub struct Attempt(Socket);
+pub(crate) struct Attempt(Socket);
 
 impl Attempt {
     /// Sends the SYN.
-    pub fn start(to: IpAddr) -> io::Result<Self> {
+    pub(crate) fn start(to: IpAddr) -> io::Result<Self> {
         let to = SocketAddr::new(to, CONNECT_PORT);
         let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None)?;
         // It reports `EINPROGRESS`. After any other error, the attempt is never answered.
@@ -131,7 +131,7 @@ impl Attempt {
     }
 
     /// Returns whether the peer has accepted or refused the connection.
-    pub fn is_answered(&self) -> bool {
+    pub(crate) fn is_answered(&self) -> bool {
         let error = self.0.take_error().ok().flatten();
         error.is_some_and(|error| error.kind() == ErrorKind::ConnectionRefused) || self.0.peer_addr().is_ok()
     }

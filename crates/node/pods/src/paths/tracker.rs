@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use revoada_core::health::PathFault;
 
 /// Number of ticks in a second.
-pub const TICKS_PER_S: u32 = 4;
+pub(crate) const TICKS_PER_S: u32 = 4;
 
 /// Number of unanswered rounds after which a path is down.
 const DOWN_ROUNDS: u32 = 5;
@@ -26,7 +26,7 @@ const PENDING_MAX: usize = 12;
 const FULL_SIZE_TICKS: u32 = TICKS_PER_S;
 
 /// Number of full-size probes in a round after a loss, and the time for which that lasts.
-pub const BURST: u8 = 5;
+pub(crate) const BURST: u8 = 5;
 const BURST_TICKS: u32 = 3 * TICKS_PER_S;
 /// Loss is scored as in a CUSUM test. An answer subtracts 1, so the score rises at a loss of more than 10 %.
 const LOSS_SCORE: u32 = 9;
@@ -53,7 +53,7 @@ const SETTLED_ROUNDS: u32 = 5 * TICKS_PER_S;
 
 /// One probe of a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Probe {
+pub(crate) enum Probe {
     /// An echo request of the path's full size, unless its round is short. Its index is below [`BURST`].
     Full(u8),
     /// A small echo request.
@@ -66,7 +66,7 @@ pub enum Probe {
 
 /// The probes to send now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Round {
+pub(crate) struct Round {
     pub full: u8,
     /// True if the [`Probe::Full`] is sent at the small size.
     pub is_short: bool,
@@ -77,7 +77,7 @@ pub struct Round {
 
 /// The need of a path for a round, from the greatest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Urgency {
+pub(crate) enum Urgency {
     /// It may just have failed.
     Silent,
     /// It is faulty, or there is a sign that it is.
@@ -95,7 +95,7 @@ struct Pending {
 
 /// Judges a path, with hysteresis.
 #[derive(Default)]
-pub struct Tracker {
+pub(crate) struct Tracker {
     now: u32,
     is_alive: bool,
     pending: VecDeque<Pending>,
@@ -133,7 +133,7 @@ pub struct Tracker {
 
 impl Tracker {
     /// Creates the tracker of a path that has not been probed.
-    pub fn new(now: u32) -> Self {
+    pub(crate) fn new(now: u32) -> Self {
         Self {
             now,
             grace_until: now + GRACE_TICKS,
@@ -142,7 +142,7 @@ impl Tracker {
     }
 
     /// Forgets past faults, and reports no new ones for a while. A path that is down is still avoided.
-    pub fn excuse(&mut self) {
+    pub(crate) fn excuse(&mut self) {
         self.strikes.clear();
         (self.good, self.score, self.down_ticks, self.flapping_until) = (0, 0, 0, 0);
         (self.is_lossy, self.has_mtu_fault) = (false, false);
@@ -150,7 +150,7 @@ impl Tracker {
     }
 
     /// Records the answer to a probe of the round at `tick`.
-    pub fn answer(&mut self, tick: u32, probe: Probe) {
+    pub(crate) fn answer(&mut self, tick: u32, probe: Probe) {
         match (probe, self.pending.iter_mut().find(|round| round.tick == tick)) {
             (Probe::Host, _) => (self.host_silent, self.has_host_answered) = (0, true),
             (Probe::Full(index), Some(round)) if index < round.full => {
@@ -163,18 +163,18 @@ impl Tracker {
     }
 
     /// Forgets the unanswered probes, because this host may have lost them or their answers.
-    pub fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.pending.clear();
         self.silent = self.silent.saturating_sub(1);
     }
 
     /// Records whether this host's own firewall refuses the probes.
-    pub fn set_forbidden(&mut self, is_forbidden: bool) {
+    pub(crate) fn set_forbidden(&mut self, is_forbidden: bool) {
         self.is_forbidden = is_forbidden;
     }
 
     /// Advances to the tick `now`, after all answers that have arrived were recorded.
-    pub fn tick(&mut self, now: u32, is_alive: bool) {
+    pub(crate) fn tick(&mut self, now: u32, is_alive: bool) {
         (self.now, self.is_alive) = (now, is_alive);
         let heard_fallback = std::mem::take(&mut self.heard_fallback);
         if std::mem::take(&mut self.heard_echo) {
@@ -262,7 +262,7 @@ impl Tracker {
     }
 
     /// Starts a round at the current tick.
-    pub fn next_round(&mut self) -> Round {
+    pub(crate) fn next_round(&mut self) -> Round {
         let is_measuring = self.now < self.burst_until || self.is_lossy;
         let is_burst = is_measuring && !(self.is_down || self.is_filtered || self.has_mtu_fault);
         let is_silent = self.silent >= FALLBACK_ROUNDS;
@@ -296,7 +296,7 @@ impl Tracker {
     }
 
     /// Returns the path's need for a round.
-    pub fn urgency(&self) -> Urgency {
+    pub(crate) fn urgency(&self) -> Urgency {
         match (self.is_down, self.is_alive) {
             (true, false) => Urgency::Routine,
             (false, _) if self.silent > 0 && !(self.is_filtered && self.is_alive) => Urgency::Silent,
@@ -307,33 +307,33 @@ impl Tracker {
     }
 
     /// Returns whether the path has ever carried a probe.
-    pub fn has_answered(&self) -> bool {
+    pub(crate) fn has_answered(&self) -> bool {
         self.has_answered
     }
 
     /// Returns whether the path carries nothing at present.
-    pub fn is_down(&self) -> bool {
+    pub(crate) fn is_down(&self) -> bool {
         self.is_down && (self.has_answered || !self.is_forbidden)
     }
 
     /// Returns whether the last few probes were lost, or at least the full-size ones.
-    pub fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         self.is_down() || !self.is_filtered && !self.is_forbidden && self.silent.max(self.bad) >= SHORT_OUTAGE_ROUNDS
     }
 
     /// Returns whether the peer's host is unreachable too. A host that never answered may only ignore echo requests.
-    pub fn is_host_down(&self) -> bool {
+    pub(crate) fn is_host_down(&self) -> bool {
         let is_silent = self.host_silent >= DOWN_ROUNDS - FALLBACK_ROUNDS;
         self.is_down() && is_silent && (self.has_host_answered || !self.is_alive)
     }
 
     /// Returns whether traffic should prefer other paths.
-    pub fn is_degraded(&self) -> bool {
+    pub(crate) fn is_degraded(&self) -> bool {
         self.now < self.held_until || self.fault().is_some()
     }
 
     /// Returns the fault to report.
-    pub fn fault(&self) -> Option<PathFault> {
+    pub(crate) fn fault(&self) -> Option<PathFault> {
         let is_steadily_down = self.silent >= STEADY_OUTAGE_ROUNDS && self.down_ticks >= REPORT_TICKS;
         let faults = [
             (self.now < self.flapping_until && !is_steadily_down, PathFault::Flapping),
@@ -349,7 +349,7 @@ impl Tracker {
     }
 
     /// Returns whether the path is known to work.
-    pub fn works(&self) -> bool {
+    pub(crate) fn works(&self) -> bool {
         self.has_answered && !self.is_down && !self.has_mtu_fault && !self.is_lossy && self.fault().is_none()
     }
 }

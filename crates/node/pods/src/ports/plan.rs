@@ -21,7 +21,7 @@ const ADDRESSES_MAX: usize = 16;
 
 /// This host.
 #[derive(Debug, Default)]
-pub struct Host {
+pub(crate) struct Host {
     /// Its addresses, without virtual IPs.
     pub addresses: Vec<HostAddress>,
     /// The addresses of the pod bridge.
@@ -33,7 +33,7 @@ pub struct Host {
 
 /// An admitted member.
 #[derive(Debug, Default)]
-pub struct Peer {
+pub(crate) struct Peer {
     pub is_self: bool,
     pub is_trusted: bool,
     /// Empty until the member is heard from.
@@ -47,7 +47,7 @@ pub struct Peer {
 
 impl Host {
     /// Returns the ports to announce: the configured TCP `listeners`, and all others that are open on a Node IP.
-    pub fn report(&self, listeners: &[SocketAddr]) -> PortReport {
+    pub(crate) fn report(&self, listeners: &[SocketAddr]) -> PortReport {
         let list = |protocol: Protocol, is_ours: bool| {
             let sockets = self.sockets.iter().filter(|socket| {
                 (socket.protocol, socket.is_ours) == (protocol, is_ours)
@@ -121,7 +121,7 @@ fn insert_both(reserved: &mut Reserved, addresses: &[IpAddr], ports: &Ports, hol
 }
 
 /// Returns the reserved ports.
-pub fn plan(host: &Host, members: &[Peer]) -> Reserved {
+pub(crate) fn plan(host: &Host, members: &[Peer]) -> Reserved {
     let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     let others = || loopback.iter().chain(&host.pod_gateways).chain(&host.node_ips).copied();
     let addresses = |with_floating: bool| -> Vec<IpAddr> {

@@ -17,7 +17,7 @@ const CHECKS_MAX: u64 = 3_600 / super::INTERVAL.as_secs();
 type Port = (Protocol, u16);
 
 /// The ports, with a file that lists them as `80/TCP`.
-pub struct RecentPorts {
+pub(crate) struct RecentPorts {
     file: PathBuf,
     /// For each port, the number of checks since a pod had it.
     unused: BTreeMap<Port, u64>,
@@ -26,7 +26,7 @@ pub struct RecentPorts {
 
 impl RecentPorts {
     /// Reads the file, if there is one.
-    pub fn open(file: PathBuf) -> Self {
+    pub(crate) fn open(file: PathBuf) -> Self {
         let parse = |line: &str| {
             let (port, protocol) = line.split_once('/')?;
             Some(((protocol.parse().ok()?, port.parse().ok()?), 0))
@@ -39,12 +39,12 @@ impl RecentPorts {
         }
     }
 
-    pub fn ports(&self) -> impl Iterator<Item = Port> + '_ {
+    pub(crate) fn ports(&self) -> impl Iterator<Item = Port> + '_ {
         self.unused.keys().copied()
     }
 
     /// Records one check, at which pods have the ports `held`. A failed write is repeated at the next. Blocking.
-    pub fn update(&mut self, held: &[Port]) -> io::Result<()> {
+    pub(crate) fn update(&mut self, held: &[Port]) -> io::Result<()> {
         let before = Vec::from_iter(self.ports());
         self.unused.values_mut().for_each(|checks| *checks += 1);
         self.unused.extend(held.iter().map(|port| (*port, 0)));

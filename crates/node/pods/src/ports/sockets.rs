@@ -23,7 +23,7 @@ const GATEWAY: &str = "engenho-gateway";
 
 /// A socket that accepts connections or datagrams from anyone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Socket {
+pub(crate) struct Socket {
     pub protocol: Protocol,
     pub address: SocketAddr,
     /// True if this member or its gateway has it open.
@@ -32,7 +32,7 @@ pub struct Socket {
 
 impl Socket {
     /// Returns whether it receives traffic to an address of the host. An IPv6 wildcard is taken to be dual-stack.
-    pub fn accepts(&self, address: IpAddr) -> bool {
+    pub(crate) fn accepts(&self, address: IpAddr) -> bool {
         let bound = self.address.ip();
         bound == address || bound.is_unspecified() && (bound.is_ipv6() || address.is_ipv4())
     }
@@ -52,7 +52,7 @@ fn scans_needed(protocol: Protocol, port: u16) -> u8 {
 
 /// Lists sockets repeatedly.
 #[derive(Debug, Default)]
-pub struct Scanner {
+pub(crate) struct Scanner {
     /// Set once sock_diag has failed, because each attempt can make the kernel run `modprobe`.
     lacks_diag: bool,
     /// By inode: the number of scans that saw a socket, and whether it is ours once that is known.
@@ -63,7 +63,7 @@ pub struct Scanner {
 
 impl Scanner {
     /// Returns the host's servers. Blocking.
-    pub fn scan(&mut self) -> Vec<Socket> {
+    pub(crate) fn scan(&mut self) -> Vec<Socket> {
         let tcp = (!self.lacks_diag).then(diag::tcp_listeners).flatten();
         self.lacks_diag = tcp.is_none();
         let tcp = tcp.unwrap_or_else(|| read_tables("tcp", Protocol::Tcp));

@@ -23,7 +23,7 @@ pub(super) struct UserKubeconfigs {
 
 impl UserKubeconfigs {
     /// Creates the directory of the copies, which is removed on drop.
-    pub fn new(user: SudoUser, cluster_dir: &Path) -> io::Result<Self> {
+    pub(crate) fn new(user: SudoUser, cluster_dir: &Path) -> io::Result<Self> {
         let mode = Permissions::from_mode(0o700);
         let dir = tempfile::Builder::new()
             .prefix("engenho-dev-")
@@ -39,13 +39,13 @@ impl UserKubeconfigs {
     }
 
     /// Returns the directory of the copies.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
 
     /// Copies a member's kubeconfig if it is new or was renewed, and returns the path of the copy. Fails with
     /// `UnexpectedEof` until the member has written it.
-    pub fn refresh(&mut self, member: &str) -> io::Result<PathBuf> {
+    pub(crate) fn refresh(&mut self, member: &str) -> io::Result<PathBuf> {
         let text = PinnedPath::open(&self.cluster_dir.join(member).join("admin.kubeconfig"), false)?.read()?;
         if text.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -54,7 +54,7 @@ impl UserKubeconfigs {
     }
 
     /// Writes the kubeconfig `name` as the user if its text has changed, and returns its path.
-    pub fn write(&mut self, name: &str, text: String) -> io::Result<PathBuf> {
+    pub(crate) fn write(&mut self, name: &str, text: String) -> io::Result<PathBuf> {
         let path = self.dir.path().join(format!("{name}.kubeconfig"));
         if self.copied.get(name) != Some(&text) {
             let (target, content) = (path.clone(), text.clone());

@@ -18,22 +18,22 @@ use crate::commands::kubeconfig_file::Document;
 use crate::commands::{forward, now_ms};
 
 /// The kubeconfig that names the relay, in the cluster's directory.
-pub const KUBECONFIG: &str = "dev.kubeconfig";
+pub(crate) const KUBECONFIG: &str = "dev.kubeconfig";
 
 /// Reads a kubeconfig that engenho wrote.
-pub fn read_kubeconfig(path: &Path) -> Result<Kubeconfig> {
+pub(crate) fn read_kubeconfig(path: &Path) -> Result<Kubeconfig> {
     Document::parse(&input::read(path, input::MIB)?)?.access(None)
 }
 
 /// A member's listener, on the loopback interface of its network namespace.
 #[derive(Clone)]
-pub struct Backend {
+pub(crate) struct Backend {
     pub address: SocketAddr,
     pub namespace: Option<NamespaceThread>,
 }
 
 impl Backend {
-    pub async fn connect(self) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(self) -> io::Result<TcpStream> {
         let socket = match &self.namespace {
             Some(thread) => thread.run(TcpSocket::new_v4),
             None => TcpSocket::new_v4(),
@@ -43,7 +43,7 @@ impl Backend {
 }
 
 /// A TCP relay to the first member that accepts the connection. TLS passes through it.
-pub struct ApiRelay {
+pub(crate) struct ApiRelay {
     pub address: SocketAddr,
     pub kubeconfig: PathBuf,
     /// Replaces the names that the member gives the kubeconfig's entries.
@@ -53,7 +53,7 @@ pub struct ApiRelay {
 }
 
 impl ApiRelay {
-    pub fn start(listener: TcpListener, cluster_dir: &Path, context: Option<String>) -> io::Result<Self> {
+    pub(crate) fn start(listener: TcpListener, cluster_dir: &Path, context: Option<String>) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let (backends, current) = watch::channel(Vec::<Backend>::new());
         let task = relay::tcp(listener, move || {
@@ -77,13 +77,13 @@ impl ApiRelay {
     }
 
     /// Sets the members for new connections, in the order of preference.
-    pub fn set_backends(&self, backends: Vec<Backend>) {
+    pub(crate) fn set_backends(&self, backends: Vec<Backend>) {
         self.backends.send_replace(backends);
     }
 
     /// Writes the kubeconfig with the credentials of the member in `data_dir`, unless the file is still good. Returns
     /// its text.
-    pub async fn refresh_kubeconfig(&self, data_dir: &Path) -> Result<String> {
+    pub(crate) async fn refresh_kubeconfig(&self, data_dir: &Path) -> Result<String> {
         let mut access = read_kubeconfig(&data_dir.join("admin.kubeconfig"))?;
         access.server = format!("https://{}", self.address);
         if let Some(name) = &self.context {

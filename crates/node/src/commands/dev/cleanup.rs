@@ -27,12 +27,12 @@ use crate::commands::snapshot::note;
 use crate::output::clean;
 
 /// Maximum time for the removal of one member's pods.
-pub const MEMBER_DEADLINE: Duration = Duration::from_secs(90);
+pub(crate) const MEMBER_DEADLINE: Duration = Duration::from_secs(90);
 /// Time in which the last resources of an exited member and of killed pods become free.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The process that runs [`sweep`] once the supervisor and the members' cleanup processes have ended.
-pub struct Watcher {
+pub(crate) struct Watcher {
     child: Child,
     /// The watcher starts when the last copy is closed.
     pub alive: PipeWriter,
@@ -40,7 +40,7 @@ pub struct Watcher {
 
 impl Watcher {
     /// Starts the watcher, which also removes the directory `copies`.
-    pub fn start(dir: &ClusterDir, copies: Option<&Path>) -> io::Result<Self> {
+    pub(crate) fn start(dir: &ClusterDir, copies: Option<&Path>) -> io::Result<Self> {
         let (reader, alive) = io::pipe()?;
         let mut command = helper::command(Role::Watcher, dir.path());
         // The open file carries the lock, so the cluster counts as busy until the watcher is done.
@@ -52,7 +52,7 @@ impl Watcher {
     }
 
     /// Ends the watcher, after this process has cleaned up.
-    pub async fn dismiss(mut self) {
+    pub(crate) async fn dismiss(mut self) {
         let _ = self.child.kill().await;
     }
 }
@@ -62,7 +62,7 @@ fn wait_for_end_of_input() {
 }
 
 /// Runs the watcher.
-pub async fn watch(dir: &Path, copies: Option<&Path>) -> Result<()> {
+pub(crate) async fn watch(dir: &Path, copies: Option<&Path>) -> Result<()> {
     wait_for_end_of_input();
     if let Some(copies) = copies {
         let _ = std::fs::remove_dir_all(copies);
@@ -71,7 +71,7 @@ pub async fn watch(dir: &Path, copies: Option<&Path>) -> Result<()> {
 }
 
 /// Runs a member's cleanup process, in that member's namespaces.
-pub async fn clean_after_member(data_dir: &Path) -> Result<()> {
+pub(crate) async fn clean_after_member(data_dir: &Path) -> Result<()> {
     let parent = rustix::process::getppid().and_then(|pid| network_namespace(pid.as_raw_nonzero().get()));
     let own = std::fs::read_link("/proc/self/ns/net")?;
     ensure!(
@@ -85,7 +85,7 @@ pub async fn clean_after_member(data_dir: &Path) -> Result<()> {
 }
 
 /// Removes the pods of a member whose cleanup process is gone. New namespaces keep the reset away from the host's network.
-pub async fn clean_orphan(data_dir: &Path) -> Result<()> {
+pub(crate) async fn clean_orphan(data_dir: &Path) -> Result<()> {
     let _volumes = MountPoint::open(Path::new(VOLUMES))?;
     namespaces::enter("cleanup", &data_dir.join("volumes"))?;
     clean_member(data_dir).await
@@ -134,7 +134,7 @@ fn kill_others_in(namespace: &Path) {
 
 /// Removes what the cluster's last run has left on the host, and the directory if it is temporary. The caller holds
 /// the [`CleanupLock`]. After a failure the directory stays, so that the call can be repeated.
-pub async fn sweep(dir: &Path) -> Result<()> {
+pub(crate) async fn sweep(dir: &Path) -> Result<()> {
     if let Some(run) = cluster_dir::last_run(dir) {
         let members = cluster_dir::members(dir);
         let sweeps = members.iter().map(|member| sweep_member(member, run.has_pods));
@@ -178,7 +178,7 @@ async fn sweep_member(data_dir: &Path, has_pods: bool) -> Result<()> {
 }
 
 /// Removes a cluster's directory. The files that identify it go last.
-pub fn remove_dir(dir: &Path) -> Result<()> {
+pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
     let mounts = Protected::new([])?;
     for path in cluster_dir::members(dir).iter().map(PathBuf::as_path).chain([dir]) {
         let kept = mounts.remove_rest(path)?;
@@ -190,7 +190,7 @@ pub fn remove_dir(dir: &Path) -> Result<()> {
 }
 
 /// Sweeps this user's temporary clusters in `base` of which every process was killed.
-pub async fn sweep_abandoned(base: &Path) {
+pub(crate) async fn sweep_abandoned(base: &Path) {
     let uid = rustix::process::geteuid().as_raw();
     for entry in std::fs::read_dir(base).into_iter().flatten().flatten() {
         let dir = entry.path();

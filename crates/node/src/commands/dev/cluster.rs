@@ -46,7 +46,7 @@ pub(super) struct DevCluster {
 }
 
 impl DevCluster {
-    pub fn new(
+    pub(crate) fn new(
         dir: &Path,
         members: Vec<ChildMember>,
         screen: Screen,
@@ -72,14 +72,14 @@ impl DevCluster {
     }
 
     /// Tells the user why the cluster runs no pods.
-    pub fn disable_pods(&mut self, reason: String) {
+    pub(crate) fn disable_pods(&mut self, reason: String) {
         self.screen.pin(&format!("pods are disabled: {reason}"));
         self.pods_disabled = Some(reason);
     }
 
     /// Starts all members, and waits until each is ready or has exited. If `is_strict` is set, the exit of any member is
     /// an error, and the caller sets the deadline.
-    pub async fn start(&mut self, spawn: &SpawnOptions, is_strict: bool) -> Result<(), CommandError> {
+    pub(crate) async fn start(&mut self, spawn: &SpawnOptions, is_strict: bool) -> Result<(), CommandError> {
         let all: Vec<_> = self.members.iter().map(ChildMember::mesh).collect();
         if self.members.iter().any(ChildMember::has_state) {
             // An existing cluster needs a quorum of its members before any of them is ready.
@@ -132,12 +132,12 @@ impl DevCluster {
     }
 
     /// Waits between two polls of a start. The longer that takes, the more the members need the processor themselves.
-    pub async fn pause(&self) {
+    pub(crate) async fn pause(&self) {
         tokio::time::sleep((self.started.elapsed() / 50).clamp(STARTING_PERIOD, PERIOD)).await;
     }
 
     /// Starts the members that have exited.
-    pub fn restart_exited(&mut self, spawn: &SpawnOptions) -> Result<(), CommandError> {
+    pub(crate) fn restart_exited(&mut self, spawn: &SpawnOptions) -> Result<(), CommandError> {
         let all = Vec::from_iter(self.members.iter().map(ChildMember::mesh));
         // A member without its state would create a cluster of its own.
         let mut exited = self
@@ -148,18 +148,18 @@ impl DevCluster {
     }
 
     /// Fails with the error of a member that has exited.
-    pub fn require_all_members(&self) -> Result<(), CommandError> {
+    pub(crate) fn require_all_members(&self) -> Result<(), CommandError> {
         let failure = self.members.iter().find_map(|member| member.failure.clone());
         failure.map_or(Ok(()), Err)
     }
 
     /// Returns the kubeconfig to show to the user.
-    pub fn require_kubeconfig(&self) -> Result<PathBuf, CommandError> {
+    pub(crate) fn require_kubeconfig(&self) -> Result<PathBuf, CommandError> {
         let path = self.kubeconfig.as_ref().map(|(path, _)| path.clone());
         path.ok_or_else(|| CommandError::failed("failed to write the cluster's kubeconfig", "see the messages above"))
     }
 
-    pub fn require_a_member(&self) -> Result<(), CommandError> {
+    pub(crate) fn require_a_member(&self) -> Result<(), CommandError> {
         match self.members.iter().any(ChildMember::is_alive) {
             true => Ok(()),
             false => Err(CommandError::failed(
@@ -170,7 +170,7 @@ impl DevCluster {
     }
 
     /// Returns the commands to try during the demo.
-    pub fn demo_steps(&self, kubeconfig: &Path) -> String {
+    pub(crate) fn demo_steps(&self, kubeconfig: &Path) -> String {
         let mut status = format!("{}{} status", access::sudo(), access::program());
         if self.announcer.is_none() || !discovery::is_unambiguous(&crate::cli::default_data_dir()) {
             status += &format!(" --data-dir {}", access::shell_word(&self.dir));
@@ -180,7 +180,7 @@ impl DevCluster {
     }
 
     /// Shows `headline` and the members in the panel.
-    pub fn show(&mut self, headline: &str) {
+    pub(crate) fn show(&mut self, headline: &str) {
         let mut status = self.last.clone();
         // The other members take a while to notice what this process knows.
         for row in status.iter_mut().flat_map(|status| &mut status.cluster.members) {
@@ -333,7 +333,7 @@ impl DevCluster {
     }
 
     /// Reports members that became ready or exited, and changes in the cluster's status.
-    pub async fn poll(&mut self) {
+    pub(crate) async fn poll(&mut self) {
         for member in &mut self.members {
             if let Some(message) = member.check_exit() {
                 self.screen.print_event(&message);
@@ -393,7 +393,7 @@ impl DevCluster {
     }
 
     /// Stops all members gracefully.
-    pub async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         self.announcer = None;
         self.screen.close();
         for line in self.summary.iter().map(String::as_str).chain(["stopping all members"]) {
@@ -406,7 +406,7 @@ impl DevCluster {
     }
 
     /// Kills the members that still run, and returns their namespaces.
-    pub fn into_namespaces(self) -> Vec<MemberNamespaces> {
+    pub(crate) fn into_namespaces(self) -> Vec<MemberNamespaces> {
         self.members
             .into_iter()
             .filter_map(|member| member.namespaces)

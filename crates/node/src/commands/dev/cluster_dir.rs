@@ -18,7 +18,7 @@ use crate::commands::snapshot::note;
 use crate::output::{CommandError, clean};
 
 /// Prefix of the names of temporary directories.
-pub const TEMPORARY_PREFIX: &str = "engenho-dev-";
+pub(crate) const TEMPORARY_PREFIX: &str = "engenho-dev-";
 /// The supervisor holds a POSIX lock on this file, which tells its PID. It must not open the file again.
 const SUPERVISOR_LOCK: &str = "dev-supervisor.lock";
 const CLEANUP_LOCK: &str = "dev-cleanup.lock";
@@ -31,7 +31,7 @@ const MEMBERS_MAX: u8 = 50;
 const CLEANUP_DEADLINE: Duration = Duration::from_secs(240);
 
 /// Returns the directory that the user chose with `--dir` or `--data-dir`. A flag wins over a variable or a key.
-pub fn chosen<'a>(
+pub(crate) fn chosen<'a>(
     dir: Option<&'a Path>,
     data_dir: &'a Path,
     flags: &EffectiveConfig,
@@ -63,7 +63,7 @@ pub fn chosen<'a>(
 /// The progress of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Phase {
+pub(crate) enum Phase {
     #[default]
     Starting,
     Running,
@@ -73,14 +73,14 @@ pub enum Phase {
 /// A run whose cleanup has not ended.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Run {
+pub(crate) struct Run {
     pub boot_id: String,
     pub has_pods: bool,
     pub phase: Phase,
 }
 
 /// Returns the cluster's run, unless it has been cleaned up.
-pub fn last_run(dir: &Path) -> Option<Run> {
+pub(crate) fn last_run(dir: &Path) -> Option<Run> {
     let raw = input::read(dir.join(RUN_FILE), input::KIB).ok()?;
     // A power cut can leave the file empty.
     Some(serde_json::from_slice(&raw).unwrap_or_else(|_| Run {
@@ -90,7 +90,7 @@ pub fn last_run(dir: &Path) -> Option<Run> {
 }
 
 /// Records the state of the current run.
-pub fn set_run(dir: &Path, has_pods: bool, phase: Phase) -> anyhow::Result<()> {
+pub(crate) fn set_run(dir: &Path, has_pods: bool, phase: Phase) -> anyhow::Result<()> {
     let (boot_id, path) = (foundation::boot::id().unwrap_or_default(), dir.join(RUN_FILE));
     let text = serde_json::to_vec(&Run {
         boot_id,
@@ -100,16 +100,16 @@ pub fn set_run(dir: &Path, has_pods: bool, phase: Phase) -> anyhow::Result<()> {
     file::replace_volatile(&path, text, file::PRIVATE).with_context(|| format!("failed to write {}", path.display()))
 }
 
-pub fn end_run(dir: &Path) -> io::Result<()> {
+pub(crate) fn end_run(dir: &Path) -> io::Result<()> {
     fs::remove_file(dir.join(RUN_FILE))
 }
 
-pub fn is_temporary(dir: &Path) -> bool {
+pub(crate) fn is_temporary(dir: &Path) -> bool {
     dir.join(TEMPORARY_MARK).exists()
 }
 
 /// Decides whether the end of the run removes the directory.
-pub fn set_temporary(dir: &Path, is_wanted: bool) -> io::Result<()> {
+pub(crate) fn set_temporary(dir: &Path, is_wanted: bool) -> io::Result<()> {
     match (is_wanted, is_temporary(dir)) {
         (true, false) => File::create(dir.join(TEMPORARY_MARK)).map(drop),
         // The mark must not return after a power cut.
@@ -119,13 +119,13 @@ pub fn set_temporary(dir: &Path, is_wanted: bool) -> io::Result<()> {
 }
 
 /// Returns the members' data directories.
-pub fn members(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn members(dir: &Path) -> Vec<PathBuf> {
     let all = (1..=MEMBERS_MAX).map(|number| dir.join(format!("n{number}")));
     all.filter(|member| member.is_dir()).collect()
 }
 
 /// Returns the lock of the cluster's supervisor, if one runs. It has no PID if that is in another PID namespace.
-pub fn supervisor(dir: &Path) -> Option<Flock> {
+pub(crate) fn supervisor(dir: &Path) -> Option<Flock> {
     let file = File::open(dir.join(SUPERVISOR_LOCK)).ok()?;
     rustix::process::fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()?
 }
@@ -136,11 +136,11 @@ fn open_lock(path: &Path) -> io::Result<File> {
 }
 
 /// The right to change what the cluster has on the host. The supervisor shares it with its watcher.
-pub struct CleanupLock(File);
+pub(crate) struct CleanupLock(File);
 
 impl CleanupLock {
     /// Returns `None` if the cluster is running, or is being cleaned up.
-    pub fn try_take(dir: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn try_take(dir: &Path) -> io::Result<Option<Self>> {
         let file = open_lock(&dir.join(CLEANUP_LOCK))?;
         match file.try_lock() {
             Ok(()) => Ok(Some(Self(file))),
@@ -150,7 +150,7 @@ impl CleanupLock {
     }
 
     /// Waits for the lock. Returns `None` if the directory is gone.
-    pub async fn take(dir: &Path) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn take(dir: &Path) -> anyhow::Result<Option<Self>> {
         let wait = Wait::new(format!("the cleanup of {}", dir.display()), CLEANUP_DEADLINE);
         let file = match open_lock(&dir.join(CLEANUP_LOCK)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -161,13 +161,13 @@ impl CleanupLock {
     }
 
     /// Returns whether a process holds the lock.
-    pub fn is_held(dir: &Path) -> bool {
+    pub(crate) fn is_held(dir: &Path) -> bool {
         File::open(dir.join(CLEANUP_LOCK)).is_ok_and(|file| file.try_lock_shared().is_err())
     }
 }
 
 /// A directory that contains one data directory per member, and that this process supervises.
-pub struct ClusterDir {
+pub(crate) struct ClusterDir {
     path: PathBuf,
     _supervisor: File,
     cleanup: CleanupLock,
@@ -175,7 +175,7 @@ pub struct ClusterDir {
 
 impl ClusterDir {
     /// Opens the given directory, or creates a temporary one that the end of the run removes unless `keep` is set.
-    pub async fn open(given: Option<&Path>, keep: bool, has_pods: bool) -> Result<Self, CommandError> {
+    pub(crate) async fn open(given: Option<&Path>, keep: bool, has_pods: bool) -> Result<Self, CommandError> {
         let failed = |path: &Path, error: &io::Error| {
             CommandError::failed(
                 format!("failed to create {}: {error}", path.display()),
@@ -213,7 +213,7 @@ impl ClusterDir {
     }
 
     /// Makes this process the supervisor of an existing directory, once the previous one's watcher is done.
-    pub async fn lock(path: PathBuf) -> Result<Self, CommandError> {
+    pub(crate) async fn lock(path: PathBuf) -> Result<Self, CommandError> {
         let failed = || format!("failed to lock {}", path.display());
         let lock = open_lock(&path.join(SUPERVISOR_LOCK)).with_context(failed)?;
         if rustix::fs::fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
@@ -231,12 +231,12 @@ impl ClusterDir {
     }
 
     /// Returns the directory's path.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns a file that keeps the [`CleanupLock`] for as long as it is open.
-    pub fn cleanup_lock(&self) -> io::Result<File> {
+    pub(crate) fn cleanup_lock(&self) -> io::Result<File> {
         self.cleanup.0.try_clone()
     }
 }

@@ -54,7 +54,7 @@ fn socket_names() -> impl Iterator<Item = String> {
 
 impl Announcer {
     /// Listens on the first free name. Returns `None` if there is none.
-    pub fn start(first: Announcement) -> Option<Self> {
+    pub(crate) fn start(first: Announcement) -> Option<Self> {
         socket_names().find_map(|name| Self::listen(&name, first.clone()).ok())
     }
 
@@ -82,7 +82,7 @@ impl Announcer {
     }
 
     /// Directs later commands to another member.
-    pub fn set(&self, announcement: Announcement) {
+    pub(crate) fn set(&self, announcement: Announcement) {
         *self.current.lock() = announcement;
     }
 }

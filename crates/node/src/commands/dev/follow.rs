@@ -15,7 +15,7 @@ const PERIOD: Duration = Duration::from_millis(200);
 const CHUNK_BYTES: u64 = 256 * 1024;
 
 /// Prints lines that are appended to the file, until the handle is dropped.
-pub fn follow(name: String, path: PathBuf) -> AbortOnDropHandle<()> {
+pub(crate) fn follow(name: String, path: PathBuf) -> AbortOnDropHandle<()> {
     let mut position = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
     let tail = async move {
         loop {
@@ -31,7 +31,7 @@ pub fn follow(name: String, path: PathBuf) -> AbortOnDropHandle<()> {
 }
 
 /// Returns the complete lines after `position`, and advances `position` past them.
-pub fn read_lines(path: &Path, position: &mut u64) -> std::io::Result<Vec<String>> {
+pub(crate) fn read_lines(path: &Path, position: &mut u64) -> std::io::Result<Vec<String>> {
     let mut file = std::fs::File::open(path)?;
     file.seek(SeekFrom::Start(*position))?;
     let mut raw = Vec::new();

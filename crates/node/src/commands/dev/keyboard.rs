@@ -6,20 +6,20 @@ const LINE_MODE: libc::tcflag_t = libc::ICANON | libc::ECHO;
 
 /// Standard input. The terminal gets its settings back on drop.
 #[derive(Default)]
-pub struct Keyboard {
+pub(crate) struct Keyboard {
     original: Option<libc::termios>,
 }
 
 impl Keyboard {
     /// Returns whether keys arrive one by one. That ends when the shell takes the terminal back, as after Ctrl-Z.
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.original.is_some()
             && !os::is_background_job()
             && os::terminal_mode().is_some_and(|mode| mode.c_lflag & LINE_MODE == 0)
     }
 
     /// Turns off line editing and echo, if this is the foreground job of a terminal. Ctrl-C still sends its signal.
-    pub fn hold(&mut self) -> bool {
+    pub(crate) fn hold(&mut self) -> bool {
         let Some(mut mode) = os::terminal_mode().filter(|_| !os::is_background_job()) else {
             return false;
         };
@@ -40,7 +40,7 @@ impl Drop for Keyboard {
 }
 
 /// Returns the input that is waiting, from a terminal or a pipe.
-pub fn typed() -> Vec<u8> {
+pub(crate) fn typed() -> Vec<u8> {
     if os::is_background_job() || rustix::io::ioctl_fionread(std::io::stdin()).unwrap_or(0) == 0 {
         return Vec::new();
     }

@@ -45,7 +45,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 const STARTING_PERIOD: Duration = Duration::from_millis(25);
 
 /// Runs a subcommand. Without one, starts the members, shows their status, and stops them all on Ctrl-C.
-pub async fn dev(args: DevArgs, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) async fn dev(args: DevArgs, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
     let result = match &flags.dev_task {
         Some(task) => Box::pin(named::run(task, data_dir, flags))
             .await

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const ATTEMPTS_MAX: u32 = 10;
 
 /// One cluster's use of the directory.
-pub struct MountPoint {
+pub(crate) struct MountPoint {
     _lock: File,
 }
 
@@ -22,7 +22,7 @@ fn mark(path: &Path, height: usize) -> PathBuf {
 
 impl MountPoint {
     /// Creates the directory if it is missing, and locks it.
-    pub fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         for _ in 0..ATTEMPTS_MAX {
             let missing = path.ancestors().take_while(|dir| !dir.exists()).count();
             let lock = match std::fs::create_dir_all(path).and_then(|()| File::open(path)) {
@@ -39,7 +39,7 @@ impl MountPoint {
     }
 
     /// Removes the directories that any cluster created, unless one uses them or they are not empty.
-    pub fn remove(path: &Path) {
+    pub(crate) fn remove(path: &Path) {
         if let Ok(lock) = File::open(path)
             && lock.try_lock().is_ok()
         {

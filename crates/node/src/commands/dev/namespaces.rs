@@ -23,11 +23,11 @@ use super::ports::Ports;
 use super::relay;
 
 /// Mount point of local-path volumes. Each member's own directory is bind-mounted there in its mount namespace.
-pub const VOLUMES: &str = "/var/lib/engenho/volumes";
+pub(crate) const VOLUMES: &str = "/var/lib/engenho/volumes";
 
 /// A thread that stays in a member's namespaces and runs closures there.
 #[derive(Clone)]
-pub struct NamespaceThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
+pub(crate) struct NamespaceThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
 
 impl NamespaceThread {
     fn start() -> io::Result<Self> {
@@ -41,7 +41,7 @@ impl NamespaceThread {
     }
 
     /// Runs `job` and blocks until it returns, so `job` must be quick.
-    pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    pub(crate) fn run<T: Send + 'static>(&self, job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
         let (sender, result) = mpsc::channel();
         let _ = self.0.send(Box::new(move || drop(sender.send(job()))));
         result.recv().map_err(io::Error::other)?
@@ -49,7 +49,7 @@ impl NamespaceThread {
 }
 
 /// The namespaces of one member.
-pub struct MemberNamespaces {
+pub(crate) struct MemberNamespaces {
     /// The member's address on the bridge between members.
     pub address: IpAddr,
     pub thread: NamespaceThread,
@@ -61,7 +61,7 @@ pub struct MemberNamespaces {
 impl MemberNamespaces {
     /// Creates the namespaces of the member with this number and data directory. Its API and metrics ports stay
     /// reachable on the host's loopback address.
-    pub async fn create(lan: &Lan, number: u8, name: &str, dir: &Path, ports: Ports) -> Result<Self> {
+    pub(crate) async fn create(lan: &Lan, number: u8, name: &str, dir: &Path, ports: Ports) -> Result<Self> {
         let thread = NamespaceThread::start()?;
         let (hostname, volumes) = (name.to_owned(), dir.join("volumes"));
         let netns = thread
@@ -93,7 +93,7 @@ impl MemberNamespaces {
     }
 
     /// Starts the cleanup process of the member in `dir`. The watcher of the pipe `alive` waits for it.
-    pub fn guard(&mut self, dir: &Path, alive: &PipeWriter) -> io::Result<()> {
+    pub(crate) fn guard(&mut self, dir: &Path, alive: &PipeWriter) -> io::Result<()> {
         let mut cleanup = helper::command(Role::Member, dir);
         cleanup.stdin(Stdio::piped()).stdout(alive.try_clone()?);
         self.cleanup = Some(self.thread.run(move || cleanup.spawn())?);
@@ -101,12 +101,12 @@ impl MemberNamespaces {
     }
 
     /// Starts the member.
-    pub fn start(&self, mut member: Command) -> io::Result<Child> {
+    pub(crate) fn start(&self, mut member: Command) -> io::Result<Child> {
         self.thread.run(move || member.spawn())
     }
 
     /// Removes the pods of the stopped member. The sweep that follows finds and reports a failure.
-    pub async fn clean(&mut self) {
+    pub(crate) async fn clean(&mut self) {
         // `wait` closes the process's standard input, which starts the cleanup.
         if let Some(mut cleanup) = self.cleanup.take()
             && tokio::time::timeout(MEMBER_DEADLINE, cleanup.wait()).await.is_err()
@@ -117,7 +117,7 @@ impl MemberNamespaces {
 }
 
 /// Moves the calling thread into new namespaces, and returns the path of the network namespace.
-pub fn enter(hostname: &str, volumes: &Path) -> io::Result<PathBuf> {
+pub(crate) fn enter(hostname: &str, volumes: &Path) -> io::Result<PathBuf> {
     const NONE: Option<&str> = None;
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;

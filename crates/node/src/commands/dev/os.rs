@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 /// Makes the kernel kill the child when the thread that starts it ends.
-pub fn die_with_parent(command: &mut tokio::process::Command) {
+pub(crate) fn die_with_parent(command: &mut tokio::process::Command) {
     let arm = || -> std::io::Result<()> {
         Ok(rustix::process::set_parent_process_death_signal(Some(
             rustix::process::Signal::KILL,
@@ -19,7 +19,7 @@ pub fn die_with_parent(command: &mut tokio::process::Command) {
 
 /// Closes all file descriptors above standard error, which may be the caller's pipes and locks. Call it before this
 /// process opens any.
-pub fn close_inherited_files() {
+pub(crate) fn close_inherited_files() {
     let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let open = Vec::from_iter(entries.filter_map(|entry| entry.file_name().to_str()?.parse::<c_int>().ok()));
     for descriptor in open.into_iter().filter(|descriptor| *descriptor > libc::STDERR_FILENO) {
@@ -29,7 +29,7 @@ pub fn close_inherited_files() {
 }
 
 /// Returns the settings of standard input, if it is a terminal.
-pub fn terminal_mode() -> Option<libc::termios> {
+pub(crate) fn terminal_mode() -> Option<libc::termios> {
     // SAFETY: `termios` holds only integers, and the call writes only to it.
     unsafe {
         let mut mode = std::mem::zeroed();
@@ -38,20 +38,20 @@ pub fn terminal_mode() -> Option<libc::termios> {
 }
 
 /// Changes the settings of standard input. Returns false if the terminal is gone.
-pub fn set_terminal_mode(mode: &libc::termios) -> bool {
+pub(crate) fn set_terminal_mode(mode: &libc::termios) -> bool {
     // SAFETY: the call only reads `mode`.
     unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, mode) == 0 }
 }
 
 /// Returns whether this is a background job, which the kernel stops if it reads or configures its terminal.
-pub fn is_background_job() -> bool {
+pub(crate) fn is_background_job() -> bool {
     // SAFETY: neither call takes a pointer.
     let (foreground, own) = unsafe { (libc::tcgetpgrp(libc::STDIN_FILENO), libc::getpgrp()) };
     foreground >= 0 && foreground != own
 }
 
 /// Returns the columns and rows of standard output, if it knows them.
-pub fn terminal_size() -> Option<(usize, usize)> {
+pub(crate) fn terminal_size() -> Option<(usize, usize)> {
     let mut size = libc::winsize {
         ws_row: 0,
         ws_col: 0,
@@ -65,7 +65,7 @@ pub fn terminal_size() -> Option<(usize, usize)> {
 
 /// Returns the loader and the shared libraries of this process, by the names under which they were opened.
 /// `/proc/self/maps` has resolved the symlinks in those names.
-pub fn shared_libraries() -> Vec<PathBuf> {
+pub(crate) fn shared_libraries() -> Vec<PathBuf> {
     unsafe extern "C" fn collect(info: *mut libc::dl_phdr_info, _: usize, found: *mut c_void) -> c_int {
         // SAFETY: the loader passes a valid `info`, whose name is null or a C string. `found` is the vector below.
         unsafe {

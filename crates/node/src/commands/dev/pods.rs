@@ -18,7 +18,7 @@ use crate::output::CommandError;
 ///
 /// The usual thresholds are percentages of the disk. A workstation's disk is mostly filled by other files, so they would
 /// block pods and remove images with many gigabytes free.
-pub fn kubelet_config(given: Option<&Path>) -> Result<String, CommandError> {
+pub(crate) fn kubelet_config(given: Option<&Path>) -> Result<String, CommandError> {
     crate::cli::kubelet_config(given)?;
     let mut config = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -43,7 +43,7 @@ pub fn kubelet_config(given: Option<&Path>) -> Result<String, CommandError> {
 }
 
 /// Writes a member's KubeletConfiguration into its data directory, and returns the path.
-pub fn write_kubelet_config(data_dir: &Path, text: &str) -> io::Result<PathBuf> {
+pub(crate) fn write_kubelet_config(data_dir: &Path, text: &str) -> io::Result<PathBuf> {
     let path = data_dir.join("dev-kubelet.yaml");
     file::replace_volatile(&path, text, file::PRIVATE)?;
     Ok(path)
@@ -68,7 +68,7 @@ pub(super) fn disabled_reason(settings: &Settings) -> Result<Option<&'static str
 }
 
 /// Returns the ranges of `--lb-pool` with `auto` resolved, and a line about them for the user.
-pub fn lb_pool(given: &[String], host_setup: Option<&HostSetup>) -> (Vec<String>, String) {
+pub(crate) fn lb_pool(given: &[String], host_setup: Option<&HostSetup>) -> (Vec<String>, String) {
     let Some(HostSetup { lan, .. }) = host_setup else {
         let ranges = given.iter().filter(|range| *range != "auto").cloned().collect();
         return (
@@ -95,14 +95,14 @@ pub fn lb_pool(given: &[String], host_setup: Option<&HostSetup>) -> (Vec<String>
 }
 
 /// The bridge and mount point that members with pods need on the host. After the drop, a sweep removes them.
-pub struct HostSetup {
+pub(crate) struct HostSetup {
     lan: Lan,
     _volumes: MountPoint,
 }
 
 impl HostSetup {
     /// Creates the bridge, and each member's namespaces and cleanup process. Cleans up on failure.
-    pub async fn open(cluster_dir: &Path, members: &mut [ChildMember], alive: &PipeWriter) -> Result<Self> {
+    pub(crate) async fn open(cluster_dir: &Path, members: &mut [ChildMember], alive: &PipeWriter) -> Result<Self> {
         let path = Path::new(VOLUMES);
         let volumes = MountPoint::open(path).with_context(|| format!("failed to create {VOLUMES}"))?;
         let error = match Lan::open(cluster_dir.join("network")).await {

@@ -11,7 +11,7 @@ use crate::output::CommandError;
 
 /// One member's addresses, all on loopback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ports {
+pub(crate) struct Ports {
     /// API (TCP).
     pub api: SocketAddr,
     /// Mesh (UDP).
@@ -22,7 +22,7 @@ pub struct Ports {
 
 /// The ports of one cluster, which are released on drop.
 #[derive(Default)]
-pub struct PortClaims(Vec<UnixDatagram>);
+pub(crate) struct PortClaims(Vec<UnixDatagram>);
 
 fn at(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
@@ -41,7 +41,7 @@ fn exhausted(base: u16) -> CommandError {
 
 impl PortClaims {
     /// Claims three consecutive free ports per member, starting at `base`.
-    pub fn members(&mut self, count: usize, base: u16) -> Result<Vec<Ports>, CommandError> {
+    pub(crate) fn members(&mut self, count: usize, base: u16) -> Result<Vec<Ports>, CommandError> {
         let free = (base..u16::MAX - 2).step_by(3).filter_map(|first| {
             let claims = [claim(first)?, claim(first + 1)?, claim(first + 2)?];
             let (api, mesh, metrics) = (at(first), at(first + 1), at(first + 2));
@@ -59,7 +59,7 @@ impl PortClaims {
     }
 
     /// Listens on the first free port from `base` on that is not in `avoided`.
-    pub fn listen(&mut self, base: u16, avoided: &[u16]) -> Result<TcpListener, CommandError> {
+    pub(crate) fn listen(&mut self, base: u16, avoided: &[u16]) -> Result<TcpListener, CommandError> {
         let mut candidates = (base..=u16::MAX).filter(|port| !avoided.contains(port));
         let found = candidates.find_map(|port| Some((claim(port)?, TcpListener::bind(at(port)).ok()?)));
         let (claim, listener) = found.ok_or_else(|| exhausted(base))?;

@@ -30,7 +30,7 @@ use crate::settings::keys;
 use crate::settings::record::COMPLETE_LEVEL;
 
 /// A member's log, in its data directory.
-pub const LOG_FILE: &str = "engenho.log";
+pub(crate) const LOG_FILE: &str = "engenho.log";
 /// The file with which a restore asks the member to begin a new epoch.
 const RECOVERY_FILE: &str = "recovering.json";
 /// Time that a member gets to stop before it is killed.
@@ -43,7 +43,7 @@ const TAIL_BYTES: u64 = 16 * 1024;
 
 /// Options that all members are started with.
 #[derive(Clone)]
-pub struct SpawnOptions {
+pub(crate) struct SpawnOptions {
     /// Path of this program.
     pub executable: PathBuf,
     arguments: Vec<String>,
@@ -100,7 +100,7 @@ impl SpawnOptions {
 }
 
 /// A member's child process.
-pub struct ChildMember {
+pub(crate) struct ChildMember {
     /// Member name.
     pub name: String,
     /// Data directory.
@@ -122,7 +122,7 @@ pub struct ChildMember {
 
 impl ChildMember {
     /// Creates a member without starting it.
-    pub fn new(cluster_dir: &Path, name: &str, ports: Ports) -> Self {
+    pub(crate) fn new(cluster_dir: &Path, name: &str, ports: Ports) -> Self {
         let dir = cluster_dir.join(name);
         Self {
             name: name.to_owned(),
@@ -141,44 +141,44 @@ impl ChildMember {
     }
 
     /// Returns whether the member was in a cluster in an earlier run.
-    pub fn has_state(&self) -> bool {
+    pub(crate) fn has_state(&self) -> bool {
         self.has_state
     }
 
     /// Returns whether the member's next start completes a restore, and its replica's epoch. The greatest value belongs to
     /// the members that the others must follow.
-    pub fn recency(&self) -> (bool, Option<u64>) {
+    pub(crate) fn recency(&self) -> (bool, Option<u64>) {
         (self.dir.join(RECOVERY_FILE).exists(), latest_epoch(&self.dir))
     }
 
     /// Returns whether the member has been started.
-    pub fn is_started(&self) -> bool {
+    pub(crate) fn is_started(&self) -> bool {
         self.started.is_some()
     }
 
     /// Returns whether the process is running.
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.child.is_some()
     }
 
     /// Returns whether the member is running and its API has become ready.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.ready && self.is_alive()
     }
 
     /// Returns the path of the log file.
-    pub fn log_path(&self) -> PathBuf {
+    pub(crate) fn log_path(&self) -> PathBuf {
         self.log.clone()
     }
 
     /// Returns the last line of the log.
-    pub fn last_line(&self) -> String {
+    pub(crate) fn last_line(&self) -> String {
         let tail = tail(&self.log).unwrap_or_default();
         tail.lines().next_back().unwrap_or_default().trim().to_owned()
     }
 
     /// Returns the member's API for the cluster's relay.
-    pub fn backend(&self) -> Backend {
+    pub(crate) fn backend(&self) -> Backend {
         Backend {
             address: self.ports.api,
             namespace: self.namespaces.as_ref().map(|namespaces| namespaces.thread.clone()),
@@ -186,13 +186,13 @@ impl ChildMember {
     }
 
     /// Returns the mesh address at which other members reach this one.
-    pub fn mesh(&self) -> SocketAddr {
+    pub(crate) fn mesh(&self) -> SocketAddr {
         let own = self.namespaces.as_ref().map(|namespaces| namespaces.address);
         SocketAddr::new(own.unwrap_or(self.ports.mesh.ip()), self.ports.mesh.port())
     }
 
     /// Starts the member, which joins with `ticket` if there is one. `all` has the mesh address of every member.
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         spawn: &SpawnOptions,
         all: &[SocketAddr],
@@ -271,7 +271,7 @@ impl ChildMember {
     }
 
     /// Marks the member as ready. Returns the line to print, the first time only.
-    pub fn became_ready(&mut self) -> Option<String> {
+    pub(crate) fn became_ready(&mut self) -> Option<String> {
         if self.ready || !self.kubeconfig.exists() {
             return None;
         }
@@ -286,7 +286,7 @@ impl ChildMember {
     }
 
     /// Checks whether the process has exited. Returns the message to print, the first time only.
-    pub fn check_exit(&mut self) -> Option<String> {
+    pub(crate) fn check_exit(&mut self) -> Option<String> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         let tail = tail(&self.log).unwrap_or_else(|error| format!("  (failed to read the log: {error})"));
@@ -300,7 +300,7 @@ impl ChildMember {
     }
 
     /// Sends SIGKILL, after which the member can be started again.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         // Dropping the child kills it, and Tokio reaps it.
         (self.child, self.started, self.ready, self.has_state) = (None, None, false, true);
     }
@@ -314,7 +314,7 @@ impl ChildMember {
     }
 
     /// Sends SIGTERM.
-    pub fn terminate(&self) {
+    pub(crate) fn terminate(&self) {
         let id = self
             .child
             .as_ref()
@@ -327,7 +327,7 @@ impl ChildMember {
     }
 
     /// Waits for the process to exit, and kills it after the deadline.
-    pub async fn reap(&mut self) {
+    pub(crate) async fn reap(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         if tokio::time::timeout(STOP_DEADLINE, child.wait()).await.is_err() {
             tracing::warn!(member = %self.name, "member did not stop in time; killing it");

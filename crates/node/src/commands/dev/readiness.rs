@@ -35,7 +35,7 @@ struct MemberView {
 
 impl Readiness<'_> {
     /// Asks each member, and the API through the cluster's kubeconfig. The error is the first thing that is missing.
-    pub async fn check(&self) -> Result<()> {
+    pub(crate) async fn check(&self) -> Result<()> {
         let names = self.check_members().await?;
         let access = read_kubeconfig(&self.dir.join(KUBECONFIG)).context("failed to read the kubeconfig")?;
         let client = forward::client(&access)?;

@@ -16,7 +16,7 @@ const DNS_DEADLINE: Duration = Duration::from_secs(5);
 const DNS_BYTES_MAX: usize = 4096;
 
 /// Relays each connection to `listener` to the stream that `connect` opens.
-pub fn tcp<F>(
+pub(crate) fn tcp<F>(
     listener: std::net::TcpListener,
     connect: impl Fn() -> F + Send + 'static,
 ) -> io::Result<AbortOnDropHandle<()>>
@@ -49,7 +49,7 @@ where
 }
 
 /// Relays each DNS query on `socket` to the host's resolver, and the response back.
-pub fn dns(socket: std::net::UdpSocket, resolver: SocketAddr) -> io::Result<AbortOnDropHandle<()>> {
+pub(crate) fn dns(socket: std::net::UdpSocket, resolver: SocketAddr) -> io::Result<AbortOnDropHandle<()>> {
     socket.set_nonblocking(true)?;
     let socket = Arc::new(UdpSocket::from_std(socket)?);
     let any = match resolver {

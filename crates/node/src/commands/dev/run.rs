@@ -118,7 +118,7 @@ pub(super) async fn run(
 pub(super) struct Signals([tokio::signal::unix::Signal; 4]);
 
 impl Signals {
-    pub fn listen() -> Result<Self, CommandError> {
+    pub(crate) fn listen() -> Result<Self, CommandError> {
         Ok(Self([
             listen(SignalKind::interrupt())?,
             listen(SignalKind::terminate())?,

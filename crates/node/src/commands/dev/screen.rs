@@ -13,7 +13,7 @@ use crate::output::{escape, rfc3339, status_table, table};
 const DEFAULT_SIZE: (usize, usize) = (80, 24);
 
 /// The output of `dev`.
-pub struct Screen {
+pub(crate) struct Screen {
     /// `None` if the output is only plain lines. An echo would move the cursor, so the panel needs the keyboard.
     keyboard: Option<Keyboard>,
     /// The output goes to standard error, which is a named cluster's log.
@@ -26,7 +26,7 @@ pub struct Screen {
 
 impl Screen {
     /// Creates the output. Pass `may_draw` only if nothing else writes to the terminal.
-    pub fn new(may_draw: bool) -> Self {
+    pub(crate) fn new(may_draw: bool) -> Self {
         let is_capable = std::io::stdout().is_terminal() && std::env::var_os("TERM").is_none_or(|name| name != "dumb");
         Self {
             keyboard: (may_draw && is_capable).then(Keyboard::default),
@@ -38,7 +38,7 @@ impl Screen {
     }
 
     /// Creates the output of a supervisor in the background.
-    pub fn log() -> Self {
+    pub(crate) fn log() -> Self {
         Self {
             is_log: true,
             ..Self::new(false)
@@ -46,7 +46,7 @@ impl Screen {
     }
 
     /// Returns whether the panel is in use now.
-    pub fn has_panel(&mut self) -> bool {
+    pub(crate) fn has_panel(&mut self) -> bool {
         let Some(keyboard) = &mut self.keyboard else {
             return false;
         };
@@ -59,7 +59,7 @@ impl Screen {
     }
 
     /// Prints text that scrolls away.
-    pub fn print(&mut self, text: &str) {
+    pub(crate) fn print(&mut self, text: &str) {
         let text = format!("{}\n", escape(text));
         match self.has_panel() {
             true => self.draw(&text),
@@ -69,12 +69,12 @@ impl Screen {
     }
 
     /// Prints an event with a timestamp.
-    pub fn print_event(&mut self, text: &str) {
+    pub(crate) fn print_event(&mut self, text: &str) {
         self.print(&format!("{} {text}", rfc3339(now_ms() / 1000 * 1000)));
     }
 
     /// Prints text that stays in the panel, such as an instruction.
-    pub fn pin(&mut self, text: &str) {
+    pub(crate) fn pin(&mut self, text: &str) {
         self.pinned.extend(escape(text).lines().map(str::to_owned));
         match self.has_panel() {
             true => self.draw(""),
@@ -83,7 +83,7 @@ impl Screen {
     }
 
     /// Replaces the changing part of the panel, whose last lines are left out if the terminal is too small.
-    pub fn show(&mut self, text: &str) {
+    pub(crate) fn show(&mut self, text: &str) {
         self.live = escape(text).lines().map(str::to_owned).collect();
         if self.has_panel() {
             self.draw("");
@@ -91,7 +91,7 @@ impl Screen {
     }
 
     /// Removes the panel and restores the terminal. Further output is plain.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.pinned.clear();
         self.show("");
         self.keyboard = None;
@@ -106,7 +106,7 @@ impl Screen {
 }
 
 /// Returns the members and the cluster's problems, in few lines and columns.
-pub fn summary(status: &FullStatus) -> String {
+pub(crate) fn summary(status: &FullStatus) -> String {
     let cluster = &status.cluster;
     let mut members = Vec::from_iter(&cluster.members);
     members.sort_by_key(|member| (member.name.len(), &member.name));

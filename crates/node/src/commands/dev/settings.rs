@@ -20,7 +20,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Collects the settings from the command line, the environment and the configuration file.
-    pub fn new(args: &DevArgs, given: &EffectiveConfig) -> Result<Self, CommandError> {
+    pub(crate) fn new(args: &DevArgs, given: &EffectiveConfig) -> Result<Self, CommandError> {
         let unusable = Vec::from_iter(dev_task::unusable(given));
         // The released `dev` only warns about a variable or a key, which may be meant for this machine's member.
         let is_refused = |origin: Origin| origin == Origin::Flag || given.dev_task.is_some();
@@ -58,26 +58,26 @@ impl Settings {
         })
     }
 
-    pub fn values(&self, key: &str) -> &[String] {
+    pub(crate) fn values(&self, key: &str) -> &[String] {
         self.flags.get(key).map_or(&[], Vec::as_slice)
     }
 
-    pub fn has(&self, key: &str, value: &str) -> bool {
+    pub(crate) fn has(&self, key: &str, value: &str) -> bool {
         self.values(key).iter().any(|own| own == value)
     }
 
-    pub fn fake_nodes(&self) -> usize {
+    pub(crate) fn fake_nodes(&self) -> usize {
         let count = self.values("fake-nodes").first();
         count.and_then(|count| count.parse().ok()).unwrap_or(0)
     }
 
     /// Returns whether the Nodes become Ready only once the user has installed a CNI plugin.
-    pub fn awaits_cni(&self) -> bool {
+    pub(crate) fn awaits_cni(&self) -> bool {
         !self.values("cni").is_empty() && !self.has("cni", "chained")
     }
 
     /// Returns the members' flags, except those that depend on the member or on its network.
-    pub fn arguments(&self) -> Vec<String> {
+    pub(crate) fn arguments(&self) -> Vec<String> {
         let mut arguments = Vec::new();
         for (key, values) in &self.flags {
             match key.as_str() {

@@ -17,7 +17,7 @@ use crate::run::install_guard::{self, SavedFile};
 /// The subject of a change. Scripts rely on the serialised names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Kind {
+pub(crate) enum Kind {
     Binary,
     /// The signed manifest of the binary, or its signature.
     Manifest,
@@ -37,7 +37,7 @@ pub enum Kind {
 /// The verb of a change. Scripts rely on the serialised names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Action {
+pub(crate) enum Action {
     Create,
     Update,
     Chmod,
@@ -55,7 +55,7 @@ enum Edit {
 
 /// A change of one file. Its content is never serialised, because it can be secret.
 #[derive(Serialize)]
-pub struct Change {
+pub(crate) struct Change {
     pub action: Action,
     pub kind: Kind,
     pub path: PathBuf,
@@ -67,7 +67,7 @@ pub struct Change {
 
 /// Changes, in the order in which they are made. Each method adds one only if the file differs.
 #[derive(Default)]
-pub struct Changes(Vec<Change>);
+pub(crate) struct Changes(Vec<Change>);
 
 impl Changes {
     fn add(&mut self, action: Action, kind: Kind, path: &Path, edit: Edit) {
@@ -82,7 +82,7 @@ impl Changes {
     }
 
     /// Wants a file with this content. An existing mode stays, unless a program cannot run or a credential is exposed.
-    pub fn file(&mut self, root: &Root, kind: Kind, path: impl AsRef<Path>, content: Vec<u8>, mode: u32) {
+    pub(crate) fn file(&mut self, root: &Root, kind: Kind, path: impl AsRef<Path>, content: Vec<u8>, mode: u32) {
         let (path, target) = (path.as_ref(), root.target(&path));
         let Ok(found) = target.metadata().map(|found| found.permissions().mode()) else {
             return self.add(Action::Create, kind, path, Edit::Write(content, mode));
@@ -96,7 +96,7 @@ impl Changes {
     }
 
     /// Wants a copy of this binary's manifest, if it has one, so that the installed binary can be verified again.
-    pub fn manifest(&mut self, root: &Root) {
+    pub(crate) fn manifest(&mut self, root: &Root) {
         let own = engenho_upgrade::installed_path().ok();
         let read = |path: &Path| input::read(path, MANIFEST_BYTES_MAX as u64).ok();
         if let Some(path) = own.and_then(|own| engenho_upgrade::find_manifest(&own))
@@ -108,14 +108,14 @@ impl Changes {
     }
 
     /// Wants no file at `path`.
-    pub fn remove(&mut self, root: &Root, kind: Kind, path: impl AsRef<Path>) {
+    pub(crate) fn remove(&mut self, root: &Root, kind: Kind, path: impl AsRef<Path>) {
         if root.path(&path).symlink_metadata().is_ok() {
             self.add(Action::Remove, kind, path.as_ref(), Edit::Remove);
         }
     }
 
     /// Wants the symlink that enables the service.
-    pub fn link(&mut self, root: &Root, path: &str, target: &'static str) {
+    pub(crate) fn link(&mut self, root: &Root, path: &str, target: &'static str) {
         let action = match fs::read_link(root.path(path)) {
             Ok(found) if found == Path::new(target) => return,
             Ok(_) => Action::Update,
@@ -125,7 +125,7 @@ impl Changes {
     }
 
     /// Wants the proxy variables of this process in the service's environment.
-    pub fn environment(&mut self, root: &Root) -> Result<()> {
+    pub(crate) fn environment(&mut self, root: &Root) -> Result<()> {
         let existing = root.read(ENVIRONMENT)?.unwrap_or_default();
         let wanted = settings::environment(&existing, |name| std::env::var(name).ok().filter(|_| root.is_live()))?;
         if !wanted.lines().eq(existing.lines()) {
@@ -135,7 +135,7 @@ impl Changes {
     }
 
     /// Wants these settings. A file that has them stays as it is written, so that a template does not flap.
-    pub fn configuration(&mut self, root: &Root, wanted: &Configuration) -> Result<()> {
+    pub(crate) fn configuration(&mut self, root: &Root, wanted: &Configuration) -> Result<()> {
         let installed = root.read(CONFIG_FILE)?;
         let settings = wanted.changes_from(&Configuration::new(installed.as_deref())?);
         if installed.is_none() || !settings.is_empty() {
@@ -151,7 +151,7 @@ impl Changes {
     }
 
     /// Wants no configuration in the file that `uninstall` leaves in the data directory.
-    pub fn saved_file(&mut self, root: &Root, data_dir: &Path, is_guard: bool) {
+    pub(crate) fn saved_file(&mut self, root: &Root, data_dir: &Path, is_guard: bool) {
         let wanted = SavedFile {
             is_guard,
             configuration: None,
@@ -163,29 +163,29 @@ impl Changes {
         }
     }
 
-    pub fn all(&self) -> &[Change] {
+    pub(crate) fn all(&self) -> &[Change] {
         &self.0
     }
 
-    pub fn has(&self, kind: Kind) -> bool {
+    pub(crate) fn has(&self, kind: Kind) -> bool {
         self.0.iter().any(|change| change.kind == kind)
     }
 
     /// Returns whether a file of this kind gets new content.
-    pub fn writes(&self, kind: Kind) -> bool {
+    pub(crate) fn writes(&self, kind: Kind) -> bool {
         let is_written = |change: &Change| change.kind == kind && matches!(change.edit, Edit::Write(..));
         self.0.iter().any(is_written)
     }
 
     /// Returns whether a file changes that the member reads when it starts.
-    pub fn need_restart(&self) -> bool {
+    pub(crate) fn need_restart(&self) -> bool {
         let is_read = |change: &Change| {
             matches!(change.edit, Edit::Write(..)) && !matches!(change.kind, Kind::SavedConfiguration | Kind::Ordering)
         };
         self.0.iter().any(is_read)
     }
 
-    pub fn apply(&self, root: &Root) -> Result<()> {
+    pub(crate) fn apply(&self, root: &Root) -> Result<()> {
         self.0.iter().try_for_each(|Change { path, edit, .. }| match edit {
             Edit::Write(content, mode) => root.write(path, content, *mode),
             Edit::Chmod(mode) => fs::set_permissions(root.target(path), Permissions::from_mode(*mode))

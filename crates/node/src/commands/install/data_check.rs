@@ -20,7 +20,7 @@ use crate::output::{CommandError, clean};
 use crate::run::{FOUNDING_FILE, VERSION};
 
 /// Refuses data that this binary cannot open. Returns the member's view of its cluster, if it has a readable one.
-pub fn check_own(data_dir: &Path, warnings: &mut Vec<String>) -> Result<Option<MembershipView>, CommandError> {
+pub(crate) fn check_own(data_dir: &Path, warnings: &mut Vec<String>) -> Result<Option<MembershipView>, CommandError> {
     let view = load_view(data_dir)?;
     match &view {
         Some(view) => ClusterSettings::of(view)
@@ -45,7 +45,11 @@ pub fn check_own(data_dir: &Path, warnings: &mut Vec<String>) -> Result<Option<M
 }
 
 /// Refuses settings that contradict those of the cluster, because the member would not start with them.
-pub fn check_settings(data_dir: &Path, view: &MembershipView, settings: &EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) fn check_settings(
+    data_dir: &Path,
+    view: &MembershipView,
+    settings: &EffectiveConfig,
+) -> Result<(), CommandError> {
     // An interrupted first start has not recorded them yet.
     if data_dir.join(FOUNDING_FILE).exists() {
         return Ok(());
@@ -56,20 +60,20 @@ pub fn check_settings(data_dir: &Path, view: &MembershipView, settings: &Effecti
 }
 
 /// Refuses this binary if the cluster has release keys, and none has signed it. Returns the signer's fingerprint.
-pub fn check_signature(data_dir: &Path) -> Result<Option<String>, CommandError> {
+pub(crate) fn check_signature(data_dir: &Path) -> Result<Option<String>, CommandError> {
     let own = engenho_upgrade::installed_path().context("failed to find this binary")?;
     let checked = engenho_upgrade::check_binary(data_dir, &own);
     checked.map_err(|error| CommandError::from(error).with_kind(FailureKind::Refused))
 }
 
 /// Returns a warning if this binary is not verified. Nothing shows whether a stopped member ran it before.
-pub fn signature_warning(data_dir: &Path) -> Option<String> {
+pub(crate) fn signature_warning(data_dir: &Path) -> Option<String> {
     let cause = check_signature(data_dir).err()?.message;
     Some(format!("the installed binary was not verified: {cause}"))
 }
 
 /// Refuses a package's binary that cannot open the data. A package has no manifest, so the signature is only a warning.
-pub async fn check_other(binary: &Path, data_dir: &Path) -> Result<(), CommandError> {
+pub(crate) async fn check_other(binary: &Path, data_dir: &Path) -> Result<(), CommandError> {
     // Data that this binary cannot read is no reason to keep this binary.
     let Ok(Some(view)) = load_view(data_dir) else {
         return Ok(());

@@ -32,8 +32,8 @@ use self::readiness::{Outcome, State, Waiter};
 use self::report::Report;
 use self::running::Service;
 use self::settings::Configuration;
-pub use self::uninstall::uninstall;
-pub use self::uninstall_source::uninstall_source;
+pub(crate) use self::uninstall::uninstall;
+pub(crate) use self::uninstall_source::uninstall_source;
 use super::snapshot::note;
 use super::{block_on, config, member};
 use crate::cli::values::Seconds;
@@ -73,7 +73,7 @@ struct Installation {
 }
 
 /// Runs the command.
-pub fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
     block_on(Box::pin(run(args, given)))
 }
 

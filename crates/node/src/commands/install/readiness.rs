@@ -22,7 +22,7 @@ const POLL: Duration = Duration::from_millis(500);
 /// The member's state at the end of the command. Scripts rely on the serialised names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub enum State {
+pub(crate) enum State {
     /// Nothing was done.
     DryRun,
     /// The files are in place, and the service was left as it was.
@@ -41,14 +41,14 @@ pub enum State {
 
 /// A state, with its reason and the member's warnings.
 #[derive(Debug)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub state: State,
     pub reason: Option<String>,
     pub warnings: Vec<String>,
 }
 
 impl Outcome {
-    pub fn unchecked(state: State) -> Self {
+    pub(crate) fn unchecked(state: State) -> Self {
         let (reason, warnings) = (None, Vec::new());
         Self {
             state,
@@ -88,7 +88,7 @@ impl Outcome {
 
     /// Returns the command's result. A wait for peers has its own exit code only with `--wait`, because releases without
     /// that flag exit with 1.
-    pub fn into_result(self, has_wait_flag: bool) -> Result<(), CommandError> {
+    pub(crate) fn into_result(self, has_wait_flag: bool) -> Result<(), CommandError> {
         let reason = self.reason.unwrap_or_default();
         match self.state {
             State::DryRun | State::Installed | State::Started | State::Ready => Ok(()),
@@ -123,7 +123,7 @@ fn name_warning(name: &str, host: &str, members: &[(&str, &str)]) -> Option<Stri
 }
 
 /// The wait for a service that has been started.
-pub struct Waiter<'a> {
+pub(crate) struct Waiter<'a> {
     pub init: Init,
     pub data_dir: &'a Path,
     /// The member joins a cluster, and does not create one.
@@ -136,7 +136,7 @@ pub struct Waiter<'a> {
 
 impl Waiter<'_> {
     /// Waits until the member is ready, has failed, or the time is over.
-    pub async fn until_ready(&self) -> Outcome {
+    pub(crate) async fn until_ready(&self) -> Outcome {
         let (client, started) = (Client::new(self.data_dir), Instant::now());
         loop {
             let (status, service) = (client.status().await, self.init.state());

@@ -21,12 +21,12 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub fn new(is_json: bool, is_dry_run: bool) -> Self {
+    pub(crate) fn new(is_json: bool, is_dry_run: bool) -> Self {
         Self { is_json, is_dry_run }
     }
 
     /// Prints a line of text, on standard error if the output is JSON.
-    pub fn line(&self, text: &str) -> Result<(), CommandError> {
+    pub(crate) fn line(&self, text: &str) -> Result<(), CommandError> {
         if !self.is_json {
             return print(&clean(text));
         }
@@ -35,7 +35,7 @@ impl Report {
     }
 
     /// Prints the warnings, and the changes that were or would be made.
-    pub fn changes(&self, installation: &Installation) -> Result<(), CommandError> {
+    pub(crate) fn changes(&self, installation: &Installation) -> Result<(), CommandError> {
         for warning in &installation.warnings {
             note(&format!("warning: {}", clean(warning)));
         }
@@ -87,7 +87,7 @@ impl Report {
     }
 
     /// Prints the end of the output.
-    pub fn outcome(&self, installation: &Installation, outcome: &Outcome) -> Result<(), CommandError> {
+    pub(crate) fn outcome(&self, installation: &Installation, outcome: &Outcome) -> Result<(), CommandError> {
         for warning in &outcome.warnings {
             self.line(&format!("warning: {warning}"))?;
         }

@@ -22,7 +22,7 @@ use crate::run::reload::RESTART_WARNING;
 const RELOAD_TIME: Duration = Duration::from_millis(1500);
 
 /// The service on the running system.
-pub struct Service {
+pub(crate) struct Service {
     init: Init,
     data_dir: PathBuf,
     state: ServiceState,
@@ -38,7 +38,7 @@ pub struct Service {
 
 impl Service {
     /// Examines the service. `binary` is the content of the binary that it should run.
-    pub async fn inspect(init: Init, data_dir: &Path, binary: &[u8]) -> Self {
+    pub(crate) async fn inspect(init: Init, data_dir: &Path, binary: &[u8]) -> Self {
         let is_answered = is_answered(data_dir);
         let state = match init.state() {
             _ if !Path::new(init.paths().0).exists() => ServiceState::Stopped,
@@ -71,26 +71,26 @@ impl Service {
         }
     }
 
-    pub fn state(&self) -> ServiceState {
+    pub(crate) fn state(&self) -> ServiceState {
         self.state
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.state != ServiceState::Running
     }
 
     /// Returns whether the member has reported its status.
-    pub fn has_status(&self) -> bool {
+    pub(crate) fn has_status(&self) -> bool {
         self.status.is_some()
     }
 
     /// Returns whether the member runs another binary than this one.
-    pub fn has_other_binary(&self) -> bool {
+    pub(crate) fn has_other_binary(&self) -> bool {
         self.has_other_binary
     }
 
     /// Returns the start or restart that the service needs. One that keeps retrying a join needs neither.
-    pub fn action(&self, has_new_files: bool) -> Option<Action> {
+    pub(crate) fn action(&self, has_new_files: bool) -> Option<Action> {
         match self.state {
             ServiceState::Running | ServiceState::Restarting(_) => {
                 (has_new_files || self.is_outdated).then_some(Action::Restart)
@@ -100,7 +100,7 @@ impl Service {
     }
 
     /// Refuses to act beside a member that is not the service's, or in the middle of a rolling upgrade.
-    pub fn check(&self, action: Option<Action>, view: Option<&MembershipView>) -> Result<(), CommandError> {
+    pub(crate) fn check(&self, action: Option<Action>, view: Option<&MembershipView>) -> Result<(), CommandError> {
         if self.is_answered && self.state.has_no_process() {
             let message = format!(
                 "a member that was not started by the service is using {}",
@@ -124,7 +124,7 @@ impl Service {
     }
 
     /// Returns a warning if the member runs a newer release than this one.
-    pub fn downgrade_warning(&self) -> Option<String> {
+    pub(crate) fn downgrade_warning(&self) -> Option<String> {
         let members = &self.status.as_ref()?.cluster.members;
         let running = &members.iter().find(|member| member.is_self)?.version;
         (release_number(running)? > release_number(VERSION)?).then(|| {
@@ -136,13 +136,13 @@ impl Service {
     }
 
     /// Records that the running process is about to become outdated, so that a later run restarts it if this one does not.
-    pub fn mark_outdated(&self) -> Result<()> {
+    pub(crate) fn mark_outdated(&self) -> Result<()> {
         let mark = |pid: u32| Root::new(None).write(PENDING_RESTART, pid.to_string().as_bytes(), 0o644);
         self.pid.map_or(Ok(()), mark)
     }
 
     /// Stops the service if it runs, and starts it.
-    pub fn restart(&self) -> Result<()> {
+    pub(crate) fn restart(&self) -> Result<()> {
         self.init.stop()?;
         Root::new(None).remove(PENDING_RESTART)?;
         self.init.start()
@@ -150,11 +150,11 @@ impl Service {
 }
 
 /// Returns the PID of the process that last locked a data directory.
-pub fn last_pid(data_dir: &Path) -> Option<u32> {
+pub(crate) fn last_pid(data_dir: &Path) -> Option<u32> {
     read_pid(&data_dir.join("lock"))
 }
 
-pub fn is_alive(pid: u32) -> bool {
+pub(crate) fn is_alive(pid: u32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
 

@@ -16,13 +16,13 @@ use crate::output::CommandError;
 use crate::run::rendezvous::{UNKNOWN_SECRET_HINT, unknown_secret};
 
 /// Returns whether the command was given a secret to store. A member needs none, so its file may be gone.
-pub fn is_given(given: &EffectiveConfig, is_member: bool) -> bool {
+pub(crate) fn is_given(given: &EffectiveConfig, is_member: bool) -> bool {
     let is_usable = |file: &String| !is_member || file == "-" || Path::new(file).exists();
     std::env::var_os(VARIABLE).is_some() || given.values(FILE_KEY).iter().any(is_usable)
 }
 
 /// Reads the given secret, checks it together with the peers in the merged `settings`, and wants its copy. Returns it.
-pub fn store(
+pub(crate) fn store(
     root: &Root,
     given: &EffectiveConfig,
     mut settings: EffectiveConfig,
@@ -49,7 +49,7 @@ pub fn store(
 
 /// Refuses a secret that a cluster of one does not know: it would be ready, and never meet the other machines. A member
 /// of a larger cluster may only have missed the secret's addition, so it gets a warning.
-pub fn check(view: &MembershipView, secret: &JoinSecret) -> Result<Option<String>, CommandError> {
+pub(crate) fn check(view: &MembershipView, secret: &JoinSecret) -> Result<Option<String>, CommandError> {
     match unknown_secret(view, secret) {
         Some(cause) if view.members().len() == 1 => Err(CommandError::new(
             FailureKind::Refused,

@@ -11,11 +11,11 @@ use super::ordering;
 use crate::cli::Init;
 
 /// Log file of the OpenRC service.
-pub const OPENRC_LOG: &str = "/var/log/engenho.log";
+pub(crate) const OPENRC_LOG: &str = "/var/log/engenho.log";
 
 /// The state of the service, as its init system reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ServiceState {
+pub(crate) enum ServiceState {
     /// Starting or started. OpenRC also reports this between two attempts.
     Running,
     /// The process with this PID has exited, and systemd will start another.
@@ -31,7 +31,7 @@ pub enum ServiceState {
 
 impl ServiceState {
     /// Returns whether the service certainly has no member process.
-    pub fn has_no_process(self) -> bool {
+    pub(crate) fn has_no_process(self) -> bool {
         matches!(self, Self::Restarting(_) | Self::Stopped | Self::Failed)
     }
 }
@@ -164,7 +164,7 @@ fn mount_unit(path: &Path) -> String {
 }
 
 /// Runs a fixed command line and returns its output.
-pub fn run(line: &'static str) -> Result<String> {
+pub(crate) fn run(line: &'static str) -> Result<String> {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());
     let output = command

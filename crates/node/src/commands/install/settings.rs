@@ -26,21 +26,21 @@ const PROXY_VARIABLES: [&str; 6] = [
 
 /// A key whose value changes. A list is joined with commas.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct SettingChange {
+pub(crate) struct SettingChange {
     pub key: String,
     pub before: Option<String>,
     pub after: Option<String>,
 }
 
 /// A configuration file that is edited without loss of its comments and order.
-pub struct Configuration {
+pub(crate) struct Configuration {
     header: String,
     document: DocumentMut,
 }
 
 impl Configuration {
     /// Parses an existing file, or starts a new one if `text` is `None`.
-    pub fn new(text: Option<&str>) -> Result<Self> {
+    pub(crate) fn new(text: Option<&str>) -> Result<Self> {
         let text = text.unwrap_or(HEADER);
         let document: DocumentMut = text.parse()?;
         // In a document without keys, new keys would go above its comments.
@@ -57,17 +57,17 @@ impl Configuration {
     }
 
     /// Returns the value of a string key.
-    pub fn text(&self, key: &str) -> Option<&str> {
+    pub(crate) fn text(&self, key: &str) -> Option<&str> {
         self.document.get(key)?.as_str()
     }
 
     /// Returns whether a key is set.
-    pub fn has(&self, key: &str) -> bool {
+    pub(crate) fn has(&self, key: &str) -> bool {
         self.document.contains_key(key)
     }
 
     /// Sets a key.
-    pub fn set(&mut self, key: &str, value: impl Into<Value>) {
+    pub(crate) fn set(&mut self, key: &str, value: impl Into<Value>) {
         let mut value = value.into();
         if let Some(old) = self.document.get(key).and_then(Item::as_value) {
             *value.decor_mut() = old.decor().clone();
@@ -77,7 +77,7 @@ impl Configuration {
 
     /// Sets every key that was given to this command. Paths become absolute, because the service starts in `/`. The
     /// join secret is left to [`super::secret`].
-    pub fn merge(&mut self, given: &EffectiveConfig) -> Result<()> {
+    pub(crate) fn merge(&mut self, given: &EffectiveConfig) -> Result<()> {
         for key in cli::member_keys()
             .iter()
             .filter(|key| given.origin(&key.name) != Origin::Default && key.name != cli::join_secret::FILE_KEY)
@@ -112,7 +112,7 @@ impl Configuration {
     }
 
     /// Returns the keys that differ from `before`, however their values are spelled.
-    pub fn changes_from(&self, before: &Self) -> Vec<SettingChange> {
+    pub(crate) fn changes_from(&self, before: &Self) -> Vec<SettingChange> {
         let (before, after) = (before.values(), self.values());
         let keys = BTreeSet::from_iter(before.keys().chain(after.keys()).copied());
         let changed = keys.into_iter().filter(|key| before.get(key) != after.get(key));
@@ -132,7 +132,7 @@ impl Configuration {
     }
 
     /// Returns the text of the file.
-    pub fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         format!("{}{}", self.header, self.document)
     }
 }
@@ -155,7 +155,7 @@ fn shown(value: &str) -> String {
 }
 
 /// Returns `existing` with the proxy variables that `variable` returns, in the syntax that systemd and sh share.
-pub fn environment(existing: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String> {
+pub(crate) fn environment(existing: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String> {
     let mut lines: Vec<String> = existing.lines().map(str::to_owned).collect();
     for (name, value) in PROXY_VARIABLES.iter().filter_map(|name| Some((name, variable(name)?))) {
         if value.contains(|letter: char| letter == '\'' || letter.is_control()) {

@@ -12,7 +12,7 @@ const OPENRC_TIMEOUT: Duration = Duration::from_secs(60);
 const MEMBER_STOP: Duration = Duration::from_secs(30);
 
 /// Returns a warning if the init system could kill the member while it stops pods.
-pub fn warning(init: Init, root: &Root, configuration: &Configuration) -> Option<String> {
+pub(crate) fn warning(init: Init, root: &Root, configuration: &Configuration) -> Option<String> {
     let path = configuration
         .text("kubelet-config")
         .filter(|_| matches!(init, Init::Openrc))?;

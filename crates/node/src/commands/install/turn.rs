@@ -18,12 +18,12 @@ const POLL: Duration = Duration::from_millis(500);
 const FAILURES_MAX: Duration = Duration::from_secs(15);
 
 /// Returns whether turns are of use. With fewer voters, every restart interrupts the quorum.
-pub fn can_keep_quorum(view: &MembershipView) -> bool {
+pub(crate) fn can_keep_quorum(view: &MembershipView) -> bool {
     view.config().voters.len() >= 3
 }
 
 /// Waits for the turn, which the restarted member ends once it is ready. Returns a warning if there are no turns.
-pub async fn take(data_dir: &Path, patience: Option<Duration>) -> Result<Option<String>, CommandError> {
+pub(crate) async fn take(data_dir: &Path, patience: Option<Duration>) -> Result<Option<String>, CommandError> {
     wait(data_dir, patience).await.map_err(|reason| {
         CommandError::new(
             FailureKind::Refused,
@@ -34,7 +34,7 @@ pub async fn take(data_dir: &Path, patience: Option<Duration>) -> Result<Option<
 }
 
 /// Waits for the turn after a package has replaced the binary.
-pub async fn take_for_package(data_dir: &Path, patience: Option<Duration>) -> Result<(), CommandError> {
+pub(crate) async fn take_for_package(data_dir: &Path, patience: Option<Duration>) -> Result<(), CommandError> {
     let has_turns = load_view(data_dir)?.as_ref().is_some_and(can_keep_quorum);
     if !has_turns || Client::connect(data_dir).await.is_err() {
         return Ok(());

@@ -15,7 +15,7 @@ use crate::commands::{confirm, import, reset};
 use crate::output::{CommandError, print};
 
 /// Runs the command. A service that it stops is started again, also after a failure.
-pub async fn uninstall_source(
+pub(crate) async fn uninstall_source(
     args: &ImportUninstallSourceArgs,
     data_dir: &Path,
     target: &Target,

@@ -35,7 +35,7 @@ pub(super) struct Access {
 
 impl Access {
     /// Reads the flags. Generated files go into `dir`.
-    pub fn of(flags: &Flags, dir: &Path, issuer: &str, outbound: &Arc<dyn Outbound>) -> Result<Self> {
+    pub(crate) fn of(flags: &Flags, dir: &Path, issuer: &str, outbound: &Arc<dyn Outbound>) -> Result<Self> {
         let mut files = AuthenticationFiles {
             tokens: flags.path("token-auth-file"),
             config: flags.path("authentication-config"),

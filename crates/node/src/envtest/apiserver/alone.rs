@@ -23,7 +23,7 @@ pub(super) struct Alone {
 }
 
 impl Alone {
-    pub fn new(endpoint: Option<SocketAddr>) -> Arc<Self> {
+    pub(crate) fn new(endpoint: Option<SocketAddr>) -> Arc<Self> {
         Arc::new(Self {
             name: hostname::get().unwrap_or_default().to_string_lossy().to_lowercase(),
             endpoint,

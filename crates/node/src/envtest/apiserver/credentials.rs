@@ -35,7 +35,7 @@ pub(super) struct Bundle {
 }
 
 impl Bundle {
-    pub fn parse(text: String) -> Result<Self> {
+    pub(crate) fn parse(text: String) -> Result<Self> {
         let certificates = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
         let certificates = certificates
             .ok()
@@ -55,7 +55,7 @@ impl Bundle {
     }
 
     /// Reads the file of a flag, if it is given.
-    pub fn of(flags: &Flags, flag: &'static str) -> Result<Option<Self>> {
+    pub(crate) fn of(flags: &Flags, flag: &'static str) -> Result<Option<Self>> {
         flags.path(flag).map(|path| load(flag, &path, Self::parse)).transpose()
     }
 }
@@ -149,7 +149,7 @@ pub(super) struct ClientCertificates {
 }
 
 impl ClientCertificates {
-    pub fn of(flags: &Flags) -> Result<Arc<Self>> {
+    pub(crate) fn of(flags: &Flags) -> Result<Arc<Self>> {
         let client = |pair: KeyPair| ClientCertificate {
             chain_pem: pair.chain_pem.into(),
             key_pem: pair.key_pem.into(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Context, Endpoint};
 
 /// Starts the add-on manager.
-pub fn start(cx: &Context<'_>, endpoint: &Endpoint) {
+pub(crate) fn start(cx: &Context<'_>, endpoint: &Endpoint) {
     let (router, warnings) = (Arc::clone(&endpoint.router), Arc::clone(&cx.warnings));
     let task = engenho_addons::manage(
         cx.member.clone(),

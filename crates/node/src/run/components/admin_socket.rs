@@ -10,14 +10,14 @@ use super::{Context, ControlPlane, Credentials, Maintenance, Pods};
 use crate::run::metrics::Metrics;
 
 /// The running admin API.
-pub struct AdminSocket {
+pub(crate) struct AdminSocket {
     /// Progress of an `engenho leave`.
     pub leave: Arc<LeaveState>,
 }
 
 impl AdminSocket {
     /// Binds the socket and serves it.
-    pub async fn start(
+    pub(crate) async fn start(
         cx: &Context<'_>,
         control_plane: &ControlPlane,
         credentials: &Credentials,

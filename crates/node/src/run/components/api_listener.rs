@@ -19,12 +19,12 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 const STOP_DEADLINE: Duration = Duration::from_secs(4);
 
 /// A configured listener that does not accept connections yet.
-pub struct ApiListener {
+pub(crate) struct ApiListener {
     terminator: Arc<Terminator>,
 }
 
 /// A listener that accepts connections.
-pub struct RunningListener {
+pub(crate) struct RunningListener {
     task: JoinHandle<()>,
     /// The egress dialer holds only a weak reference.
     _terminator: Arc<Terminator>,
@@ -32,7 +32,7 @@ pub struct RunningListener {
 
 impl ApiListener {
     /// Configures the listener, and keeps its anonymous access equal to the AuthenticationConfiguration.
-    pub fn new(cx: &Context<'_>, control_plane: &ControlPlane, endpoint: &Endpoint) -> Result<Self> {
+    pub(crate) fn new(cx: &Context<'_>, control_plane: &ControlPlane, endpoint: &Endpoint) -> Result<Self> {
         let authentication = Arc::clone(&control_plane.authentication);
         let mut anonymous = authentication.anonymous.subscribe();
         let listener = Listener::new(
@@ -76,7 +76,7 @@ impl ApiListener {
     }
 
     /// Accepts connections on `socket` until the components stop.
-    pub fn start(self, cx: &Context<'_>, socket: TcpListener) -> RunningListener {
+    pub(crate) fn start(self, cx: &Context<'_>, socket: TcpListener) -> RunningListener {
         let (listener, stop) = (self.terminator.listener.clone(), cx.ending.clone());
         let serving = async move {
             listener.serve(socket, stop).await;
@@ -90,7 +90,7 @@ impl ApiListener {
 
 impl RunningListener {
     /// Waits for open connections to finish after the components were told to stop.
-    pub async fn drained(&mut self) {
+    pub(crate) async fn drained(&mut self) {
         if tokio::time::timeout(STOP_DEADLINE, &mut self.task).await.is_err() {
             tracing::info!("timed out waiting for API connections to close");
         }

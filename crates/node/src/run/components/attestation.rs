@@ -18,13 +18,13 @@ use super::{Context, ControlPlane, Pods, ReloadableConfig, scanned_files};
 use crate::cli::EffectiveConfig;
 
 /// Gives admission the same access to registries as this member's kubelet.
-pub struct MemberImages {
+pub(crate) struct MemberImages {
     images: Arc<ImageService>,
     keyring: Keyring,
 }
 
 impl MemberImages {
-    pub fn new(cx: &Context<'_>, pods: &Pods) -> Arc<Self> {
+    pub(crate) fn new(cx: &Context<'_>, pods: &Pods) -> Arc<Self> {
         let keyring = Keyring::new(
             cx.paths.kubelet.join("config.json"),
             cx.config.kubelet.tuning.credential_providers.clone(),
@@ -69,7 +69,12 @@ impl ImageAccess for MemberImages {
 }
 
 /// Connects the service, and saves the proof of a fork if this member ever sees one.
-pub fn start(cx: &Context<'_>, control_plane: &ControlPlane, api: &ReloadableConfig, effective: &EffectiveConfig) {
+pub(crate) fn start(
+    cx: &Context<'_>,
+    control_plane: &ControlPlane,
+    api: &ReloadableConfig,
+    effective: &EffectiveConfig,
+) {
     let files = scanned_files::inspector(cx, effective);
     let (api, member, config) = (api_facts(cx, api), cx.member.clone(), cx.config);
     let kubelet = (config.runtime != Runtime::None && !cx.is_witness).then(|| KubeletFacts {

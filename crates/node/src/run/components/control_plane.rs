@@ -38,7 +38,7 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 const VERSION_CHECK: Duration = Duration::from_millis(100);
 
 /// The running control plane.
-pub struct ControlPlane {
+pub(crate) struct ControlPlane {
     /// The local API server and controllers, while there are any.
     pub local: Arc<api::LocalApi>,
     pub dialer: Arc<EgressDialer>,
@@ -51,7 +51,7 @@ pub struct ControlPlane {
 
 /// The parts of the API server that a configuration reload replaces.
 #[derive(Clone)]
-pub struct ReloadableConfig {
+pub(crate) struct ReloadableConfig {
     /// The profile that the member started with.
     pub is_hardened: bool,
     pub authentication: Arc<Authentication>,
@@ -64,7 +64,7 @@ pub struct ReloadableConfig {
 
 impl ControlPlane {
     /// Reads the API server's configuration files and starts the control plane. A witness gets no API server.
-    pub fn start(
+    pub(crate) fn start(
         cx: &Context<'_>,
         api_port: u16,
         pods: &Pods,
@@ -186,7 +186,7 @@ impl ControlPlane {
     }
 
     /// Writes the remaining audit events to disk.
-    pub async fn close_audit_log(&self) {
+    pub(crate) async fn close_audit_log(&self) {
         if let Some(audit) = self.observers.audit.clone() {
             let closing = tokio::task::spawn_blocking(move || audit.close());
             match tokio::time::timeout(AUDIT_CLOSE_DEADLINE, closing).await {
@@ -264,7 +264,7 @@ async fn announce_version(member: Member, local: Arc<api::LocalApi>, announcer: 
 }
 
 /// Returns the response of `/version`.
-pub fn version_info() -> VersionInfo {
+pub(crate) fn version_info() -> VersionInfo {
     VersionInfo::new(
         format!("{KUBERNETES_VERSION}+engenho{VERSION}"),
         COMMIT.to_owned(),

@@ -12,13 +12,13 @@ use super::{Context, ControlPlane};
 use crate::run::host;
 
 /// The certificate issuer and the key rotator.
-pub struct Credentials {
+pub(crate) struct Credentials {
     pub certificates: Arc<Certificates>,
     pub rotator: Arc<Rotator>,
 }
 
 /// The inputs of this member's TLS listeners.
-pub struct ServingIdentity {
+pub(crate) struct ServingIdentity {
     /// The cluster's trust bundle and CIDRs at start-up.
     pub info: Arc<ClusterInfo>,
     pub certificate: Arc<ServingCertificate>,
@@ -27,7 +27,7 @@ pub struct ServingIdentity {
 impl Credentials {
     /// Starts the host monitor, which reissues certificates when addresses change, and key rotation.
     /// Renewal by age starts with [`super::Readiness::start`].
-    pub fn start(cx: &Context<'_>, control_plane: &ControlPlane) -> Self {
+    pub(crate) fn start(cx: &Context<'_>, control_plane: &ControlPlane) -> Self {
         let (config, (own, api_url)) = (cx.config, cx.host.reached_at());
         let certificates = Certificates::new(
             Arc::clone(&cx.key_store),
@@ -53,7 +53,7 @@ impl Credentials {
     }
 
     /// Waits for the cluster's CA and the first serving certificate. Returns `None` if the member stops first.
-    pub async fn first_certificate(&self, cx: &Context<'_>) -> Option<ServingIdentity> {
+    pub(crate) async fn first_certificate(&self, cx: &Context<'_>) -> Option<ServingIdentity> {
         cx.progress.step("waiting for the cluster's CA certificate");
         let info = cx.key_store.fetch_info(&cx.member).await?;
         cx.progress.step("requesting a serving certificate");

@@ -15,7 +15,7 @@ const FREE_BYTES_MIN: u64 = 2 << 30;
 const COPY_ON_WRITE: [(u32, &str); 2] = [(0x9123_683e, "Btrfs"), (0x2fc1_2fc1, "ZFS")];
 
 /// Starts checking the file system of the data directory.
-pub fn start(cx: &Context<'_>) {
+pub(crate) fn start(cx: &Context<'_>) {
     let directory = cx.config.data_dir.clone();
     let warnings = Arc::clone(&cx.warnings);
     let member = cx.member.clone();

@@ -14,7 +14,7 @@ use super::{Context, ControlPlane, ServingIdentity};
 use crate::run::etcd;
 
 /// The state that the API listener, the kubelet and the add-on manager share.
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     pub serving: ServingIdentity,
     pub client_roots: Arc<ClientRoots>,
     pub revocations: ChainRevocations,
@@ -26,7 +26,7 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// Starts following the trust bundle, and serves etcd on its Unix socket and on `etcd_listener`.
-    pub async fn start(
+    pub(crate) async fn start(
         cx: &Context<'_>,
         control_plane: &ControlPlane,
         serving: ServingIdentity,

@@ -12,7 +12,7 @@ use crate::run::startup::ADDRESS_BOOK;
 use crate::run::{install_guard, join_wait};
 
 /// Starts the tasks.
-pub fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
+pub(crate) fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
     let names = cx
         .config
         .advertise

@@ -11,14 +11,14 @@ use futures_util::future::{LocalBoxFuture, join};
 use super::Context;
 
 /// The snapshot scheduler and the upgrade coordinator.
-pub struct Maintenance {
+pub(crate) struct Maintenance {
     pub snapshots: Arc<Snapshots>,
     pub upgrades: Arc<Upgrades>,
 }
 
 impl Maintenance {
     /// Starts the snapshot schedule, and the task that drives a rollout while this member leads.
-    pub fn start(cx: &Context<'_>) -> Self {
+    pub(crate) fn start(cx: &Context<'_>) -> Self {
         let snapshots = Arc::new(Snapshots::new(
             cx.member.clone(),
             Arc::clone(&cx.stores),
@@ -38,7 +38,7 @@ impl Maintenance {
     }
 
     /// Takes part in rollouts while it is polled, and completes with the binary that this member must restart into.
-    pub fn upgrade_restart(&self) -> LocalBoxFuture<'static, PathBuf> {
+    pub(crate) fn upgrade_restart(&self) -> LocalBoxFuture<'static, PathBuf> {
         Arc::clone(&self.upgrades).follow()
     }
 }

@@ -1,21 +1,21 @@
 //! The components of a running member. Each holds its own state, and its `start` spawns its tasks.
 
-pub mod addons;
+pub(crate) mod addons;
 mod admin_socket;
 mod api_listener;
-pub mod attestation;
+pub(crate) mod attestation;
 mod backup_host;
 mod control_plane;
 mod credentials;
-pub mod disk_space;
+pub(crate) mod disk_space;
 mod endpoint;
-pub mod housekeeping;
+pub(crate) mod housekeeping;
 mod maintenance;
-pub mod no_quorum;
+pub(crate) mod no_quorum;
 mod pods;
 mod readiness;
 mod scanned_files;
-pub mod traffic;
+pub(crate) mod traffic;
 
 use std::sync::Arc;
 
@@ -29,21 +29,21 @@ use futures_util::future::BoxFuture;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
 
-pub use self::admin_socket::AdminSocket;
-pub use self::api_listener::ApiListener;
-pub use self::control_plane::{ControlPlane, ReloadableConfig, version_info};
-pub use self::credentials::{Credentials, ServingIdentity};
-pub use self::endpoint::Endpoint;
-pub use self::maintenance::Maintenance;
-pub use self::pods::Pods;
-pub use self::readiness::Readiness;
+pub(crate) use self::admin_socket::AdminSocket;
+pub(crate) use self::api_listener::ApiListener;
+pub(crate) use self::control_plane::{ControlPlane, ReloadableConfig, version_info};
+pub(crate) use self::credentials::{Credentials, ServingIdentity};
+pub(crate) use self::endpoint::Endpoint;
+pub(crate) use self::maintenance::Maintenance;
+pub(crate) use self::pods::Pods;
+pub(crate) use self::readiness::Readiness;
 use super::config::RunConfig;
 use super::host::HostMonitor;
 use crate::output::progress::Progress;
 use crate::settings::Settings;
 
 /// The state that exists before any component starts, and that all of them share.
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub config: &'a RunConfig,
     pub data_dir: &'a DataDir,
     /// The member's name in the chain, which may differ from the configured one.
@@ -64,7 +64,7 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// Spawns a supervised task that is dropped when the components stop.
-    pub fn supervise(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+    pub(crate) fn supervise(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let task = self.ending.clone().run_until_cancelled_owned(task);
         self.member.supervise(name, async move { task.await.unwrap_or(()) });
     }

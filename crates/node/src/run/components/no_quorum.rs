@@ -11,7 +11,7 @@ use crate::run::calls::MeshCallHandler;
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Starts observing the pods' readiness, and offers the routes in this member's replica.
-pub fn start(cx: &Context<'_>, calls: &MeshCallHandler, control_plane: &ControlPlane, endpoint: &Endpoint) {
+pub(crate) fn start(cx: &Context<'_>, calls: &MeshCallHandler, control_plane: &ControlPlane, endpoint: &Endpoint) {
     // This is the only place that sets it.
     let _ = calls.kubelet.set(Arc::clone(&cx.kubelet));
     calls.traffic.stored().connect(
@@ -30,7 +30,7 @@ pub fn start(cx: &Context<'_>, calls: &MeshCallHandler, control_plane: &ControlP
 }
 
 /// Awaits the member's first certificate, without which it starts neither the kubelet nor the gateway.
-pub async fn warn_while_waiting<T>(cx: &Context<'_>, certificate: impl Future<Output = T>) -> T {
+pub(crate) async fn warn_while_waiting<T>(cx: &Context<'_>, certificate: impl Future<Output = T>) -> T {
     let mut certificate = pin!(certificate);
     if let Ok(issued) = tokio::time::timeout(WARN_AFTER, &mut certificate).await {
         return issued;

@@ -16,7 +16,7 @@ use super::{Context, Credentials, Endpoint};
 use crate::settings::overlay::Loaded;
 
 /// The node's side of a member.
-pub struct Pods {
+pub(crate) struct Pods {
     /// Runs on every member, with or without a container runtime.
     pub images: Arc<ImageService>,
     /// The backup state of this member's volumes.
@@ -25,7 +25,7 @@ pub struct Pods {
 
 impl Pods {
     /// Starts the image store. The kubelet needs the API endpoint and starts later, with [`Self::start_kubelet`].
-    pub fn start(cx: &Context<'_>, socket: Option<Socket>, threads: Handle) -> Self {
+    pub(crate) fn start(cx: &Context<'_>, socket: Option<Socket>, threads: Handle) -> Self {
         let kubelet = Arc::clone(&cx.kubelet);
         let options = ImageServiceOptions {
             config: cx.config.content.clone(),
@@ -43,7 +43,7 @@ impl Pods {
     }
 
     /// Starts keeping Services and host ports off the members' ports, unless this member runs no pods.
-    pub fn reserve_ports(cx: &Context<'_>, mesh: &Arc<QuicMesh>) {
+    pub(crate) fn reserve_ports(cx: &Context<'_>, mesh: &Arc<QuicMesh>) {
         let config = cx.config;
         if config.runtime == Runtime::None || cx.is_witness {
             return;
@@ -61,13 +61,13 @@ impl Pods {
     }
 
     /// Starts measuring the network paths to the other members. A member without pods does so too.
-    pub fn probe_paths(cx: &Context<'_>) {
+    pub(crate) fn probe_paths(cx: &Context<'_>) {
         let probing = engenho_pods::probe_paths(cx.member.clone(), Arc::clone(&cx.kubelet));
         cx.supervise("path probe log", probing);
     }
 
     /// Starts the kubelet with its runtime and pod network, unless this member has no container runtime.
-    pub fn start_kubelet(&self, cx: &Context<'_>, credentials: &Credentials, endpoint: &Endpoint) {
+    pub(crate) fn start_kubelet(&self, cx: &Context<'_>, credentials: &Credentials, endpoint: &Endpoint) {
         self.images.read_workloads_from(&endpoint.router);
         let config = cx.config;
         if config.runtime == Runtime::None {

@@ -15,7 +15,7 @@ use super::{Context, Credentials, Endpoint};
 const COPY_WAIT: Duration = Duration::from_secs(3);
 
 /// An endpoint that has become ready and has not been announced yet.
-pub struct Readiness {
+pub(crate) struct Readiness {
     certificates: Arc<Certificates>,
     router: Arc<ApiRouter>,
     /// Renewal time of the administrator's kubeconfig, in milliseconds since the Unix epoch.
@@ -25,7 +25,7 @@ pub struct Readiness {
 impl Readiness {
     /// Writes the administrator's kubeconfig, then waits until a bootstrapped API server is reachable and this member is
     /// not being refused. A closed copy does not wait for one, because its start must end before `recover` can be run.
-    pub async fn wait(cx: &Context<'_>, credentials: &Credentials, endpoint: &Endpoint) -> Self {
+    pub(crate) async fn wait(cx: &Context<'_>, credentials: &Credentials, endpoint: &Endpoint) -> Self {
         let (certificates, router) = (Arc::clone(&credentials.certificates), Arc::clone(&endpoint.router));
         let admin_due_ms = loop {
             match certificates.write_admin(&cx.member).await {
@@ -54,7 +54,7 @@ impl Readiness {
     }
 
     /// Announces readiness, and starts certificate renewal and the readiness monitor.
-    pub fn start(self, cx: &Context<'_>, started: Instant) {
+    pub(crate) fn start(self, cx: &Context<'_>, started: Instant) {
         let (member, ending) = (&cx.member, &cx.ending);
         let is_open = self.router.is_open();
         member.set_api_ready(is_open);

@@ -30,7 +30,7 @@ const SETTINGS: [(FileRole, &str); 15] = [
 ];
 
 /// Returns a function that inspects the files as they are at the time of a scan.
-pub fn inspector(cx: &Context<'_>, effective: &EffectiveConfig) -> impl Fn() -> Vec<FileFacts> + use<> {
+pub(crate) fn inspector(cx: &Context<'_>, effective: &EffectiveConfig) -> impl Fn() -> Vec<FileFacts> + use<> {
     let mut fixed: Vec<(FileRole, PathBuf)> = vec![
         (FileRole::DataDir, cx.data_dir.path().to_owned()),
         (FileRole::Kubeconfig, cx.data_dir.join("admin.kubeconfig")),

@@ -7,7 +7,7 @@ use engenho_traffic::{FollowerDeps, Leader};
 use super::{Context, Credentials};
 
 /// Starts following the leader's routes and addresses.
-pub fn start(cx: &Context<'_>, leader: &Arc<Leader>, credentials: &Credentials) {
+pub(crate) fn start(cx: &Context<'_>, leader: &Arc<Leader>, credentials: &Credentials) {
     let config = &cx.config.traffic;
     if (config.pool.is_some() || config.api_vip.is_some()) && !engenho_traffic::may_hold_addresses() {
         let warning = "this member cannot hold the addresses of --lb-pool or --api-vip, because that requires root";
@@ -33,7 +33,7 @@ pub fn start(cx: &Context<'_>, leader: &Arc<Leader>, credentials: &Credentials) 
 }
 
 /// Stops the data plane and gives up the virtual IPs, for a member that will not come back.
-pub fn stop_helpers(cx: &Context<'_>) {
+pub(crate) fn stop_helpers(cx: &Context<'_>) {
     if let Err(error) = engenho_traffic::stop_helpers(cx.data_dir.path()) {
         tracing::warn!(%error, "failed to stop the gateway's processes; run `engenho reset`");
     }

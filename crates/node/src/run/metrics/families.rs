@@ -11,12 +11,12 @@ pub(super) struct Families(Vec<MetricFamily>);
 
 impl Families {
     /// Adds a gauge without labels.
-    pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: f64) {
         self.push(name, help, MetricType::GAUGE, vec![sample(MetricType::GAUGE, value)]);
     }
 
     /// Adds a counter without labels.
-    pub fn counter(&mut self, name: &str, help: &str, value: f64) {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, value: f64) {
         self.push(
             name,
             help,
@@ -26,7 +26,7 @@ impl Families {
     }
 
     /// Adds a gauge or counter with one series for each value of `label`.
-    pub fn labelled<L: ToString>(
+    pub(crate) fn labelled<L: ToString>(
         &mut self,
         name: &str,
         help: &str,
@@ -43,12 +43,12 @@ impl Families {
     }
 
     /// Returns the families in the Prometheus text format.
-    pub fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         TextEncoder::new().encode_to_string(&self.0).unwrap_or_default()
     }
 
     /// Adds a family of any type.
-    pub fn push(&mut self, name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) {
+    pub(crate) fn push(&mut self, name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) {
         // A family without series would make the encoder fail the whole scrape.
         if metrics.is_empty() {
             return;

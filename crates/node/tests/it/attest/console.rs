@@ -13,12 +13,12 @@ use tokio::process::Command;
 use super::{assert_contains, cli, has_programs, offline};
 use crate::support::{SETTLED, binary};
 
-pub fn has_browser() -> bool {
+pub(crate) fn has_browser() -> bool {
     has_programs(&["node", "chromium", "playwright-core"])
 }
 
 /// Runs one scenario of the script against a console on this member.
-pub async fn browse(member: &MemberProcess, scenario: &str, input: Value) -> Result<()> {
+pub(crate) async fn browse(member: &MemberProcess, scenario: &str, input: Value) -> Result<()> {
     let mut console = member
         .command(&["ui", "--no-open"])
         .stdout(Stdio::piped())

@@ -1,9 +1,9 @@
 //! engenho's own APIs, with real outside programs: cosign, litewitness, compliance-trestle and Chromium.
 
 mod compliance;
-pub mod console;
+pub(crate) mod console;
 mod objects;
-pub mod registry;
+pub(crate) mod registry;
 mod signatures;
 mod warnings;
 mod witnesses;
@@ -19,7 +19,7 @@ use tokio::process::{Child, Command};
 use crate::support::{READY, side_by_side};
 
 /// Returns whether all programs are in `PATH`, and reports a skip otherwise.
-pub fn has_programs(names: &[&str]) -> bool {
+pub(crate) fn has_programs(names: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let missing = names
         .iter()
@@ -55,10 +55,10 @@ fn offline(programs: &[&str], test: impl AsyncFnOnce() -> Result<()> + Send) {
 }
 
 /// Runs shell commands in a directory that is also their home.
-pub struct Shell(pub PathBuf);
+pub(crate) struct Shell(pub PathBuf);
 
 impl Shell {
-    pub fn new(root: &Path) -> Result<Self> {
+    pub(crate) fn new(root: &Path) -> Result<Self> {
         std::fs::create_dir_all(root.join("home"))?;
         Ok(Self(root.join("home")))
     }
@@ -73,11 +73,11 @@ impl Shell {
         command
     }
 
-    pub async fn run(&self, script: &str) -> Result<String> {
+    pub(crate) async fn run(&self, script: &str) -> Result<String> {
         Ok(run(self.command(script), 2 * READY).await?.ok()?.trim().to_owned())
     }
 
-    pub fn start(&self, server: &str) -> Result<Child> {
+    pub(crate) fn start(&self, server: &str) -> Result<Child> {
         Ok(self
             .command(&format!("exec {server} >>servers.log 2>&1"))
             .stdin(Stdio::null())
@@ -85,12 +85,12 @@ impl Shell {
             .spawn()?)
     }
 
-    pub fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.0.join(name).display().to_string()
     }
 }
 
-pub async fn cli(member: &MemberProcess, line: &str) -> Result<CliOutput> {
+pub(crate) async fn cli(member: &MemberProcess, line: &str) -> Result<CliOutput> {
     member.cli(&Vec::from_iter(line.split(' '))).await
 }
 
@@ -119,6 +119,6 @@ async fn grant(api: &ApiClient, user: &str, rule: Value) -> Result<()> {
 }
 
 #[track_caller]
-pub fn assert_contains(text: &str, part: &str) {
+pub(crate) fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in: {text}");
 }

@@ -18,11 +18,11 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Shell;
 use crate::support::READY;
 
-pub const PROGRAMS: [&str; 3] = ["cosign", "crane", "docker-registry"];
-pub const HOST: &str = "127.0.0.1:5000";
+pub(crate) const PROGRAMS: [&str; 3] = ["cosign", "crane", "docker-registry"];
+pub(crate) const HOST: &str = "127.0.0.1:5000";
 /// cosign's flags for a Sigstore bundle, and for its legacy tags. Neither uses a public service.
-pub const BUNDLE: &str = "-y --trusted-root root.json --signing-config config.json";
-pub const LEGACY: &str =
+pub(crate) const BUNDLE: &str = "-y --trusted-root root.json --signing-config config.json";
+pub(crate) const LEGACY: &str =
     "-y --trusted-root root.json --use-signing-config=false --tlog-upload=false --new-bundle-format=false";
 
 const SETUP: &str = r#"
@@ -33,7 +33,7 @@ const SETUP: &str = r#"
 "#;
 
 /// Starts the registry, which runs until the result is dropped, and creates the key pairs `good` and `other`.
-pub async fn start(shell: &Shell) -> Result<impl Sized + use<>> {
+pub(crate) async fn start(shell: &Shell) -> Result<impl Sized + use<>> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     shell.run(SETUP).await?;
     let (process, listener) = (
@@ -101,7 +101,7 @@ async fn proxy(
 }
 
 /// Pushes an image as `REPOSITORY:1`, and signs it with these flags unless they are empty. Returns its digest.
-pub async fn push(shell: &Shell, image: &TestImage, repository: &str, signing: &str) -> Result<String> {
+pub(crate) async fn push(shell: &Shell, image: &TestImage, repository: &str, signing: &str) -> Result<String> {
     TestImage::write_layout(&shell.0.join("layout"), &[(image, None)])?;
     shell
         .run(&format!("crane push layout {HOST}/{repository}:1; rm -r layout"))
@@ -115,7 +115,7 @@ pub async fn push(shell: &Shell, image: &TestImage, repository: &str, signing: &
 }
 
 /// Returns the policy that requires the key `good` for the whole registry.
-pub async fn policy(shell: &Shell) -> Result<Value> {
+pub(crate) async fn policy(shell: &Shell) -> Result<Value> {
     Ok(json!({
         "apiVersion": "sekiban.engenho.io/v1alpha1", "kind": "ImagePolicy", "metadata": {"name": "signed"},
         "spec": {"images": [{"glob": format!("{HOST}/**")}], "authorities": [{"key": {"data": shell.run("cat good.pub").await?}}]},

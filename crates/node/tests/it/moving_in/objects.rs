@@ -8,10 +8,10 @@ use engenho_harness::ApiClient;
 use serde_json::Value;
 
 /// Objects by resource and by `NAMESPACE/NAME`.
-pub type Objects = BTreeMap<(String, String), Value>;
+pub(crate) type Objects = BTreeMap<(String, String), Value>;
 
 /// Reads everything but Events, Leases and metrics, which change by themselves.
-pub async fn read(api: &ApiClient) -> anyhow::Result<Objects> {
+pub(crate) async fn read(api: &ApiClient) -> anyhow::Result<Objects> {
     let get = async |path: &str| api.get(path).await?.want(200)?.json();
     let mut groups = vec![("/api/v1".to_owned(), String::new())];
     for group in items(&get("/apis").await?["groups"])
@@ -58,7 +58,7 @@ fn is_skipped(report: &Value, key: &(String, String)) -> bool {
 }
 
 /// Fails unless exactly those objects are in the target, with their uids, that the report does not skip.
-pub fn require_present(source: &Objects, target: &Objects, report: &Value) -> anyhow::Result<()> {
+pub(crate) fn require_present(source: &Objects, target: &Objects, report: &Value) -> anyhow::Result<()> {
     let wrong = source.iter().filter(|(key, old)| {
         let new = target.get(key).map_or(&Value::Null, |new| &new["metadata"]);
         is_skipped(report, key) == (new["uid"] == old["metadata"]["uid"] && new["deletionTimestamp"].is_null())
@@ -70,7 +70,7 @@ pub fn require_present(source: &Objects, target: &Objects, report: &Value) -> an
 
 /// Fails if an object differs that the report lists neither as changed nor as skipped. Fields at the paths `ignored`
 /// may differ.
-pub fn require_only_listed_changes(
+pub(crate) fn require_only_listed_changes(
     source: &Objects,
     target: &Objects,
     report: &Value,

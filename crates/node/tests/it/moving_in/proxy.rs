@@ -12,10 +12,10 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// Returns the status and body that replace the cluster's response.
-pub type Override = Arc<dyn Fn(&Uri) -> Option<(u16, String)> + Send + Sync>;
+pub(crate) type Override = Arc<dyn Fn(&Uri) -> Option<(u16, String)> + Send + Sync>;
 
 /// Starts the proxy, and writes its kubeconfig.
-pub async fn start(cluster: ApiClient, kubeconfig: &Path, replace: Override) -> anyhow::Result<()> {
+pub(crate) async fn start(cluster: ApiClient, kubeconfig: &Path, replace: Override) -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let server = format!("http://{}", listener.local_addr()?);
     std::fs::write(kubeconfig, super::kubeconfig(json!({"server": server}), json!({})))?;

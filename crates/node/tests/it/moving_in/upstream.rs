@@ -12,8 +12,8 @@ use tokio::process::{Child, Command};
 use super::{COMMAND, kubeconfig};
 use crate::support::SETTLED;
 
-pub const SERVICE_CIDR: &str = "10.43.0.0/16";
-pub const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/moving_in");
+pub(crate) const SERVICE_CIDR: &str = "10.43.0.0/16";
+pub(crate) const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/moving_in");
 
 /// The reader has an RSA key, as in kubeadm. OpenSSL before 3.2 gives it an X.509 v1 certificate, as in MicroK8s.
 const CERTIFICATES: &str = "openssl req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.crt -subj /CN=clients
@@ -30,7 +30,7 @@ const CONTROLLER_FLAGS: &str = "--kubeconfig=admin.yaml --leader-elect=false --s
     --service-account-private-key-file=ca.key --use-service-account-credentials --controllers=*,-nodelifecycle";
 
 /// A running control plane. Dropping it kills the processes.
-pub struct Upstream {
+pub(crate) struct Upstream {
     pub api: ApiClient,
     /// The administrator's kubeconfig.
     pub admin: PathBuf,
@@ -41,13 +41,13 @@ pub struct Upstream {
 }
 
 /// Returns the reason to skip a test if a program is missing.
-pub fn missing() -> Option<String> {
+pub(crate) fn missing() -> Option<String> {
     let is_unset = std::env::var_os("ENGENHO_KUBE_APISERVER").is_none();
     etcd::missing().or(is_unset.then(|| "ENGENHO_KUBE_APISERVER names no kube-apiserver".to_owned()))
 }
 
 /// Runs a script in the directory of a kubeconfig, which kubectl and Helm then use.
-pub async fn shell(kubeconfig: &Path, script: &str) -> anyhow::Result<String> {
+pub(crate) async fn shell(kubeconfig: &Path, script: &str) -> anyhow::Result<String> {
     let (mut command, directory) = (Command::new("sh"), kubeconfig.with_file_name(""));
     command.args(["-ec", script]).current_dir(&directory);
     command
@@ -58,7 +58,7 @@ pub async fn shell(kubeconfig: &Path, script: &str) -> anyhow::Result<String> {
 }
 
 impl Upstream {
-    pub async fn start(root: &Path) -> anyhow::Result<Self> {
+    pub(crate) async fn start(root: &Path) -> anyhow::Result<Self> {
         fs::create_dir(root)?;
         let (admin, reader, address) = (root.join("admin.yaml"), root.join("reader.yaml"), etcd::free_address());
         shell(&admin, CERTIFICATES).await?;

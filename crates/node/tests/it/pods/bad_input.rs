@@ -30,7 +30,7 @@ fn case(mut pod: Value, change: impl FnOnce(&mut Value), reasons: &'static [&'st
     Case { pod, reasons }
 }
 
-pub async fn all(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn all(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     client(&session).await?;
     let registry = Registry::start(&world.ground.host("n1")?.netns)?;

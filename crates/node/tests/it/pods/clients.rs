@@ -15,7 +15,7 @@ use super::session::{Session, is_ready};
 /// Large enough to need many frames in every protocol on the path.
 const COPIED_BYTES: usize = 5 << 20;
 
-pub async fn exec(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
+pub(crate) async fn exec(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
     ensure!(session.shell("client", "hostname").await? == "client\n");
@@ -49,7 +49,7 @@ pub async fn exec(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn logs(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
+pub(crate) async fn logs(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     // 20 lines a second.
     session.apply(&[pod("writer", &["logs", "2000"])]).await?;
@@ -74,7 +74,7 @@ pub async fn logs(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn cp(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
+pub(crate) async fn cp(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
     let folder = world.cluster.root().join(format!("cp-{member}"));
@@ -91,7 +91,7 @@ pub async fn cp(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn port_forward(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
+pub(crate) async fn port_forward(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
     let mut forwarding = session.watch("port-forward pod/client :80 :7000")?;
@@ -107,7 +107,7 @@ pub async fn port_forward(world: &Namespaced<'_>, member: &str) -> anyhow::Resul
     Ok(())
 }
 
-pub async fn run_and_debug(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
+pub(crate) async fn run_and_debug(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     // `kubectl run -i` attaches to the container.
     let line = format!("run once-{member} --image={SERVER} --restart=Never --rm -i --quiet --command -- cat");
@@ -126,7 +126,7 @@ pub async fn run_and_debug(world: &Namespaced<'_>, member: &str) -> anyhow::Resu
     .await
 }
 
-pub async fn top(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
+pub(crate) async fn top(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
     session
@@ -153,7 +153,7 @@ pub async fn top(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
 }
 
 /// Checks that a node is Ready and completes an exec within 10 s.
-pub async fn ensure_healthy(session: &Session<'_>, node: &str) -> anyhow::Result<()> {
+pub(crate) async fn ensure_healthy(session: &Session<'_>, node: &str) -> anyhow::Result<()> {
     let node = session.get(&format!("/api/v1/nodes/{node}")).await?;
     ensure!(
         is_ready(&node),

@@ -16,14 +16,14 @@ use super::world::World;
 const ELSEWHERE: (&str, &str) = ("elsewhere.example", "192.0.2.7");
 
 /// A pod of the `echo` DaemonSet.
-pub struct EchoPod {
+pub(crate) struct EchoPod {
     pub host: String,
     pub name: String,
     pub address: String,
 }
 
 /// Applies the `echo` DaemonSet, the NodePort Service `echo` and the headless Service `each`, and waits for the pods.
-pub async fn start(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn start(world: &World) -> anyhow::Result<()> {
     let labels = json!({"app": "echo"});
     let fleet = json!({
         "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "echo"},
@@ -45,7 +45,7 @@ pub async fn start(world: &World) -> anyhow::Result<()> {
 }
 
 /// Returns the echo pods, sorted by host name.
-pub async fn echo_pods(world: &World) -> anyhow::Result<Vec<EchoPod>> {
+pub(crate) async fn echo_pods(world: &World) -> anyhow::Result<Vec<EchoPod>> {
     start(world).await?;
     let pods = world.session().pods("app=echo").await?;
     let echo = |pod: &Value| {
@@ -61,7 +61,7 @@ pub async fn echo_pods(world: &World) -> anyhow::Result<Vec<EchoPod>> {
 }
 
 /// Connects from pods, hosts and the outside to pod IPs, a ClusterIP and each host's NodePort.
-pub async fn matrix(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn matrix(world: &World) -> anyhow::Result<()> {
     let echo_pods = echo_pods(world).await?;
     let session = world.session();
     let service = session.get("/api/v1/namespaces/default/services/echo").await?;
@@ -126,7 +126,7 @@ impl Drop for Resolver {
 }
 
 /// Resolves Service, endpoint, pod and external DNS names on each host.
-pub async fn names(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn names(world: &World) -> anyhow::Result<()> {
     let echo_pods = echo_pods(world).await?;
     let session = world.session();
     let service = session.get("/api/v1/namespaces/default/services/echo").await?;

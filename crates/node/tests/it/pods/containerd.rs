@@ -28,13 +28,13 @@ const PAUSE: &str = "localhost/tests/pause:1";
 const END: Duration = Duration::from_secs(60);
 
 /// A containerd process on a host, with its state in the member's data directory.
-pub struct Containerd {
+pub(crate) struct Containerd {
     dir: PathBuf,
     process: Child,
 }
 
 /// Returns the reason that containerd tests cannot run here, if any.
-pub fn missing() -> Option<String> {
+pub(crate) fn missing() -> Option<String> {
     for program in ["containerd", "ctr", "runc"] {
         let version = Command::new(program).arg("--version").stdout(Stdio::null()).status();
         if version.is_err() {
@@ -47,7 +47,7 @@ pub fn missing() -> Option<String> {
 
 impl Containerd {
     /// Starts containerd and imports the test images.
-    pub async fn start(host: &Host, images: &Images) -> anyhow::Result<Self> {
+    pub(crate) async fn start(host: &Host, images: &Images) -> anyhow::Result<Self> {
         let dir = host.data_dir.join("containerd");
         let path = dir.display();
         fs::create_dir_all(dir.join("net.d"))?;
@@ -106,12 +106,12 @@ state = "{path}/state"
     }
 
     /// Returns the value for `--runtime`.
-    pub fn runtime(&self) -> String {
+    pub(crate) fn runtime(&self) -> String {
         format!("cri:{}", self.dir.join("c.sock").display())
     }
 
     /// Returns the value for `--cni`.
-    pub fn plugins(&self) -> PathBuf {
+    pub(crate) fn plugins(&self) -> PathBuf {
         self.dir.join("net.d")
     }
 
@@ -133,7 +133,7 @@ impl Drop for Containerd {
 }
 
 /// A pod runs an image that exists only on the member `n2`, and in no registry.
-pub async fn image_of_a_peer(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn image_of_a_peer(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let name = "localhost/tests/shared:1";
     let image = ImageBuilder::new()
         .busybox(Path::new(BUSYBOX))?
@@ -148,7 +148,7 @@ pub async fn image_of_a_peer(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// Pods survive a stop of the member, and restart after a host shutdown, which a fake `systemctl` simulates.
-pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
     let bin = world.cluster.root().join("stopping");
     fs::create_dir_all(&bin)?;
     fs::write(bin.join("systemctl"), "#!/bin/sh\necho stopping\n")?;
@@ -195,7 +195,7 @@ pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
 }
 
 /// `engenho reset` removes all pods and their host state.
-pub async fn reset(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn reset(world: &mut World) -> anyhow::Result<()> {
     world.session().apply(&[pod("left", &["serve"])]).await?;
     world.session().ready("app=left", 1).await?;
     // A reset of another data directory must not remove these pods' network.

@@ -145,7 +145,7 @@ async fn reset(world: &mut World) -> anyhow::Result<()> {
     until_removed(world, "n3").await
 }
 
-pub async fn set(world: &World, value: &str) -> anyhow::Result<()> {
+pub(crate) async fn set(world: &World, value: &str) -> anyhow::Result<()> {
     let command = ["config", "set", "pod-encryption", value];
     world.cluster.members[0].cli(&command).await?.ok().map(drop)
 }

@@ -32,7 +32,7 @@ struct Fixture {
 /// Runs a scenario in a new namespace of the shared cluster, possibly at the same time as others.
 ///
 /// The scenario must not restart members, put the node under pressure or change what other namespaces use.
-pub fn on_shared_cluster(scenario: impl AsyncFnOnce(&Namespaced<'_>) -> anyhow::Result<()> + Send) {
+pub(crate) fn on_shared_cluster(scenario: impl AsyncFnOnce(&Namespaced<'_>) -> anyhow::Result<()> + Send) {
     if let Some(reason) = missing() {
         eprintln!("skipped: {reason}");
         return;

@@ -11,7 +11,7 @@ use super::session::text;
 use super::world::World;
 
 /// CPU limits, device access, sysctls, and PID and user namespaces.
-pub async fn isolation(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn isolation(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let checks = "cd /sys/fs/cgroup; grep -w ^25000 cpu.max || grep -w ^25000 cpu*/cpu.cfs_quota_us
         grep 1 /proc/sys/kernel/shm_rmid_forced; grep pause /proc/1/comm
@@ -42,7 +42,7 @@ pub async fn isolation(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// The default AppArmor profile denies an operation that a capability would allow.
-pub async fn apparmor(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn apparmor(world: &Namespaced<'_>) -> anyhow::Result<()> {
     if !std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|enabled| enabled.starts_with(b"Y")) {
         eprintln!("skipped: this kernel has no AppArmor");
         return Ok(());
@@ -65,7 +65,7 @@ pub async fn apparmor(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// A pod that writes more than its limit, or than that of a volume, is evicted.
-pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, write) = (
         world.session(),
         "echo still-on-disk; mkdir -p /data; head -c 9000000 /dev/zero >/data/much; sleep 999",
@@ -95,7 +95,7 @@ pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// A hostPort reaches its pod, and the kubelet's port serves only authorized clients.
-pub async fn ports(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn ports(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, address, mut outward) = (
         world.session(),
         world.ground.host("n1")?.address,
@@ -128,7 +128,7 @@ pub async fn ports(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// The deleted Node of a running member is recreated and runs pods.
-pub async fn deleted(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn deleted(world: &World) -> anyhow::Result<()> {
     world.session().ok("delete node n1 --wait=false").await?;
     world
         .session()
@@ -137,7 +137,7 @@ pub async fn deleted(world: &World) -> anyhow::Result<()> {
 }
 
 /// The `kubernetes` Service forwards to the members' actual API port.
-pub async fn api(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn api(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let check = "nc -w 3 $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT </dev/null";
     world
         .session()
@@ -146,7 +146,7 @@ pub async fn api(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// A pod's ingress and egress bandwidth annotations become qdiscs, which are removed with the pod.
-pub async fn bandwidth(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn bandwidth(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, mut slow) = (world.session(), pod("slow", &["serve"]));
     slow["metadata"]["annotations"] =
         json!({"kubernetes.io/ingress-bandwidth": "3M", "kubernetes.io/egress-bandwidth": "5M"});

@@ -31,7 +31,7 @@ fn sleeping(name: &str, image: &str, policy: &str) -> Value {
 }
 
 /// An image in a private registry is available only to the pod that has the pull secret.
-pub async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let runtime = tokio::runtime::Handle::current();
     let registry = world
@@ -78,7 +78,7 @@ pub async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// Pods run the latest build of a tag under every pull policy, and their Events say how they got it.
-pub async fn moved_tag(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn moved_tag(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, runtime) = (world.session(), tokio::runtime::Handle::current());
     let registry = world
         .ground
@@ -119,7 +119,7 @@ pub async fn moved_tag(world: &Namespaced<'_>) -> anyhow::Result<()> {
 
 /// Adds three unpinned images: an import that a pod uses, one that nothing names, and a copy from another member. They
 /// become eligible for collection after two minutes.
-pub async fn import_collectable(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn import_collectable(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let member = world.cluster.member("n1")?;
     member.import(&with_file("used")?, USED).await?;
     world.session().apply(&[sleeping("user", USED, "Never")]).await?;
@@ -134,7 +134,7 @@ pub async fn import_collectable(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// While new images keep arriving from another member, only the unused copy is collected.
-pub async fn collected(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn collected(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (member, source) = (world.cluster.member("n1")?, world.cluster.member("n2")?);
     let mut round = 0;
     // The image must be two minutes old, and collection runs once a minute. The pause leaves CPU time to other tests.

@@ -9,7 +9,7 @@ use super::objects::script;
 use super::world::World;
 
 /// A pod on a node gets a new token and trust bundle while it runs.
-pub async fn rotated(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn rotated(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     let pod = script(
         "rotated",

@@ -12,7 +12,7 @@ use super::world::World;
 
 /// Init containers complete and sidecars are ready before the main containers start. A running sidecar does not block
 /// completion.
-pub async fn order(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn order(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let shared = json!([{"name": "shared", "mountPath": "/shared"}]);
     let spec = json!({
         "volumes": [{"name": "shared", "emptyDir": {}}],
@@ -34,7 +34,7 @@ pub async fn order(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// A failed liveness probe restarts the container, and `activeDeadlineSeconds` ends the pod.
-pub async fn probes(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn probes(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let mut frail = pod("frail", &["serve"]);
     let main = &mut frail["spec"]["containers"][0];
@@ -57,7 +57,7 @@ pub async fn probes(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// A container has exactly the privileges of its security context.
-pub async fn security(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn security(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let least = json!({"securityContext": {
         "runAsUser": 1000, "runAsGroup": 2000, "readOnlyRootFilesystem": true, "allowPrivilegeEscalation": false,
@@ -91,7 +91,7 @@ pub async fn security(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// A running container's memory limit is raised in place.
-pub async fn resize(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn resize(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let sized = |memory: &str| json!({"limits": {"memory": memory}});
     session
@@ -125,7 +125,7 @@ pub async fn resize(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// A static pod runs for as long as its manifest is in the data directory.
-pub async fn static_pods(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn static_pods(world: &World) -> anyhow::Result<()> {
     let (session, dir) = (world.session(), world.ground.host("n1")?.data_dir.join("manifests"));
     std::fs::create_dir_all(&dir)?;
     std::fs::write(dir.join("still.json"), pod("still", &["serve"]).to_string())?;
@@ -141,7 +141,7 @@ pub async fn static_pods(world: &World) -> anyhow::Result<()> {
 }
 
 /// A pod's readiness follows the status of its gRPC health service.
-pub async fn grpc(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn grpc(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, host) = (world.session(), world.ground.host("n1")?);
     let listener = host
         .netns

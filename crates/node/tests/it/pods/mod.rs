@@ -44,7 +44,7 @@ mod world;
 
 use std::time::Duration;
 
-pub use world::missing;
+pub(crate) use world::missing;
 use world::{HostKind, Parts, World, on_hosts};
 
 /// Maximum time for a change to a few pods in a debug build on a busy machine.

@@ -12,7 +12,7 @@ use super::world::World;
 
 /// A [`World`] whose kubectl sessions use one namespace. Its [`session`](Self::session) shadows that of the world.
 #[derive(Clone)]
-pub struct Namespaced<'a> {
+pub(crate) struct Namespaced<'a> {
     world: &'a World,
     kubectl: Kubectl,
     namespace: String,
@@ -20,7 +20,7 @@ pub struct Namespaced<'a> {
 
 impl World {
     /// Returns the view of the namespace `default`, for a test that has the cluster to itself.
-    pub fn default_namespace(&self) -> Namespaced<'_> {
+    pub(crate) fn default_namespace(&self) -> Namespaced<'_> {
         Namespaced {
             world: self,
             kubectl: self.kubectl.clone(),
@@ -29,7 +29,7 @@ impl World {
     }
 
     /// Creates a namespace with a new name and a kubeconfig for each member, and waits until pods can start in it.
-    pub async fn new_namespace(&self) -> anyhow::Result<Namespaced<'_>> {
+    pub(crate) async fn new_namespace(&self) -> anyhow::Result<Namespaced<'_>> {
         static NEXT: AtomicU32 = AtomicU32::new(1);
         let name = format!("test-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let admin = self.session();
@@ -54,17 +54,17 @@ impl World {
 
 impl Namespaced<'_> {
     /// Returns kubectl through the first member.
-    pub fn session(&self) -> Session<'_> {
+    pub(crate) fn session(&self) -> Session<'_> {
         self.session_of(&self.world.cluster.members[0])
     }
 
     /// Returns kubectl through the named member.
-    pub fn through(&self, member: &str) -> anyhow::Result<Session<'_>> {
+    pub(crate) fn through(&self, member: &str) -> anyhow::Result<Session<'_>> {
         Ok(self.session_of(self.world.cluster.member(member)?))
     }
 
     /// Returns the same view with a kubectl that uses SPDY and not WebSockets.
-    pub fn with_spdy(&self) -> Self {
+    pub(crate) fn with_spdy(&self) -> Self {
         let mut view = self.clone();
         view.kubectl.websockets = false;
         view

@@ -11,7 +11,7 @@ use super::{SOON, connectivity};
 const QUESTIONS: usize = 30;
 
 /// Kills the last host and waits for traffic to move. Must be a test's last part, because the host stays down.
-pub async fn traffic(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn traffic(world: &mut World) -> anyhow::Result<()> {
     let echo_pods = connectivity::echo_pods(world).await?;
     let (first, last) = (&echo_pods[0], &echo_pods[echo_pods.len() - 1]);
     let questions = vec!["http://echo:80/".to_owned(); QUESTIONS];

@@ -4,7 +4,7 @@ use engenho_harness::images::SERVER;
 use serde_json::{Value, json};
 
 /// Returns a test server pod with one container, `main`, and these arguments.
-pub fn pod(name: &str, args: &[&str]) -> Value {
+pub(crate) fn pod(name: &str, args: &[&str]) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": name, "labels": {"app": name}},
@@ -14,7 +14,7 @@ pub fn pod(name: &str, args: &[&str]) -> Value {
 
 /// Returns a pod that runs a shell script once and fails at the first failing command. `container` and `spec` add
 /// fields.
-pub fn script(name: &str, script: &str, mut container: Value, mut spec: Value) -> Value {
+pub(crate) fn script(name: &str, script: &str, mut container: Value, mut spec: Value) -> Value {
     (container["name"], container["image"], container["command"]) =
         ("main".into(), SERVER.into(), json!(["sh", "-exc", script]));
     (spec["containers"], spec["restartPolicy"]) = (json!([container]), "Never".into());
@@ -25,7 +25,7 @@ pub fn script(name: &str, script: &str, mut container: Value, mut spec: Value) -
 }
 
 /// Returns the spec of a test server pod, with a short termination grace period.
-pub fn spec(args: &[&str]) -> Value {
+pub(crate) fn spec(args: &[&str]) -> Value {
     json!({
         "terminationGracePeriodSeconds": 2,
         "containers": [{"name": "main", "image": SERVER, "args": args}],
@@ -33,7 +33,7 @@ pub fn spec(args: &[&str]) -> Value {
 }
 
 /// Returns a Deployment of the test server.
-pub fn deployment(name: &str, replicas: u32, spec: &Value) -> Value {
+pub(crate) fn deployment(name: &str, replicas: u32, spec: &Value) -> Value {
     let labels = json!({"app": name});
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
@@ -45,7 +45,7 @@ pub fn deployment(name: &str, replicas: u32, spec: &Value) -> Value {
 }
 
 /// Returns a Service with all ports of the test server.
-pub fn service(name: &str, kind: &str) -> Value {
+pub(crate) fn service(name: &str, kind: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
         "spec": {
@@ -60,7 +60,7 @@ pub fn service(name: &str, kind: &str) -> Value {
 }
 
 /// Returns the HTTP, TCP and UDP probe URLs for a host.
-pub fn questions(host: &str) -> [String; 3] {
+pub(crate) fn questions(host: &str) -> [String; 3] {
     [
         format!("http://{host}:80/"),
         format!("tcp://{host}:7000"),

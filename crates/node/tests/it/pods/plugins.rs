@@ -16,7 +16,7 @@ use super::objects::script;
 const CDI: &str = "/var/run/cdi";
 
 /// A device plugin's resource becomes schedulable, and the container gets all edits of the CDI spec.
-pub async fn device(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn device(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, dir) = (world.session(), &world.ground.host("n1")?.data_dir);
     let (name, hooked) = (format!("of-{}", std::process::id()), dir.join("hooked"));
     let edits = json!({
@@ -44,7 +44,7 @@ pub async fn device(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// A CSI volume is attached, staged and published for a pod, and torn down afterwards.
-pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, dir) = (world.session(), &world.ground.host("n1")?.data_dir);
     let data = dir.join("driver");
     fs::create_dir(&data)?;

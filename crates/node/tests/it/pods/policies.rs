@@ -42,7 +42,7 @@ impl PolicyTarget<'_> {
     }
 }
 
-pub async fn all(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn all(world: &World) -> anyhow::Result<()> {
     const ALL: [bool; 4] = [true; 4];
     const NONE: [bool; 4] = [false; 4];
     const HTTP: [bool; 4] = [true, false, false, true];
@@ -144,7 +144,7 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
 }
 
 /// A pod's first connection is already subject to its egress policy.
-pub async fn from_the_first_packet(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn from_the_first_packet(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     session
         .apply(&[pod("aim", &["serve"]), pod("early", &["serve"])])

@@ -61,7 +61,7 @@ async fn evicted(world: &World, name: &str, resource: &str) -> anyhow::Result<Va
 }
 
 /// The pod that exceeds its memory request is evicted with its grace period, and the other pod stays.
-pub async fn memory(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn memory(world: &mut World) -> anyhow::Result<()> {
     let mut greedy = on_host("greedy", "trap 'sleep 4; exit 7' TERM; testserver memory 64 & wait");
     greedy["spec"]["terminationGracePeriodSeconds"] = 30.into();
     let mut modest = on_host("modest", "exec sleep 1000");
@@ -114,7 +114,7 @@ async fn restart_with(world: &mut World, config: String) -> anyhow::Result<Strin
 }
 
 /// A pod that fills the disk is evicted with the reason in its status. The member and other pods keep running.
-pub async fn disk(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn disk(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     session.apply(&[on_host("small", "exec sleep 1000")]).await?;
     session.ready("app=small", 1).await?;
@@ -143,7 +143,7 @@ fn with_claim(name: &str, size: &str) -> [Value; 2] {
 }
 
 /// A claim that outgrows its request leaves its neighbour's promise free, and can delete its way back.
-pub async fn claim(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn claim(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     let class = json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "small-disk"},

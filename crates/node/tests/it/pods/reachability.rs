@@ -15,12 +15,12 @@ use super::session::{Session, text};
 const REFRESHED: Duration = Duration::from_secs(90);
 
 /// Creates the pod `client`, from which probes are sent, and waits until it is ready.
-pub async fn client(session: &Session<'_>) -> anyhow::Result<()> {
+pub(crate) async fn client(session: &Session<'_>) -> anyhow::Result<()> {
     session.apply(&[pod("client", &["serve"])]).await?;
     session.ready("app=client", 1).await.map(drop)
 }
 
-pub async fn deployment_in_every_way(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn deployment_in_every_way(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     client(&session).await?;
     let mut spec = spec(&["serve"]);

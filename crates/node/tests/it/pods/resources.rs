@@ -12,7 +12,7 @@ use super::objects::script;
 const CONTROLLERS: &str = "/sys/fs/cgroup/cgroup.controllers";
 
 /// A container over its memory limit is killed. On cgroup v2, that includes the parent of the process that allocates.
-pub async fn out_of_memory(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn out_of_memory(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let command = match std::fs::exists(CONTROLLERS)? {
         true => "testserver memory 64 & sleep 9999",
@@ -30,7 +30,7 @@ pub async fn out_of_memory(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// Without the cpu controller, a pod with a CPU limit runs and still gets its memory limit.
-pub async fn without_cpu_controller(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn without_cpu_controller(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let controllers = std::fs::read_to_string(CONTROLLERS)?;
     ensure!(
         controllers.split_whitespace().all(|name| name != "cpu"),

@@ -48,7 +48,7 @@ async fn exec_through_cri_socket(world: &World) -> anyhow::Result<()> {
 }
 
 /// Kills the member on a host with many pods. No container restarts, and no log line is lost.
-pub async fn daemon(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn daemon(world: &mut World) -> anyhow::Result<()> {
     let count = u32::try_from(PODS)?;
     let before = {
         let session = world.session();
@@ -107,7 +107,7 @@ async fn readiness(world: &World) -> anyhow::Result<String> {
 }
 
 /// Restarts each member in turn. No Node becomes NotReady, and no pod leaves its Service.
-pub async fn stays_ready(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn stays_ready(world: &mut World) -> anyhow::Result<()> {
     // On a busy machine, a debug build can take longer to start than the default allows.
     set_config(&world.cluster.members[0], &["node-monitor-grace-period=60s"]).await?;
     world.restart_all().await?;
@@ -150,7 +150,7 @@ fn load_stat(sum: &str, name: &str) -> anyhow::Result<u64> {
 }
 
 /// Runs a rolling update under 1,000 requests per second, each on a new connection.
-pub async fn rollout(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn rollout(world: &World) -> anyhow::Result<()> {
     const RATE: u64 = 1000;
     let session = world.session();
     let mut shop = spec(&["serve", "--drain-ms", "5000"]);
@@ -210,7 +210,7 @@ pub async fn rollout(world: &World) -> anyhow::Result<()> {
 }
 
 /// Kills all members at once. Pod, Service and DNS traffic works during the outage and after it.
-pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn control_plane(world: &mut World) -> anyhow::Result<()> {
     let outage =
         std::env::var("ENGENHO_TEST_OUTAGE_S").map_or(Ok(OUTAGE), |text| text.parse().map(Duration::from_secs))?;
     let echo_pods = connectivity::echo_pods(world).await?;

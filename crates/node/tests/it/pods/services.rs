@@ -21,7 +21,7 @@ fn of_fleet(name: &str, mut spec: Value) -> Value {
 }
 
 /// Session affinity, traffic policies, LoadBalancers and externalIPs.
-pub async fn kinds(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn kinds(world: &World) -> anyhow::Result<()> {
     let (session, echo_pods) = (world.session(), echo_pods(world).await?);
     session
         .apply(&[
@@ -76,7 +76,7 @@ pub async fn kinds(world: &World) -> anyhow::Result<()> {
 }
 
 /// A UDP flow follows its Service's changing endpoints. Connections are rejected while there are none.
-pub async fn emptied(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn emptied(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     session.apply(&[service("moving", "ClusterIP")]).await?;
     let moving = session.get("/api/v1/namespaces/default/services/moving").await?;
@@ -113,7 +113,7 @@ pub async fn emptied(world: &World) -> anyhow::Result<()> {
 }
 
 /// A Service with `PreferClose` routes only to pods in the client's zone.
-pub async fn zones(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn zones(world: &World) -> anyhow::Result<()> {
     let (session, echo_pods) = (world.session(), echo_pods(world).await?);
     for (nodes, zone) in [("n1", "a"), ("n2 n3", "b")] {
         session
@@ -143,7 +143,7 @@ fn answerers(answers: &[ProbeResult]) -> anyhow::Result<BTreeSet<&str>> {
 }
 
 /// An egress policy applies from a pod's start, before its IP address is in the API.
-pub async fn isolated_at_once(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn isolated_at_once(world: &World) -> anyhow::Result<()> {
     let (session, echo_pods) = (world.session(), echo_pods(world).await?);
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "mute"},
@@ -156,7 +156,7 @@ pub async fn isolated_at_once(world: &World) -> anyhow::Result<()> {
 }
 
 /// Pods and Services are reachable and resolvable over IPv4 and IPv6 across hosts.
-pub async fn dual_stack(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn dual_stack(world: &World) -> anyhow::Result<()> {
     let (session, echo_pods) = (world.session(), echo_pods(world).await?);
     let mut both = service("echo", "NodePort");
     both["spec"]["ipFamilyPolicy"] = "RequireDualStack".into();
@@ -190,7 +190,7 @@ pub async fn dual_stack(world: &World) -> anyhow::Result<()> {
 }
 
 /// Repeats [`dual_stack`] after switching from direct routes to the VXLAN overlay while the pods run.
-pub async fn tunnelled(world: &mut World) -> anyhow::Result<()> {
+pub(crate) async fn tunnelled(world: &mut World) -> anyhow::Result<()> {
     // All members restart at once, which is quicker than in turn.
     let unset = ["config", "unset", "direct-routes", "--no-wait"];
     world.cluster.members[0].cli(&unset).await?.ok()?;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::SOON;
 
 /// kubectl with the kubeconfig of one member.
-pub struct Session<'a> {
+pub(crate) struct Session<'a> {
     kubectl: &'a Kubectl,
     config: PathBuf,
     /// The namespace of the current context in `config`.
@@ -21,14 +21,14 @@ pub struct Session<'a> {
 
 /// A test server's response to a probe, or the probe's error.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProbeResult {
+pub(crate) struct ProbeResult {
     pub question: String,
     pub result: Result<String, String>,
 }
 
 impl ProbeResult {
     /// Parses the output of `testserver ask` and `testserver names`.
-    pub fn all(text: &str) -> anyhow::Result<Vec<Self>> {
+    pub(crate) fn all(text: &str) -> anyhow::Result<Vec<Self>> {
         let read = |line: &str| {
             let mut words = line.splitn(3, ' ');
             let question = words.next()?.to_owned();
@@ -45,7 +45,7 @@ impl ProbeResult {
     }
 
     /// Returns the server's hostname, its configured name, and the client address that it saw.
-    pub fn parts(&self) -> anyhow::Result<[&str; 3]> {
+    pub(crate) fn parts(&self) -> anyhow::Result<[&str; 3]> {
         let answer = self
             .result
             .as_ref()
@@ -58,7 +58,7 @@ impl ProbeResult {
 }
 
 impl<'a> Session<'a> {
-    pub fn new(kubectl: &'a Kubectl, member: &'a MemberProcess) -> Self {
+    pub(crate) fn new(kubectl: &'a Kubectl, member: &'a MemberProcess) -> Self {
         Self {
             kubectl,
             config: member.kubeconfig(),
@@ -68,7 +68,7 @@ impl<'a> Session<'a> {
     }
 
     /// Switches to a kubeconfig whose current context has this namespace.
-    pub fn in_namespace(self, namespace: &'a str, config: PathBuf) -> Self {
+    pub(crate) fn in_namespace(self, namespace: &'a str, config: PathBuf) -> Self {
         Self {
             config,
             namespace,
@@ -77,56 +77,56 @@ impl<'a> Session<'a> {
     }
 
     /// Returns the session's namespace.
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         self.namespace
     }
 
     /// Runs a kubectl command whose arguments contain no spaces.
-    pub async fn run(&self, line: &str) -> anyhow::Result<CliOutput> {
+    pub(crate) async fn run(&self, line: &str) -> anyhow::Result<CliOutput> {
         self.run_all(&words(line)).await
     }
 
-    pub async fn run_all(&self, args: &[&str]) -> anyhow::Result<CliOutput> {
+    pub(crate) async fn run_all(&self, args: &[&str]) -> anyhow::Result<CliOutput> {
         self.kubectl.run(&self.config, args).await
     }
 
     /// Runs a kubectl command that must succeed.
-    pub async fn ok(&self, line: &str) -> anyhow::Result<String> {
+    pub(crate) async fn ok(&self, line: &str) -> anyhow::Result<String> {
         self.kubectl.ok(&self.config, &words(line)).await
     }
 
-    pub async fn ok_all(&self, args: &[&str]) -> anyhow::Result<String> {
+    pub(crate) async fn ok_all(&self, args: &[&str]) -> anyhow::Result<String> {
         self.kubectl.ok(&self.config, args).await
     }
 
-    pub async fn with_input(&self, line: &str, input: &str) -> anyhow::Result<String> {
+    pub(crate) async fn with_input(&self, line: &str, input: &str) -> anyhow::Result<String> {
         self.kubectl.with_input(&self.config, &words(line), input).await
     }
 
-    pub async fn on_terminal(&self, line: &str, typed: &str) -> anyhow::Result<CliOutput> {
+    pub(crate) async fn on_terminal(&self, line: &str, typed: &str) -> anyhow::Result<CliOutput> {
         self.kubectl.on_terminal(&self.config, &words(line), typed).await
     }
 
-    pub fn watch(&self, line: &str) -> anyhow::Result<KubectlProcess> {
+    pub(crate) fn watch(&self, line: &str) -> anyhow::Result<KubectlProcess> {
         self.kubectl.watch(&self.config, &words(line))
     }
 
-    pub fn converse(&self, line: &str) -> anyhow::Result<KubectlProcess> {
+    pub(crate) fn converse(&self, line: &str) -> anyhow::Result<KubectlProcess> {
         self.kubectl.converse(&self.config, &words(line))
     }
 
-    pub async fn apply(&self, objects: &[Value]) -> anyhow::Result<()> {
+    pub(crate) async fn apply(&self, objects: &[Value]) -> anyhow::Result<()> {
         let list = serde_json::json!({"apiVersion": "v1", "kind": "List", "items": objects});
         self.with_input("apply -f -", &list.to_string()).await.map(drop)
     }
 
     /// Gets an object or a list by its API path.
-    pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.member.api()?.get(path).await?.want(200)?.json()
     }
 
     /// Returns the non-terminating pods in the session's namespace that match a selector such as `app=web`.
-    pub async fn pods(&self, selector: &str) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn pods(&self, selector: &str) -> anyhow::Result<Vec<Value>> {
         let path = format!("/api/v1/namespaces/{}/pods?labelSelector={selector}", self.namespace);
         let list = self.get(&path).await?;
         let items = list["items"].as_array().cloned().unwrap_or_default();
@@ -134,13 +134,13 @@ impl<'a> Session<'a> {
         Ok(items.into_iter().filter(stays).collect())
     }
 
-    pub async fn pod(&self, name: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn pod(&self, name: &str) -> anyhow::Result<Value> {
         self.get(&format!("/api/v1/namespaces/{}/pods/{name}", self.namespace))
             .await
     }
 
     /// Waits until exactly `count` pods match the selector and all are ready.
-    pub async fn ready(&self, selector: &str, count: usize) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn ready(&self, selector: &str, count: usize) -> anyhow::Result<Vec<Value>> {
         eventually(&format!("{count} pods {selector} are ready"), SOON, async || {
             let pods = self.pods(selector).await?;
             let ready = pods.iter().filter(|pod| is_ready(pod)).count();
@@ -154,7 +154,7 @@ impl<'a> Session<'a> {
     }
 
     /// Creates a pod and waits until it has succeeded.
-    pub async fn succeeds(&self, pod: Value) -> anyhow::Result<()> {
+    pub(crate) async fn succeeds(&self, pod: Value) -> anyhow::Result<()> {
         let name = text(&pod, "/metadata/name")?.to_owned();
         self.apply(&[pod]).await?;
         let status = eventually(&format!("the end of {name}"), SOON, async || {
@@ -175,17 +175,17 @@ impl<'a> Session<'a> {
     }
 
     /// Runs a shell script in a pod and returns its output.
-    pub async fn shell(&self, pod: &str, script: &str) -> anyhow::Result<String> {
+    pub(crate) async fn shell(&self, pod: &str, script: &str) -> anyhow::Result<String> {
         self.ok_all(&["exec", pod, "--", "sh", "-c", script]).await
     }
 
     /// Probes test servers from a pod, named as `default/client` or `client`.
-    pub async fn ask(&self, pod: &str, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
+    pub(crate) async fn ask(&self, pod: &str, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
         self.server(pod, "ask", questions).await
     }
 
     /// Resolves DNS names from a pod.
-    pub async fn names(&self, pod: &str, kind: &str, names: &[&str]) -> anyhow::Result<Vec<ProbeResult>> {
+    pub(crate) async fn names(&self, pod: &str, kind: &str, names: &[&str]) -> anyhow::Result<Vec<ProbeResult>> {
         let mut words: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         words.extend(["--type".to_owned(), kind.to_owned()]);
         self.server(pod, "names", &words).await
@@ -199,7 +199,12 @@ impl<'a> Session<'a> {
     }
 
     /// Probes from a pod until each URL is reachable or unreachable, as `wanted` specifies.
-    pub async fn until_asked(&self, pod: &str, wanted: &[(String, bool)], deadline: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn until_asked(
+        &self,
+        pod: &str,
+        wanted: &[(String, bool)],
+        deadline: Duration,
+    ) -> anyhow::Result<()> {
         let questions: Vec<String> = wanted.iter().map(|(question, _)| question.clone()).collect();
         eventually(&format!("answers as wanted in {pod}"), deadline, async || {
             let answers = self.ask(pod, &questions).await?;
@@ -221,13 +226,13 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 /// Returns whether a pod or Node is Ready.
-pub fn is_ready(object: &Value) -> bool {
+pub(crate) fn is_ready(object: &Value) -> bool {
     let conditions = object["status"]["conditions"].as_array();
     conditions.is_some_and(|all| all.iter().any(|one| one["type"] == "Ready" && one["status"] == "True"))
 }
 
 /// Returns the string at a JSON pointer, or an error if it is missing.
-pub fn text<'a>(object: &'a Value, pointer: &str) -> anyhow::Result<&'a str> {
+pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> anyhow::Result<&'a str> {
     let found = object.pointer(pointer).and_then(Value::as_str);
     found.with_context(|| format!("no {pointer} in {}", object["metadata"]["name"]))
 }

@@ -68,7 +68,7 @@ fn started_tasks(log: &str) -> BTreeMap<String, String> {
     tasks
 }
 
-pub async fn until_kubelet_is_ready(member: &MemberProcess) -> Result<()> {
+pub(crate) async fn until_kubelet_is_ready(member: &MemberProcess) -> Result<()> {
     eventually("the kubelet is ready", SOON, async || {
         let not_ready = Client::new(member.data_dir()).status().await?.pods_not_ready;
         ensure!(not_ready.is_none(), "{not_ready:?}");
@@ -78,7 +78,7 @@ pub async fn until_kubelet_is_ready(member: &MemberProcess) -> Result<()> {
 }
 
 /// Serves a pod through a Service and an Ingress, under a NetworkPolicy.
-pub async fn start_site(world: &World) -> Result<()> {
+pub(crate) async fn start_site(world: &World) -> Result<()> {
     let session = world.session();
     let policy = serde_json::json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "shop"},
@@ -97,7 +97,7 @@ pub async fn start_site(world: &World) -> Result<()> {
     until_site_is_served(world).await
 }
 
-pub async fn until_site_is_served(world: &World) -> Result<()> {
+pub(crate) async fn until_site_is_served(world: &World) -> Result<()> {
     let site = SocketAddr::from((world.ground.host("n1")?.address, 80));
     eventually("the site is served, and its name resolves", SOON, async || {
         let found = world.names_from("n1", &["shop.default.svc.cluster.local."])?;

@@ -10,7 +10,7 @@ use super::objects::script;
 use super::world::World;
 
 /// Ephemeral volume types, which live as long as their pod.
-pub async fn kinds(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn kinds(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     session
         .ok("create secret generic words --from-literal=WORD=sesame")
@@ -37,7 +37,7 @@ pub async fn kinds(world: &Namespaced<'_>) -> anyhow::Result<()> {
 }
 
 /// Data in a PersistentVolumeClaim of the default StorageClass outlives its pod.
-pub async fn claims(world: &Namespaced<'_>) -> anyhow::Result<()> {
+pub(crate) async fn claims(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "kept"},
@@ -82,7 +82,7 @@ pub async fn claims(world: &Namespaced<'_>) -> anyhow::Result<()> {
 
 /// The last of three workers gets a large ConfigMap from another worker, but a Secret of the same size from the
 /// replica.
-pub async fn passed_on(world: &World) -> anyhow::Result<()> {
+pub(crate) async fn passed_on(world: &World) -> anyhow::Result<()> {
     let (session, file) = (world.session(), world.cluster.root().join("large"));
     std::fs::write(&file, "x".repeat(500_000))?;
     for kind in ["configmap", "secret generic"] {

@@ -19,7 +19,7 @@ use crate::support::binary;
 const NOTHING: &[u8] =
     b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x07\x0a\x01\x06_start\0\0\x0a\x04\x01\x02\0\x0b";
 
-pub fn has_handlers() -> bool {
+pub(crate) fn has_handlers() -> bool {
     let version = std::process::Command::new(binary())
         .args(["version", "-o", "json"])
         .output()

@@ -34,7 +34,7 @@ evictionHard: {memory.available: 100Mi, nodefs.available: 35Mi, imagefs.availabl
 
 /// The role of a test host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HostKind {
+pub(crate) enum HostKind {
     RunsPods,
     /// Runs pods with `--pod-encryption`.
     Encrypts,
@@ -51,7 +51,7 @@ pub enum HostKind {
 }
 
 /// A cluster that runs pods.
-pub struct World {
+pub(crate) struct World {
     pub cluster: Cluster,
     pub ground: NetnsTestbed,
     pub images: Images,
@@ -60,7 +60,7 @@ pub struct World {
 }
 
 /// Returns the reason that pod tests cannot run here, if any.
-pub fn missing() -> Option<String> {
+pub(crate) fn missing() -> Option<String> {
     let systems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     let overlay = !systems.split_whitespace().any(|system| system == "overlay");
     NetnsTestbed::missing()
@@ -76,7 +76,7 @@ pub fn missing() -> Option<String> {
 
 /// Runs a test on the hosts `n1`, `n2` and so on. The test's threads and commands run outside the hosts and can reach
 /// all of them. `voters` overrides the default formation.
-pub fn on_hosts(
+pub(crate) fn on_hosts(
     machines: &[HostKind],
     voters: Option<u8>,
     test: impl AsyncFnOnce(&mut World) -> anyhow::Result<()> + Send,
@@ -85,7 +85,7 @@ pub fn on_hosts(
 }
 
 /// Like [`on_hosts`], with each host on a site of its own, unless `uplinks` is empty.
-pub fn on_sites(
+pub(crate) fn on_sites(
     machines: &[HostKind],
     uplinks: &[Uplink],
     voters: Option<u8>,
@@ -120,7 +120,7 @@ pub fn on_sites(
 }
 
 impl World {
-    pub fn new(hosts: usize) -> anyhow::Result<Self> {
+    pub(crate) fn new(hosts: usize) -> anyhow::Result<Self> {
         Self::with_uplinks(hosts, &[])
     }
 
@@ -140,7 +140,7 @@ impl World {
         })
     }
 
-    pub async fn start(&mut self, machines: &[HostKind], voters: Option<u8>) -> anyhow::Result<()> {
+    pub(crate) async fn start(&mut self, machines: &[HostKind], voters: Option<u8>) -> anyhow::Result<()> {
         let started = Instant::now();
         let config = self.cluster.root().join("kubelet.yaml");
         std::fs::write(&config, KUBELET_CONFIG)?;
@@ -247,7 +247,7 @@ impl World {
     }
 
     /// Starts the stopped members and waits for all kubelets. Nodes cannot show that, because they stay Ready meanwhile.
-    pub async fn restart_all(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn restart_all(&mut self) -> anyhow::Result<()> {
         self.cluster.restart_all().await?;
         eventually("the kubelets are ready", SOON, async || {
             for member in &self.cluster.members {
@@ -264,7 +264,7 @@ impl World {
         .await
     }
 
-    pub async fn finish(self) -> anyhow::Result<()> {
+    pub(crate) async fn finish(self) -> anyhow::Result<()> {
         let Self {
             mut cluster,
             ground,
@@ -283,12 +283,12 @@ impl World {
     }
 
     /// Returns kubectl through the first member.
-    pub fn session(&self) -> Session<'_> {
+    pub(crate) fn session(&self) -> Session<'_> {
         Session::new(&self.kubectl, &self.cluster.members[0])
     }
 
     /// Probes test servers from a host, or from outside if `host` is `None`.
-    pub fn ask_from(&self, host: Option<&str>, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
+    pub(crate) fn ask_from(&self, host: Option<&str>, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
         let mut command = match host {
             Some(host) => self.ground.host(host)?.netns.command(&self.images.server),
             None => Command::new(&self.images.server),
@@ -298,14 +298,18 @@ impl World {
     }
 
     /// Resolves names at the cluster DNS address from a host.
-    pub fn names_from(&self, host: &str, names: &[&str]) -> anyhow::Result<Vec<ProbeResult>> {
+    pub(crate) fn names_from(&self, host: &str, names: &[&str]) -> anyhow::Result<Vec<ProbeResult>> {
         let mut command = self.ground.host(host)?.netns.command(&self.images.server);
         let output = command.args(["names", "--at", "10.96.0.10"]).args(names).output()?;
         ProbeResult::all(&String::from_utf8_lossy(&output.stdout))
     }
 
     /// Probes until every URL responds.
-    pub async fn until_answered(&self, host: Option<&str>, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
+    pub(crate) async fn until_answered(
+        &self,
+        host: Option<&str>,
+        questions: &[String],
+    ) -> anyhow::Result<Vec<ProbeResult>> {
         eventually("all probes succeed", SOON, async || {
             let answers = self.ask_from(host, questions)?;
             match answers.iter().find(|answer| answer.result.is_err()) {
@@ -318,7 +322,7 @@ impl World {
 }
 
 /// Fails a scenario, or a part of a test, that hangs.
-pub async fn with_deadline(scenario: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+pub(crate) async fn with_deadline(scenario: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let deadline = engenho_harness::scaled(PART);
     let done = tokio::time::timeout(deadline, Box::pin(scenario)).await;
     done.unwrap_or_else(|_| Err(anyhow::anyhow!("not done after {} s", deadline.as_secs())))
@@ -326,13 +330,13 @@ pub async fn with_deadline(scenario: impl Future<Output = anyhow::Result<()>>) -
 
 /// Runs the parts of a test and collects their failures.
 #[derive(Default)]
-pub struct Parts {
+pub(crate) struct Parts {
     failed: Vec<String>,
 }
 
 impl Parts {
     /// Runs one part, unless `ENGENHO_TEST_PARTS` excludes it.
-    pub fn run<'a>(
+    pub(crate) fn run<'a>(
         &'a mut self,
         name: &'a str,
         part: impl Future<Output = anyhow::Result<()>> + 'a,
@@ -356,7 +360,7 @@ impl Parts {
     }
 
     /// Fails if any part failed.
-    pub fn end(self) -> anyhow::Result<()> {
+    pub(crate) fn end(self) -> anyhow::Result<()> {
         match self.failed.as_slice() {
             [] => Ok(()),
             failed => bail!("{} parts failed:\n{}", failed.len(), failed.join("\n")),

@@ -6,14 +6,14 @@ use engenho_node::cli::{Cli, NodeFlags};
 use super::{split_default, table};
 
 /// Returns the command tree with the global flags and the full command names filled in.
-pub fn tree() -> Command {
+pub(crate) fn tree() -> Command {
     let mut root = Cli::command();
     root.build();
     root
 }
 
 /// Returns the Markdown blocks of the page.
-pub fn page() -> Vec<String> {
+pub(crate) fn page() -> Vec<String> {
     let root = tree();
     let mut member = NodeFlags::augment_args(Command::new("member"));
     member.build();

@@ -22,7 +22,7 @@ These are the keys of a member's TOML configuration file. Each is also a flag of
 - Below format level 7, `engenho status` warns if a key marked [must match on all members] differs between members.";
 
 /// Returns the Markdown blocks of the page.
-pub fn page() -> Vec<String> {
+pub(crate) fn page() -> Vec<String> {
     let (root, keys) = (commands::tree(), member_keys());
     let up = root.find_subcommand("up").expect("the command `up` exists");
     let rows = keys.iter().map(|key| {

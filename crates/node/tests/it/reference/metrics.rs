@@ -159,7 +159,7 @@ struct Declaration {
 }
 
 /// Returns the Markdown blocks of the page.
-pub fn page() -> Result<Vec<String>> {
+pub(crate) fn page() -> Result<Vec<String>> {
     let mut tables = vec![BTreeMap::<String, String>::new(); SECTIONS.len()];
     for metric in scan()? {
         let index = section_of(&metric).with_context(|| {
@@ -201,7 +201,7 @@ fn section_of(metric: &Declaration) -> Option<usize> {
 }
 
 /// Fails if a scrape has a metric family that is missing from the reference.
-pub fn ensure_documented(scrape: &str) -> Result<()> {
+pub(crate) fn ensure_documented(scrape: &str) -> Result<()> {
     let documented: BTreeSet<String> = scan()?.into_iter().map(|metric| metric.name).collect();
     let families = scrape
         .lines()

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-pub use self::metrics::ensure_documented;
+pub(crate) use self::metrics::ensure_documented;
 
 const UPDATE_COMMAND: &str = "ENGENHO_UPDATE_REFERENCE=1 cargo test -p engenho --test it reference";
 

@@ -37,12 +37,12 @@ pub(crate) struct Fallback(Mutex<Handover>);
 
 impl Fallback {
     /// Returns the change for the data plane that follows from the leader's. Queue it without yielding.
-    pub fn accept_from_leader(&self, delta: Delta) -> Delta {
+    pub(crate) fn accept_from_leader(&self, delta: Delta) -> Delta {
         self.0.lock().accept_from_leader(delta)
     }
 
     /// Serves a replica's routes, and returns once a leader has taken over.
-    pub async fn run(&self, deps: &FollowerDeps, gateway: &Arc<Mutex<Supervisor>>, deltas: &DeltaQueue) {
+    pub(crate) async fn run(&self, deps: &FollowerDeps, gateway: &Arc<Mutex<Supervisor>>, deltas: &DeltaQueue) {
         if deps.config.without_gateway {
             return;
         }

@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 8;
 ///
 /// No member takes a virtual IP without a leader, so their frontends move to the host's addresses. The Ingresses come
 /// first for each port. A frontend that has only private addresses gets no public one.
-pub fn localize(routes: &StoredRoutes, own: &[IpAddr]) -> (Entries, Vec<String>) {
+pub(crate) fn localize(routes: &StoredRoutes, own: &[IpAddr]) -> (Entries, Vec<String>) {
     let mut frontends = Vec::from_iter(routes.entries.iter().filter_map(|(key, entry)| match &**entry {
         Entry::Frontend(frontend) => Some((key, frontend.clone())),
         _ => None,
@@ -87,7 +87,7 @@ fn list(names: &[String]) -> String {
 /// The leader's replaces the replica's at once. Its backends have no endpoints until the kubelets have recorded their
 /// pods' readiness, so those keep the replica's endpoints meanwhile.
 #[derive(Default)]
-pub struct Handover {
+pub(crate) struct Handover {
     stored: Entries,
     has_leader: bool,
     /// The leader's backends without endpoints, while `stored` is in use.
@@ -96,17 +96,17 @@ pub struct Handover {
 
 impl Handover {
     /// Returns whether a leader has sent its configuration.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.has_leader
     }
 
     /// Returns whether a replica's configuration is in use.
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         !self.stored.is_empty()
     }
 
     /// Replaces the replica's configuration, and returns the change for the data plane.
-    pub fn set_stored(&mut self, entries: Entries) -> Delta {
+    pub(crate) fn set_stored(&mut self, entries: Entries) -> Delta {
         self.stored = entries;
         if !self.has_leader {
             return Delta::complete(&self.stored);
@@ -122,7 +122,7 @@ impl Handover {
     }
 
     /// Returns the change for the data plane that follows from the leader's.
-    pub fn accept_from_leader(&mut self, mut delta: Delta) -> Delta {
+    pub(crate) fn accept_from_leader(&mut self, mut delta: Delta) -> Delta {
         self.has_leader = true;
         if delta.is_complete || !self.is_active() {
             self.empty.clear();

@@ -46,14 +46,14 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub fn observe(&mut self, usage: Usage) {
+    pub(crate) fn observe(&mut self, usage: Usage) {
         let written = usage.written_bytes.checked_sub(self.counter);
         self.written_bytes += written.unwrap_or(usage.written_bytes);
         self.counter = usage.written_bytes;
         self.used_bytes_max = self.used_bytes_max.max(usage.used_bytes);
     }
 
-    pub fn is_due(&self, usage: Usage, conditions: Conditions, now: Duration) -> bool {
+    pub(crate) fn is_due(&self, usage: Usage, conditions: Conditions, now: Duration) -> bool {
         let since = self.attempted_at.map(|at| now.saturating_sub(at));
         let is_daily = self.written_bytes >= DAILY.0 && since.unwrap_or(now) >= DAILY.1;
         // A block that a snapshot holds is copied before its discard. That frees nothing, and needs space meanwhile.
@@ -67,7 +67,7 @@ impl Ledger {
     }
 
     /// Starts afresh from the measurement after a trim.
-    pub fn trimmed(&mut self, usage: Usage, now: Duration) {
+    pub(crate) fn trimmed(&mut self, usage: Usage, now: Duration) {
         *self = Self {
             attempted_at: Some(now),
             counter: usage.written_bytes,
@@ -78,7 +78,7 @@ impl Ledger {
     }
 
     /// Delays the next attempt after one that did not finish.
-    pub fn postpone(&mut self, now: Duration) {
+    pub(crate) fn postpone(&mut self, now: Duration) {
         self.attempted_at = Some(now);
     }
 }

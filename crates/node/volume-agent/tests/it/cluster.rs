@@ -18,10 +18,10 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
-pub const NODE: &str = "n1";
+pub(crate) const NODE: &str = "n1";
 
 #[derive(Default)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub volume: watch::Sender<Volume>,
     pub node: Mutex<Node>,
     /// Number of pods that have the volume mounted.
@@ -32,7 +32,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Changes the Volume, and plans until its record is stable.
-    pub fn change(&self, change: impl FnOnce(&mut Volume)) {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Volume)) {
         let offer = NodeStorage::of(&self.node.lock()).unwrap_or_default();
         let peer = Peer {
             key: offer.key.unwrap_or_default(),
@@ -73,7 +73,7 @@ impl Cluster {
         });
     }
 
-    pub fn client(self: Arc<Self>) -> Client {
+    pub(crate) fn client(self: Arc<Self>) -> Client {
         Client::new(move |request: Request<Bytes>| {
             let cluster = self.clone();
             async move {

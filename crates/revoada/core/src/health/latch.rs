@@ -20,7 +20,7 @@ pub(super) struct Latch {
 }
 
 impl Latch {
-    pub const fn new(raise_ms: u64, recovery_ms: u64) -> Self {
+    pub(crate) const fn new(raise_ms: u64, recovery_ms: u64) -> Self {
         Self {
             raise_ms,
             recovery_ms,
@@ -31,12 +31,12 @@ impl Latch {
         }
     }
 
-    pub fn finding(&self) -> Option<&Finding> {
+    pub(crate) fn finding(&self) -> Option<&Finding> {
         self.finding.as_ref()
     }
 
     /// Records that `fault` was the state of the last `elapsed_ms`.
-    pub fn observe(&mut self, fault: Option<Finding>, elapsed_ms: u64) {
+    pub(crate) fn observe(&mut self, fault: Option<Finding>, elapsed_ms: u64) {
         let Some(fault) = fault else {
             (self.present_ms, self.absent_ms) = (0, self.absent_ms.saturating_add(elapsed_ms));
             let doublings = self.strikes.saturating_sub(1).min(16);

@@ -24,7 +24,7 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    pub fn open(inner: Arc<Inner>, number: u8) -> Self {
+    pub(crate) fn open(inner: Arc<Inner>, number: u8) -> Self {
         let (sender, received) = mpsc::channel(DATAGRAMS_WAITING_MAX);
         inner.paths.channels.lock().insert(number, sender);
         Self {

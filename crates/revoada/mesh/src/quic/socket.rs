@@ -29,11 +29,11 @@ const CLOSED_PORTS_MAX: usize = 8_192;
 pub(super) struct ClosedPorts(Mutex<BTreeMap<SocketAddr, Instant>>);
 
 impl ClosedPorts {
-    pub fn since(&self, address: SocketAddr) -> Option<Instant> {
+    pub(crate) fn since(&self, address: SocketAddr) -> Option<Instant> {
         self.0.lock().get(&canonical(address)).copied()
     }
 
-    pub fn insert(&self, address: SocketAddr) {
+    pub(crate) fn insert(&self, address: SocketAddr) {
         let mut closed = self.0.lock();
         if closed.len() == CLOSED_PORTS_MAX {
             closed.clear();
@@ -74,7 +74,7 @@ pub(super) struct MeshSocket {
 }
 
 impl MeshSocket {
-    pub fn new(socket: UdpSocket) -> io::Result<Self> {
+    pub(crate) fn new(socket: UdpSocket) -> io::Result<Self> {
         // Best effort: without the errors, timeouts still detect every failure. A dual-stack socket needs both options.
         let _ = setsockopt(&socket, sockopt::Ipv4RecvErr, &true);
         let _ = setsockopt(&socket, sockopt::Ipv6RecvErr, &true);
@@ -87,7 +87,7 @@ impl MeshSocket {
     }
 
     /// Reads the error queue, which would otherwise fill the receive buffer. Returns only if the runtime shuts down.
-    pub async fn read_errors(&self) {
+    pub(crate) async fn read_errors(&self) {
         // Any failure counts as an empty queue, so that the task waits for the next event.
         let next = || next_closed_port(&self.sender).map_err(|_| io::ErrorKind::WouldBlock.into());
         while let Ok(closed) = self.sender.async_io(Interest::ERROR, next).await {

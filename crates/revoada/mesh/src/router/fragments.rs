@@ -20,7 +20,7 @@ pub(super) struct Fragments {
 
 impl Fragments {
     /// Splits `content` into messages whose frames have at most `mtu` bytes.
-    pub fn split(&mut self, content: &[u8], mtu: usize) -> Vec<Vec<u8>> {
+    pub(crate) fn split(&mut self, content: &[u8], mtu: usize) -> Vec<Vec<u8>> {
         self.sent = self.sent.wrapping_add(1);
         let count = content.len().div_ceil(mtu - OVERHEAD_BYTES - HEADER_BYTES);
         let parts = content.chunks(content.len().div_ceil(count));
@@ -30,7 +30,7 @@ impl Fragments {
     }
 
     /// Stores a part, and returns its message if that is now complete.
-    pub fn join(&mut self, fragment: Fragment, part: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn join(&mut self, fragment: Fragment, part: &[u8]) -> Option<Vec<u8>> {
         if fragment.count > PARTS_MAX || part.len() > PART_BYTES_MAX {
             return None;
         }

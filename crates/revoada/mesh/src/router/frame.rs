@@ -36,7 +36,7 @@ pub(super) struct Cipher {
 
 impl Cipher {
     /// Derives the keys from a secret that belongs to one connection.
-    pub fn new(secret: &[u8; 32], is_dialler: bool) -> Self {
+    pub(crate) fn new(secret: &[u8; 32], is_dialler: bool) -> Self {
         let direction = |from_dialler: bool| {
             let derive = |purpose: u8| blake3::keyed_hash(secret, &[purpose, u8::from(from_dialler)]);
             let (id, key) = (derive(0), derive(1));
@@ -54,11 +54,11 @@ impl Cipher {
         }
     }
 
-    pub fn id(&self) -> SessionId {
+    pub(crate) fn id(&self) -> SessionId {
         self.receiving.0
     }
 
-    pub fn seal(&mut self, content: &[u8]) -> Vec<u8> {
+    pub(crate) fn seal(&mut self, content: &[u8]) -> Vec<u8> {
         self.sent += 1;
         let (id, key) = &self.sending;
         let mut frame = Vec::with_capacity(content.len() + OVERHEAD_BYTES);
@@ -72,7 +72,7 @@ impl Cipher {
     }
 
     /// Decrypts a frame in place. Returns `None` if it is forged, damaged or replayed.
-    pub fn open<'a>(&mut self, frame: &'a mut [u8]) -> Option<&'a mut [u8]> {
+    pub(crate) fn open<'a>(&mut self, frame: &'a mut [u8]) -> Option<&'a mut [u8]> {
         let (header, body) = frame.split_at_mut_checked(HEADER_BYTES)?;
         let (counter, key) = (u64::from_be_bytes(*header.last_chunk()?), &self.receiving.1);
         let content = key.open_in_place(nonce(counter), Aad::from(header), body).ok()?;

@@ -79,7 +79,7 @@ pub(super) struct Fragment {
 }
 
 impl Cargo {
-    pub fn priority(self) -> Priority {
+    pub(crate) fn priority(self) -> Priority {
         match self {
             Self::Handshake { .. } => Priority::Normal,
             Self::Frame(priority) => priority,
@@ -88,14 +88,14 @@ impl Cargo {
 }
 
 impl Message {
-    pub fn encode(&self, payload: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode(&self, payload: &[u8]) -> Vec<u8> {
         let buffer = Vec::with_capacity(48 + payload.len());
         let mut content = postcard::to_extend(self, buffer).expect("postcard encodes every message");
         content.extend_from_slice(payload);
         content
     }
 
-    pub fn decode(content: &mut [u8]) -> Option<(Self, &mut [u8])> {
+    pub(crate) fn decode(content: &mut [u8]) -> Option<(Self, &mut [u8])> {
         let (message, payload) = postcard::take_from_bytes(content).ok()?;
         let start = content.len() - payload.len();
         Some((message, &mut content[start..]))

@@ -93,7 +93,7 @@ pub(crate) struct Router {
 
 impl Router {
     /// Creates a router. `seed` must be secret, and new in each process.
-    pub fn new(local: SocketAddr, seed: [u8; 32]) -> Self {
+    pub(crate) fn new(local: SocketAddr, seed: [u8; 32]) -> Self {
         Self {
             now: Duration::ZERO,
             deadline: None,
@@ -111,17 +111,17 @@ impl Router {
     }
 
     /// Runs `event` at the time `now`, which never decreases. Returns its result and its effects.
-    pub fn step<T>(&mut self, now: Duration, event: impl FnOnce(&mut Self) -> T) -> (T, Vec<Output>) {
+    pub(crate) fn step<T>(&mut self, now: Duration, event: impl FnOnce(&mut Self) -> T) -> (T, Vec<Output>) {
         self.now = now;
         (event(self), std::mem::take(&mut self.outputs))
     }
 
     /// Returns the time at which [`Router::on_timer`] is due. A router without circuits or datagrams has none.
-    pub fn deadline(&self) -> Option<Duration> {
+    pub(crate) fn deadline(&self) -> Option<Duration> {
         self.deadline
     }
 
-    pub fn on_timer(&mut self) {
+    pub(crate) fn on_timer(&mut self) {
         let now = self.now;
         // No deadline is earlier than this one, so the calls below cause no `Output::Wake`.
         self.deadline = Some(now);
@@ -138,7 +138,7 @@ impl Router {
     }
 
     /// Adds the session of a connection. Returns `None` if its circuit has expired, or belongs to another peer.
-    pub fn open(&mut self, new: &NewSession) -> Option<SessionId> {
+    pub(crate) fn open(&mut self, new: &NewSession) -> Option<SessionId> {
         let cipher = Cipher::new(&new.secret, new.is_dialler);
         let (id, circuit) = (cipher.id(), Some(new.ends.remote).filter(|remote| is_circuit(*remote)));
         if self.sessions.contains_key(&id) {
@@ -171,7 +171,7 @@ impl Router {
     }
 
     /// Ends the session of a closed connection. Circuits that depend on it look for another relay.
-    pub fn close(&mut self, id: SessionId, is_revoked: bool) {
+    pub(crate) fn close(&mut self, id: SessionId, is_revoked: bool) {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
@@ -188,16 +188,16 @@ impl Router {
     }
 
     /// Sets the addresses that this member offers for hole punching, besides the observed ones.
-    pub fn set_own_addresses(&mut self, addresses: Vec<SocketAddr>) {
+    pub(crate) fn set_own_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.own_addresses = addresses;
     }
 
-    pub fn status(&self, id: SessionId) -> Option<PathStatus> {
+    pub(crate) fn status(&self, id: SessionId) -> Option<PathStatus> {
         self.sessions.get(&id).map(|session| session.status())
     }
 
     /// Returns this member's addresses as the peers beyond a NAT see them.
-    pub fn observed_addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn observed_addresses(&self) -> Vec<SocketAddr> {
         let usable = self.sessions.values().filter(|session| session.is_usable());
         let mut addresses: Vec<_> = usable.filter_map(|session| session.hop.observed).collect();
         addresses.sort_unstable();
@@ -206,12 +206,12 @@ impl Router {
     }
 
     /// Handles a frame from the socket.
-    pub fn on_frame(&mut self, from: Ends, frame: &mut [u8]) {
+    pub(crate) fn on_frame(&mut self, from: Ends, frame: &mut [u8]) {
         self.receive(Route::Direct(from), frame);
     }
 
     /// Sends a datagram, and returns false if the queue is full. Returns `None` if the peer has no usable session.
-    pub fn send_datagram(&mut self, peer: MemberId, channel: u8, payload: &[u8]) -> Option<bool> {
+    pub(crate) fn send_datagram(&mut self, peer: MemberId, channel: u8, payload: &[u8]) -> Option<bool> {
         let id = self.usable_session(peer)?;
         Some(
             self.send(id, Message::Datagram { channel }.encode(payload), Priority::Bulk)

@@ -50,7 +50,7 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub fn new(now: Duration, is_dialler: bool) -> Self {
+    pub(crate) fn new(now: Duration, is_dialler: bool) -> Self {
         Self {
             pending: VecDeque::new(),
             rtt: None,
@@ -61,7 +61,7 @@ impl Probes {
         }
     }
 
-    pub fn rtt(&self) -> Duration {
+    pub(crate) fn rtt(&self) -> Duration {
         self.rtt.unwrap_or_default()
     }
 }
@@ -75,7 +75,7 @@ pub(super) struct Mtu {
 
 impl Router {
     /// Follows a connection that QUIC has migrated to another address.
-    pub fn follow(&mut self, id: SessionId, ends: Ends) {
+    pub(crate) fn follow(&mut self, id: SessionId, ends: Ends) {
         let session = self.sessions.get(&id).filter(|session| session.is_usable());
         if session.is_some_and(|session| session.route.remote() != Some(ends.remote)) {
             self.challenge(id, Route::Direct(ends));

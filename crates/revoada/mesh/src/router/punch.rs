@@ -34,7 +34,7 @@ pub(super) struct Punching {
 }
 
 impl Punching {
-    pub fn new(now: Duration, is_dialler: bool) -> Self {
+    pub(crate) fn new(now: Duration, is_dialler: bool) -> Self {
         let delay = ACCEPTOR_DELAY * u32::from(!is_dialler);
         Self {
             next_at: now + delay,
@@ -44,7 +44,7 @@ impl Punching {
         }
     }
 
-    pub fn restart(&mut self, now: Duration) {
+    pub(crate) fn restart(&mut self, now: Duration) {
         (self.next_at, self.attempts) = (now + self.delay, 0);
     }
 

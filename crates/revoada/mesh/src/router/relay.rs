@@ -41,7 +41,7 @@ pub(super) struct Circuit {
 
 impl Circuit {
     /// Completes the handshake, and returns the relay. Fails unless `peer` is the member that the relay named.
-    pub fn attach(&mut self, peer: MemberId, session: SessionId) -> Option<MemberId> {
+    pub(crate) fn attach(&mut self, peer: MemberId, session: SessionId) -> Option<MemberId> {
         (self.peer == peer && self.session.is_none()).then(|| {
             self.session = Some(session);
             self.relay
@@ -57,7 +57,7 @@ pub(super) struct Forwarding {
 }
 
 impl Forwarding {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             normal: Bucket::new(FORWARDED_BYTES_PER_SECOND_MAX, BURST),
             bulk: Bucket::new(FORWARDED_BYTES_PER_SECOND_MAX, BURST),
@@ -81,18 +81,18 @@ pub(super) fn reserve() -> Bucket {
 }
 
 impl Router {
-    pub fn relay_stats(&self) -> RelayStats {
+    pub(crate) fn relay_stats(&self) -> RelayStats {
         self.forwarding.stats
     }
 
     /// Returns true if a member beyond this one's NAT is connected, and so can relay to other sites.
-    pub fn has_outside_relay(&self) -> bool {
+    pub(crate) fn has_outside_relay(&self) -> bool {
         let mut sessions = self.sessions.values();
         sessions.any(|session| session.is_usable() && session.is_beyond_nat())
     }
 
     /// Returns the members to try as relays to `peer` in one round.
-    pub fn relays_to(&mut self, peer: MemberId, round: u32) -> Vec<MemberId> {
+    pub(crate) fn relays_to(&mut self, peer: MemberId, round: u32) -> Vec<MemberId> {
         self.rotation = self.rotation.wrapping_add(usize::from(round > 0));
         let others = self.by_peer.keys().filter(|id| **id != peer);
         let hops = others
@@ -107,7 +107,7 @@ impl Router {
     }
 
     /// Asks for offers to relay to `peer`, and returns the members that were asked.
-    pub fn ask_for_relay(&mut self, peer: MemberId, round: u32) -> Vec<MemberId> {
+    pub(crate) fn ask_for_relay(&mut self, peer: MemberId, round: u32) -> Vec<MemberId> {
         let asked = self.relays_to(peer, round);
         for relay in &asked {
             self.send_to_hop(*relay, Message::Lookup { peer }.encode(&[]), Priority::Normal);
@@ -116,13 +116,13 @@ impl Router {
     }
 
     /// Returns a new address at which QUIC reaches `peer` through `relay`.
-    pub fn open_circuit(&mut self, peer: MemberId, relay: MemberId) -> Option<SocketAddr> {
+    pub(crate) fn open_circuit(&mut self, peer: MemberId, relay: MemberId) -> Option<SocketAddr> {
         let number = self.draw();
         self.find_or_add_circuit(peer, number, relay)
     }
 
     /// Sends a packet that QUIC addressed to a circuit.
-    pub fn send_quic(&mut self, address: SocketAddr, packet: &[u8]) -> Option<()> {
+    pub(crate) fn send_quic(&mut self, address: SocketAddr, packet: &[u8]) -> Option<()> {
         let circuit = self.circuits.get(&address)?;
         if let Some(id) = circuit.session
             && let Some(session) = self.sessions.get_mut(&id).filter(|session| session.is_confirmed)

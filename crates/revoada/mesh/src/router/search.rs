@@ -25,7 +25,7 @@ pub(super) struct Search {
 }
 
 impl Search {
-    pub fn new(now: Duration) -> Self {
+    pub(crate) fn new(now: Duration) -> Self {
         Self {
             next_at: now + SILENCE,
             round: 0,
@@ -36,12 +36,12 @@ impl Search {
     }
 
     /// Starts a search, because the link to the relay has closed.
-    pub fn start(&mut self, now: Duration) {
+    pub(crate) fn start(&mut self, now: Duration) {
         (self.next_at, self.is_stranded) = (now, true);
     }
 
     /// Records a QUIC packet from the peer.
-    pub fn on_packet(&mut self, now: Duration, rtt: Duration) {
+    pub(crate) fn on_packet(&mut self, now: Duration, rtt: Duration) {
         if self.is_stranded {
             return;
         }
@@ -51,7 +51,7 @@ impl Search {
     }
 
     /// Ends the round, and returns true for its first response.
-    pub fn finish(&mut self) -> bool {
+    pub(crate) fn finish(&mut self) -> bool {
         std::mem::take(&mut self.is_open)
     }
 }

@@ -35,14 +35,14 @@ pub(super) enum Route {
 }
 
 impl Route {
-    pub fn ends(self) -> Option<Ends> {
+    pub(crate) fn ends(self) -> Option<Ends> {
         match self {
             Self::Direct(ends) => Some(ends),
             Self::Relay(_) => None,
         }
     }
 
-    pub fn remote(self) -> Option<SocketAddr> {
+    pub(crate) fn remote(self) -> Option<SocketAddr> {
         self.ends().map(|ends| ends.remote)
     }
 }
@@ -96,20 +96,20 @@ pub(crate) struct PathStatus {
 }
 
 impl Session {
-    pub fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         self.is_confirmed && self.expires_at.is_none()
     }
 
-    pub fn is_direct(&self) -> bool {
+    pub(crate) fn is_direct(&self) -> bool {
         self.route.ends().is_some()
     }
 
     /// Returns true if the connection crosses this member's NAT, and began without a relay.
-    pub fn is_beyond_nat(&self) -> bool {
+    pub(crate) fn is_beyond_nat(&self) -> bool {
         self.circuit.is_none() && self.hop.observed.is_some()
     }
 
-    pub fn status(&self) -> PathStatus {
+    pub(crate) fn status(&self) -> PathStatus {
         PathStatus {
             path: match self.route {
                 Route::Direct(ends) => LinkPath::Direct { address: ends.remote },

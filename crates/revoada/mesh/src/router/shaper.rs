@@ -49,7 +49,7 @@ pub(super) struct Bucket {
 
 impl Bucket {
     /// Creates a full bucket that holds the tokens of `burst`.
-    pub fn new(per_second: f64, burst: Duration) -> Self {
+    pub(crate) fn new(per_second: f64, burst: Duration) -> Self {
         Self {
             per_second,
             burst,
@@ -58,7 +58,7 @@ impl Bucket {
         }
     }
 
-    pub fn take(&mut self, tokens: usize, now: Duration) -> bool {
+    pub(crate) fn take(&mut self, tokens: usize, now: Duration) -> bool {
         let earned = now.saturating_sub(self.filled_at).as_secs_f64() * self.per_second;
         self.tokens = (self.tokens + earned).min(self.burst.as_secs_f64() * self.per_second);
         self.filled_at = now;
@@ -116,7 +116,7 @@ impl Default for Shaper {
 
 impl Shaper {
     /// Queues a message, or returns false if the queue is full.
-    pub fn push(&mut self, content: Vec<u8>) -> bool {
+    pub(crate) fn push(&mut self, content: Vec<u8>) -> bool {
         let rate = self.bucket.per_second;
         let bytes_max = (rate / 10.0).clamp(QUEUE_BYTES_MIN.min(rate * QUEUE_SECONDS_MAX), QUEUE_BYTES_MAX) as usize;
         let fits = self.queue.len() < QUEUE_PACKETS_MAX && self.queued_bytes < bytes_max;
@@ -128,7 +128,7 @@ impl Shaper {
     }
 
     /// Returns the next message, if the rate allows it.
-    pub fn pop(&mut self, now: Duration) -> Option<Vec<u8>> {
+    pub(crate) fn pop(&mut self, now: Duration) -> Option<Vec<u8>> {
         let bytes = self.queue.front()?.len();
         self.detect_stall(now);
         self.held_at = (!self.bucket.take(bytes, now)).then_some(now);
@@ -151,12 +151,12 @@ impl Shaper {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
     /// Returns true if the caller must send a probe now. Slows down if the last ones were late.
-    pub fn start_probe(&mut self, now: Duration) -> bool {
+    pub(crate) fn start_probe(&mut self, now: Duration) -> bool {
         if now < self.probed_at + PROBE_INTERVAL || self.bytes_since_probe < PROBE_BYTES_MIN {
             return false;
         }
@@ -178,7 +178,7 @@ impl Shaper {
     }
 
     /// Handles the response to any probe of the hop. Speeds up if it is timely and the rate is in use.
-    pub fn on_response(&mut self, rtt: Duration, now: Duration) {
+    pub(crate) fn on_response(&mut self, rtt: Duration, now: Duration) {
         self.base.record(rtt, now);
         self.detect_stall(now);
         let sent_at = now.saturating_sub(rtt);

@@ -20,12 +20,12 @@ pub(super) struct PromiseFile {
 }
 
 impl PromiseFile {
-    pub fn path(dir: &Path, secret: Hash32) -> PathBuf {
+    pub(crate) fn path(dir: &Path, secret: Hash32) -> PathBuf {
         dir.join(format!("promise-{}", secret.short()))
     }
 
     /// Reads the file. A damaged one is an error, because it may have held any promise.
-    pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> io::Result<Self> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> io::Result<Self> {
         let parse = |raw: Vec<u8>| match std::str::from_utf8(&raw).ok()?.trim_end().split_once(' ')? {
             ("founder", key) => key.parse().ok().map(Promise::Founder),
             ("cluster", id) => id.parse().ok().map(Promise::Cluster),
@@ -37,12 +37,12 @@ impl PromiseFile {
         Ok(Self { disk, path, promise })
     }
 
-    pub fn get(&self) -> Option<Promise> {
+    pub(crate) fn get(&self) -> Option<Promise> {
         *self.promise.lock()
     }
 
     /// Stores `new` unless there is a promise already. Only a cluster replaces a founder.
-    pub async fn make(self: &Arc<Self>, new: Promise) -> io::Result<()> {
+    pub(crate) async fn make(self: &Arc<Self>, new: Promise) -> io::Result<()> {
         let file = Arc::clone(self);
         crate::blocking::run(move || file.write(new)).await?
     }

@@ -22,7 +22,7 @@ const WRITES: usize = 500;
 const NAME_BYTES: usize = 9;
 
 /// Runs the load with watchers that accept `accept`. Object names start with `prefix`.
-pub async fn run(
+pub(crate) async fn run(
     meter: &mut Meter,
     name: &'static str,
     accept: &'static str,
@@ -37,7 +37,7 @@ pub async fn run(
 }
 
 /// The open watches, which end when this is dropped.
-pub struct Watchers {
+pub(crate) struct Watchers {
     prefix: &'static str,
     received: Arc<[Semaphore]>,
     _tasks: JoinSet<anyhow::Result<()>>,
@@ -45,7 +45,7 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    pub async fn start(client: &ApiClient, accept: &'static str, prefix: &'static str) -> anyhow::Result<Self> {
+    pub(crate) async fn start(client: &ApiClient, accept: &'static str, prefix: &'static str) -> anyhow::Result<Self> {
         let received: Arc<[Semaphore]> = (0..WRITES).map(|_| Semaphore::new(0)).collect();
         let pattern = Regex::new(&format!("{prefix}[0-9]{{4}}"))?;
         let list = client.get(&format!("{PATH}?limit=1")).await?.want(200)?.json()?;
@@ -70,7 +70,7 @@ impl Watchers {
     }
 
     /// Creates the object with this number, which is below 500, and waits until every watcher has received it.
-    pub async fn write(&self, connection: Connection, number: usize) -> anyhow::Result<()> {
+    pub(crate) async fn write(&self, connection: Connection, number: usize) -> anyhow::Result<()> {
         let object = config_map(&format!("{}{number:04}", self.prefix));
         send(connection, Method::POST, PATH.to_owned(), JSON, object).await?;
         Ok(self.received[number].acquire_many(WATCHERS).await.map(drop)?)

@@ -14,26 +14,26 @@ use serde_json::{Value, json};
 use super::fan_out;
 use super::meter::Meter;
 
-pub const JSON: &str = "application/json";
-pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-pub const PODS: &str = "/api/v1/namespaces/default/pods";
-pub const WIDGETS: &str = "/apis/load.test/v1/namespaces/default/widgets";
-pub const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(crate) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
+pub(crate) const WIDGETS: &str = "/apis/load.test/v1/namespaces/default/widgets";
+pub(crate) const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const POD_COUNT: usize = 10_000;
 const PAGE: usize = 500;
 
 /// The inputs of the optional loads.
-pub struct Inputs {
+pub(crate) struct Inputs {
     go_clients: Option<PathBuf>,
     crds: Arc<[String]>,
 }
 
 impl Inputs {
-    pub fn read(go_clients: Option<&Path>, crds: Option<&Path>) -> anyhow::Result<Self> {
+    pub(crate) fn read(go_clients: Option<&Path>, crds: Option<&Path>) -> anyhow::Result<Self> {
         let mut files = Vec::new();
         if let Some(dir) = crds {
             for entry in std::fs::read_dir(dir).with_context(|| format!("failed to read {}", dir.display()))? {
@@ -54,7 +54,7 @@ impl Inputs {
 }
 
 /// Runs all loads.
-pub async fn run(meter: &mut Meter, kubeconfig: &Path, inputs: &Inputs) -> anyhow::Result<()> {
+pub(crate) async fn run(meter: &mut Meter, kubeconfig: &Path, inputs: &Inputs) -> anyhow::Result<()> {
     meter.memory("idle")?;
     meter.client.post(CRDS, &widget_crd()).await?.want(201)?;
     let post = |path: &'static str, object: fn(usize) -> String| {
@@ -176,7 +176,7 @@ async fn with_crds(meter: &mut Meter, crds: Arc<[String]>) -> anyhow::Result<()>
 }
 
 /// Sends a request and reads the response. Fails unless it succeeds.
-pub async fn send(
+pub(crate) async fn send(
     connection: Connection,
     method: Method,
     path: String,
@@ -245,13 +245,13 @@ async fn sync_informer(program: PathBuf, kubeconfig: PathBuf) -> anyhow::Result<
     Ok(())
 }
 
-pub fn config_map(name: &str) -> String {
+pub(crate) fn config_map(name: &str) -> String {
     let data = "v".repeat(512);
     format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"k":"{data}"}}}}"#)
 }
 
 /// Returns a pod that no scheduler picks up. It is stored as about 2 kB of JSON.
-pub fn pod(number: usize, tier: &str) -> String {
+pub(crate) fn pod(number: usize, tier: &str) -> String {
     const SPEC: &str = concat!(
         r#"{"schedulerName":"nobody","containers":[{"name":"app","image":"example.test/app:1","#,
         r#""ports":[{"containerPort":8080}],"env":[{"name":"A","value":"1"},{"name":"B","value":"2"}],"#,
@@ -264,12 +264,12 @@ pub fn pod(number: usize, tier: &str) -> String {
     format!(r#"{{"apiVersion":"v1","kind":"Pod","metadata":{metadata},"spec":{SPEC}}}"#)
 }
 
-pub fn widget(number: usize) -> String {
+pub(crate) fn widget(number: usize) -> String {
     let spec = r#"{"min":1,"tags":["a","b"]}"#;
     format!(r#"{{"apiVersion":"load.test/v1","kind":"Widget","metadata":{{"name":"w{number}"}},"spec":{spec}}}"#)
 }
 
-pub fn widget_crd() -> Value {
+pub(crate) fn widget_crd() -> Value {
     let spec = json!({
         "type": "object",
         "x-kubernetes-validations": [{"rule": "self.min <= self.max"}],

@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(600);
 
 /// The kind of a figure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Metric {
+pub(crate) enum Metric {
     Rate,
     P99,
     Cpu,
@@ -24,7 +24,7 @@ pub enum Metric {
 }
 
 impl Metric {
-    pub fn unit(self) -> &'static str {
+    pub(crate) fn unit(self) -> &'static str {
         match self {
             Self::Rate => "per s",
             Self::P99 => "p99 ms",
@@ -36,14 +36,14 @@ impl Metric {
 }
 
 /// One measurement.
-pub struct Figure {
+pub(crate) struct Figure {
     pub load: &'static str,
     pub metric: Metric,
     pub value: f64,
 }
 
 /// The connections to a control plane, its processes, and the figures so far.
-pub struct Meter {
+pub(crate) struct Meter {
     pub client: ApiClient,
     pub figures: Vec<Figure>,
     connections: Vec<Connection>,
@@ -51,7 +51,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    pub async fn new(client: ApiClient, pids: Vec<u32>) -> anyhow::Result<Self> {
+    pub(crate) async fn new(client: ApiClient, pids: Vec<u32>) -> anyhow::Result<Self> {
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS {
             connections.push(client.connection().await?);
@@ -64,12 +64,12 @@ impl Meter {
         })
     }
 
-    pub fn record(&mut self, load: &'static str, metric: Metric, value: f64) {
+    pub(crate) fn record(&mut self, load: &'static str, metric: Metric, value: f64) {
         self.figures.push(Figure { load, metric, value });
     }
 
     /// Records the RSS of all processes.
-    pub fn memory(&mut self, load: &'static str) -> anyhow::Result<()> {
+    pub(crate) fn memory(&mut self, load: &'static str) -> anyhow::Result<()> {
         let bytes: u64 = self.pids.iter().copied().map(rss_bytes).sum::<anyhow::Result<_>>()?;
         self.record(load, Metric::Memory, bytes as f64 / 1e6);
         Ok(())
@@ -80,7 +80,7 @@ impl Meter {
     }
 
     /// Runs the operations `0..count` on `clients` concurrent clients.
-    pub async fn load<F: Future<Output = anyhow::Result<()>> + Send>(
+    pub(crate) async fn load<F: Future<Output = anyhow::Result<()>> + Send>(
         &mut self,
         name: &'static str,
         (count, clients): (usize, usize),

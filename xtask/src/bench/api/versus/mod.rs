@@ -1,7 +1,7 @@
 //! `bench api --versus`: the same loads on engenho and on upstream's control plane, by turns.
 
-pub mod fan_out;
-pub mod loads;
+pub(crate) mod fan_out;
+pub(crate) mod loads;
 mod meter;
 
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ const TARGETS: [(&str, f64); 11] = [
 
 /// Arguments of `bench api --versus`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Compare with upstream's control plane instead of running the other benchmarks
     #[arg(long, requires = "kube_apiserver")]
     pub versus: bool,
@@ -61,7 +61,7 @@ pub struct Args {
 }
 
 /// Runs both sides and reports how many times better engenho is.
-pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+pub(crate) async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     let kube_apiserver = args.kube_apiserver.as_deref().context("--kube-apiserver is missing")?;
     let inputs = loads::Inputs::read(args.go_clients.as_deref(), args.crds.as_deref())?;
     for (flag, is_given) in [

@@ -15,7 +15,7 @@ pub(super) struct Scope<'a> {
 
 impl<'a> Scope<'a> {
     /// Iterates over the requirements in a quota's `scopes` and `scopeSelector`.
-    pub fn of(quota: &'a Value) -> impl Iterator<Item = Self> {
+    pub(crate) fn of(quota: &'a Value) -> impl Iterator<Item = Self> {
         let spec = &quota["spec"];
         let plain = items(&spec["scopes"]).iter().map(|scope| Self {
             name: text(scope),
@@ -33,7 +33,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns true if a pod matches the requirement.
-    pub fn matches_pod(&self, pod: &Value) -> bool {
+    pub(crate) fn matches_pod(&self, pod: &Value) -> bool {
         let spec = &pod["spec"];
         match self.name {
             "Terminating" => is_terminating(spec),
@@ -51,7 +51,7 @@ impl<'a> Scope<'a> {
 
     /// Returns true if a PersistentVolumeClaim matches the requirement by its requested, current or target
     /// VolumeAttributesClass.
-    pub fn matches_claim(&self, claim: &Value) -> bool {
+    pub(crate) fn matches_claim(&self, claim: &Value) -> bool {
         let status = &claim["status"];
         let classes = [
             &claim["spec"]["volumeAttributesClassName"],

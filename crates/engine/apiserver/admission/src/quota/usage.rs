@@ -46,7 +46,7 @@ pub(super) enum Evaluator<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    pub fn of(group: &'a str, plural: &'a str, extended: &'a ExtendedResources) -> Self {
+    pub(crate) fn of(group: &'a str, plural: &'a str, extended: &'a ExtendedResources) -> Self {
         match (group, plural) {
             ("", "pods") => Self::Pods(extended),
             ("", "persistentvolumeclaims") => Self::Claims,
@@ -57,7 +57,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Returns true if such a write can change the usage.
-    pub fn counts(&self, operation: Operation, subresource: &str, new: &Value, old: Option<&Value>) -> bool {
+    pub(crate) fn counts(&self, operation: Operation, subresource: &str, new: &Value, old: Option<&Value>) -> bool {
         match (self, operation) {
             (_, Operation::Delete) => false,
             (Self::Pods(_), Operation::Create) => subresource.is_empty(),
@@ -85,7 +85,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Returns true if objects of this kind are charged under the quota name `resource`.
-    pub fn covers(&self, resource: &str) -> bool {
+    pub(crate) fn covers(&self, resource: &str) -> bool {
         if resource == self.count_name() {
             return true;
         }
@@ -103,7 +103,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Returns true if an object matches all scopes of a quota.
-    pub fn is_in_scope(&self, quota: &Value, object: &Value) -> bool {
+    pub(crate) fn is_in_scope(&self, quota: &Value, object: &Value) -> bool {
         Scope::of(quota).all(|scope| match self {
             Self::Pods(_) => scope.matches_pod(object),
             Self::Claims => scope.matches_claim(object),
@@ -112,14 +112,14 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Returns true if an object counts against a quota.
-    pub fn is_matched_by(&self, quota: &Value, object: &Value) -> bool {
+    pub(crate) fn is_matched_by(&self, quota: &Value, object: &Value) -> bool {
         let hard = &quota["status"]["hard"];
         let mut limited = fields(hard).map(|(name, _)| name);
         limited.any(|name| self.covers(name)) && self.is_in_scope(quota, object)
     }
 
     /// Returns the usage of an object.
-    pub fn usage(&self, object: &Value) -> Amounts {
+    pub(crate) fn usage(&self, object: &Value) -> Amounts {
         let mut used = match self {
             Self::Pods(extended) => pod(object, extended),
             Self::Claims => claim(object),
@@ -133,7 +133,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Returns an error message if a pod's containers omit a request or limit that a quota requires.
-    pub fn missing_constraints(&self, limited: &[String], pod: &Value) -> Option<String> {
+    pub(crate) fn missing_constraints(&self, limited: &[String], pod: &Value) -> Option<String> {
         let Self::Pods(extended) = self else { return None };
         if has_pod_level(pod) {
             return None;

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::jws::Jws;
 
 /// Maximum number of keys per provider. Further keys are ignored.
-pub const KEYS_MAX: usize = 256;
+pub(crate) const KEYS_MAX: usize = 256;
 
 /// A malformed JWKS.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

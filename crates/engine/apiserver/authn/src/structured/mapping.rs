@@ -24,7 +24,7 @@ pub(super) struct Rule {
 }
 
 impl Rule {
-    pub fn new(source: String, message: String, program: Program) -> Self {
+    pub(crate) fn new(source: String, message: String, program: Program) -> Self {
         Self {
             source,
             message,
@@ -52,7 +52,7 @@ pub(super) struct Compiler {
 }
 
 impl Compiler {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let text = Type::String;
         let texts = Type::list(text.clone());
         let fields = [
@@ -68,15 +68,15 @@ impl Compiler {
         }
     }
 
-    pub fn claims(&self, expression: &str) -> Result<Program, String> {
+    pub(crate) fn claims(&self, expression: &str) -> Result<Program, String> {
         compile(expression, &self.claims).map_err(|error| error.to_string())
     }
 
-    pub fn claims_rule(&self, expression: &str) -> Result<Program, String> {
+    pub(crate) fn claims_rule(&self, expression: &str) -> Result<Program, String> {
         Self::rule(expression, &self.claims)
     }
 
-    pub fn user_rule(&self, expression: &str) -> Result<Program, String> {
+    pub(crate) fn user_rule(&self, expression: &str) -> Result<Program, String> {
         Self::rule(expression, &self.user)
     }
 
@@ -136,7 +136,7 @@ fn text_claim<'a>(claims: &'a Map<String, Value>, claim: &str) -> Result<&'a str
 
 impl Claims {
     /// Maps verified claims to an identity and applies the validation rules. The error is upstream's message.
-    pub fn identity(&self, claims: &Map<String, Value>) -> Result<Identity, String> {
+    pub(crate) fn identity(&self, claims: &Map<String, Value>) -> Result<Identity, String> {
         let all = Value::Object(claims.clone());
         let identity = Identity {
             user: self.user(claims, &all)?,

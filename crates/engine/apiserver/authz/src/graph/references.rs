@@ -26,7 +26,7 @@ fn text<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
 
 impl PodReferences {
     /// Returns the pod's references, or `None` if it is not bound to a node.
-    pub fn of(pod: &Value) -> Option<Self> {
+    pub(crate) fn of(pod: &Value) -> Option<Self> {
         let spec = &pod["spec"];
         let node = text(spec, "nodeName")?.to_owned();
         let namespace = text(&pod["metadata"], "namespace").unwrap_or_default().to_owned();
@@ -42,7 +42,7 @@ impl PodReferences {
     }
 
     /// Returns every object that has a path to the node through this pod, including the pod.
-    pub fn targets(&self, key: &Key) -> impl Iterator<Item = (Vertex, Key)> {
+    pub(crate) fn targets(&self, key: &Key) -> impl Iterator<Item = (Vertex, Key)> {
         let own = std::iter::once((Vertex::Pod, key.clone()));
         let needs = self.needs.iter();
         own.chain(needs.map(|(vertex, name)| (*vertex, (self.namespace.clone(), name.clone()))))
@@ -125,7 +125,7 @@ pub(super) struct VolumeReferences {
 
 impl VolumeReferences {
     /// Returns the volume's references, or `None` if it is not bound to a claim.
-    pub fn of(volume: &Value) -> Option<Self> {
+    pub(crate) fn of(volume: &Value) -> Option<Self> {
         let spec = &volume["spec"];
         let claim = spec["claimRef"].as_object()?;
         let of = |key: &str| claim.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();

@@ -68,7 +68,7 @@ fn request_type() -> Type {
 pub(super) struct Compiler(Environment);
 
 impl Compiler {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Environment::new().with("request", request_type()))
     }
 
@@ -76,7 +76,7 @@ impl Compiler {
     ///
     /// # Errors
     /// Compilation failed. The message is upstream's.
-    pub fn add(&self, conditions: &mut MatchConditions, expression: &str) -> Result<(), String> {
+    pub(crate) fn add(&self, conditions: &mut MatchConditions, expression: &str) -> Result<(), String> {
         let program = compile(expression, &self.0).and_then(|program| program.expecting(&[Type::Bool]));
         let program = program.map_err(|error| error.to_string())?;
         conditions.0.push((expression.to_owned(), program));

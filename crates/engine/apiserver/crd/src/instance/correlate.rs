@@ -16,7 +16,7 @@ pub(super) struct Correlated<'a> {
 
 impl<'a> Correlated<'a> {
     /// Correlates a field that both values have and the schema declares.
-    pub fn key(&self, name: &str) -> Option<Correlated<'a>> {
+    pub(crate) fn key(&self, name: &str) -> Option<Correlated<'a>> {
         Some(Correlated {
             new: self.new.as_object()?.get(name)?,
             old: self.old.as_object()?.get(name)?,
@@ -25,7 +25,7 @@ impl<'a> Correlated<'a> {
     }
 
     /// Correlates the items of the new list. Only items of a `map` list can be correlated.
-    pub fn items(&self) -> Vec<Option<Correlated<'a>>> {
+    pub(crate) fn items(&self) -> Vec<Option<Correlated<'a>>> {
         let Some(new) = self.new.as_array() else {
             return Vec::new();
         };
@@ -44,7 +44,7 @@ impl<'a> Correlated<'a> {
 
     /// Returns whether the new value equals the old one. Fields that the schema does not declare always count as
     /// changed.
-    pub fn unchanged(&self) -> bool {
+    pub(crate) fn unchanged(&self) -> bool {
         match (self.new, self.old) {
             (Value::Array(new), Value::Array(old)) => {
                 if new.len() != old.len() {
@@ -75,7 +75,7 @@ pub(super) struct KeyedList<'a> {
 
 impl<'a> KeyedList<'a> {
     /// Indexes a list. The index is empty for other list types.
-    pub fn of(schema: &'a Schema, list: Option<&'a Value>) -> KeyedList<'a> {
+    pub(crate) fn of(schema: &'a Schema, list: Option<&'a Value>) -> KeyedList<'a> {
         let mut keyed = KeyedList {
             keys: &schema.list_map_keys,
             items: BTreeMap::new(),
@@ -92,7 +92,7 @@ impl<'a> KeyedList<'a> {
     }
 
     /// Returns the item with the same keys as `item`.
-    pub fn get(&self, item: &Value) -> Option<&'a Value> {
+    pub(crate) fn get(&self, item: &Value) -> Option<&'a Value> {
         self.items.get(&self.key(item)?).copied()
     }
 

@@ -50,24 +50,24 @@ pub(super) struct ValidationResult {
 
 impl ValidationResult {
     /// Returns whether there are no violations.
-    pub fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.violations.is_empty()
     }
 
     /// Adds a violation.
-    pub fn add(&mut self, name: &str, text: String, kind: Kind) {
+    pub(crate) fn add(&mut self, name: &str, text: String, kind: Kind) {
         let name = name.to_owned();
         self.violations.push(Violation { name, text, kind });
     }
 
     /// Merges the result of another validation into this one.
-    pub fn merge(&mut self, other: ValidationResult) {
+    pub(crate) fn merge(&mut self, other: ValidationResult) {
         self.violations.extend(other.violations);
         self.matches += other.matches;
     }
 
     /// Converts the distinct violations to field errors under `prefix`.
-    pub fn into_errors(self, prefix: &str) -> Vec<FieldError> {
+    pub(crate) fn into_errors(self, prefix: &str) -> Vec<FieldError> {
         let mut seen = BTreeSet::new();
         let violations = self
             .violations

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Violation;
 use super::pod::{Pod, Set, containers_named, plural, quoted, setters};
 
-pub fn namespaces(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn namespaces(pod: &Pod<'_>) -> Option<Violation> {
     let shared: Vec<String> = ["hostNetwork", "hostPID", "hostIPC"]
         .into_iter()
         .filter(|field| flag(&pod.spec[*field]))
@@ -20,7 +20,7 @@ pub fn namespaces(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-pub fn ports(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn ports(pod: &Pod<'_>) -> Option<Violation> {
     // Ports are sorted as strings, as in upstream's message.
     let mut forbidden = BTreeSet::new();
     let mut bad = Vec::new();
@@ -46,7 +46,7 @@ pub fn ports(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-pub fn probes_and_lifecycle(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn probes_and_lifecycle(pod: &Pod<'_>) -> Option<Violation> {
     let mut forbidden = Set::new();
     let mut bad = Set::new();
     for container in pod.containers() {
@@ -86,7 +86,7 @@ fn hosts(handler: &Value) -> impl Iterator<Item = &str> {
         .filter(|host| !host.is_empty())
 }
 
-pub fn windows_process(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn windows_process(pod: &Pod<'_>) -> Option<Violation> {
     let is_host_process = |security: &Value| flag(&security["windowsOptions"]["hostProcess"]);
     let bad = pod.containers_where(|container| is_host_process(container.security));
     setters(is_host_process(pod.security()), &bad).map(|setters| Violation {

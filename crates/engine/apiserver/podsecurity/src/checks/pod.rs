@@ -6,13 +6,13 @@ use engenho_apimachinery::json::{items, text};
 use serde_json::Value;
 
 /// The pod or pod template being checked.
-pub struct Pod<'a> {
+pub(crate) struct Pod<'a> {
     pub metadata: &'a Value,
     pub spec: &'a Value,
 }
 
 /// An init, regular or ephemeral container.
-pub struct Container<'a> {
+pub(crate) struct Container<'a> {
     pub name: &'a str,
     pub fields: &'a Value,
     /// The container's `securityContext`.
@@ -21,7 +21,7 @@ pub struct Container<'a> {
 
 impl<'a> Pod<'a> {
     /// Iterates over the init, regular and ephemeral containers, in that order.
-    pub fn containers(&self) -> impl Iterator<Item = Container<'a>> + use<'a> {
+    pub(crate) fn containers(&self) -> impl Iterator<Item = Container<'a>> + use<'a> {
         let spec = self.spec;
         ["initContainers", "containers", "ephemeralContainers"]
             .into_iter()
@@ -34,42 +34,42 @@ impl<'a> Pod<'a> {
     }
 
     /// Returns the names of the containers for which `bad` is true.
-    pub fn containers_where(&self, bad: impl Fn(&Container<'a>) -> bool) -> Vec<&'a str> {
+    pub(crate) fn containers_where(&self, bad: impl Fn(&Container<'a>) -> bool) -> Vec<&'a str> {
         self.containers().filter(bad).map(|container| container.name).collect()
     }
 
     /// Returns the pod-level `securityContext`.
-    pub fn security(&self) -> &'a Value {
+    pub(crate) fn security(&self) -> &'a Value {
         &self.spec["securityContext"]
     }
 
-    pub fn annotations(&self) -> &'a Value {
+    pub(crate) fn annotations(&self) -> &'a Value {
         &self.metadata["annotations"]
     }
 
-    pub fn is_windows(&self) -> bool {
+    pub(crate) fn is_windows(&self) -> bool {
         text(&self.spec["os"]["name"]) == "windows"
     }
 }
 
 /// Chooses the singular or plural form for `count`.
-pub fn plural(singular: &'static str, plural: &'static str, count: usize) -> &'static str {
+pub(crate) fn plural(singular: &'static str, plural: &'static str, count: usize) -> &'static str {
     if count == 1 { singular } else { plural }
 }
 
 /// Formats items as `"a", "b"`, without escaping.
-pub fn quoted<S: AsRef<str>>(items: impl IntoIterator<Item = S>) -> String {
+pub(crate) fn quoted<S: AsRef<str>>(items: impl IntoIterator<Item = S>) -> String {
     let items: Vec<String> = items.into_iter().map(|item| format!("\"{}\"", item.as_ref())).collect();
     items.join(", ")
 }
 
 /// Formats `container "a"` or `containers "a", "b"`.
-pub fn containers_named(names: &[&str]) -> String {
+pub(crate) fn containers_named(names: &[&str]) -> String {
     format!("{} {}", plural("container", "containers", names.len()), quoted(names))
 }
 
 /// Formats `pod`, `container "a"` or `pod and container "a"`. Returns `None` if there is neither.
-pub fn setters(pod: bool, containers: &[&str]) -> Option<String> {
+pub(crate) fn setters(pod: bool, containers: &[&str]) -> Option<String> {
     match (pod, containers) {
         (false, []) => None,
         (true, []) => Some("pod".to_owned()),
@@ -79,4 +79,4 @@ pub fn setters(pod: bool, containers: &[&str]) -> Option<String> {
 }
 
 /// A sorted set of values.
-pub type Set<'a> = BTreeSet<&'a str>;
+pub(crate) type Set<'a> = BTreeSet<&'a str>;

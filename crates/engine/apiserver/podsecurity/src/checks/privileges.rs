@@ -22,7 +22,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-pub fn privileged(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn privileged(pod: &Pod<'_>) -> Option<Violation> {
     let bad = pod.containers_where(|container| flag(&container.security["privileged"]));
     (!bad.is_empty()).then(|| Violation {
         reason: "privileged",
@@ -33,7 +33,7 @@ pub fn privileged(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-pub fn escalation(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn escalation(pod: &Pod<'_>) -> Option<Violation> {
     let bad = pod.containers_where(|container| container.security["allowPrivilegeEscalation"].as_bool() != Some(false));
     (!bad.is_empty()).then(|| Violation {
         reason: "allowPrivilegeEscalation != false",
@@ -45,7 +45,7 @@ pub fn escalation(pod: &Pod<'_>) -> Option<Violation> {
 }
 
 /// Baseline: only default capabilities may be added.
-pub fn added_capabilities(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn added_capabilities(pod: &Pod<'_>) -> Option<Violation> {
     additions_beyond(pod, &DEFAULT_CAPABILITIES).map(|detail| Violation {
         reason: "non-default capabilities",
         detail,
@@ -53,7 +53,7 @@ pub fn added_capabilities(pod: &Pod<'_>) -> Option<Violation> {
 }
 
 /// Restricted: all capabilities must be dropped, and only `NET_BIND_SERVICE` may be added.
-pub fn dropped_capabilities(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn dropped_capabilities(pod: &Pod<'_>) -> Option<Violation> {
     let keeping = pod.containers_where(|container| !texts(&container.security["capabilities"]["drop"]).any(is_all));
     let missing = (!keeping.is_empty()).then(|| {
         format!(

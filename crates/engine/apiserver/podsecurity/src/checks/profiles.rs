@@ -29,7 +29,7 @@ fn bad_profiles<'a>(pod: &Pod<'a>, field: &str) -> (bool, Vec<&'a str>, Set<'a>)
     (of_pod.is_some(), bad, of_pod.into_iter().chain(of_containers).collect())
 }
 
-pub fn app_armor(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn app_armor(pod: &Pod<'_>) -> Option<Violation> {
     let (of_pod, bad, types) = bad_profiles(pod, "appArmorProfile");
     let confines =
         |profile: &str| profile.is_empty() || profile == "runtime/default" || profile.starts_with("localhost/");
@@ -62,11 +62,11 @@ pub fn app_armor(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-pub fn se_linux_1_0(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn se_linux_1_0(pod: &Pod<'_>) -> Option<Violation> {
     se_linux(pod, &["", "container_t", "container_init_t", "container_kvm_t"])
 }
 
-pub fn se_linux_1_31(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn se_linux_1_31(pod: &Pod<'_>) -> Option<Violation> {
     se_linux(
         pod,
         &[
@@ -111,7 +111,7 @@ fn se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Violation> {
 }
 
 /// Baseline before 1.19: checks the seccomp annotations, which preceded the fields.
-pub fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
     let confines =
         |profile: &str| matches!(profile, "runtime/default" | "docker/default") || profile.starts_with("localhost/");
     let of_containers = pod
@@ -136,7 +136,7 @@ pub fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
 }
 
 /// Baseline: a seccomp profile, if set, must be `RuntimeDefault` or `Localhost`.
-pub fn seccomp_fields(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn seccomp_fields(pod: &Pod<'_>) -> Option<Violation> {
     let (of_pod, bad, types) = bad_profiles(pod, "seccompProfile");
     setters(of_pod, &bad).map(|setters| Violation {
         reason: "seccompProfile",
@@ -148,7 +148,7 @@ pub fn seccomp_fields(pod: &Pod<'_>) -> Option<Violation> {
 }
 
 /// Restricted: a seccomp profile must be set, to `RuntimeDefault` or `Localhost`.
-pub fn seccomp_required(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn seccomp_required(pod: &Pod<'_>) -> Option<Violation> {
     if let Some(bad) = seccomp_fields(pod) {
         return Some(bad);
     }
@@ -165,7 +165,7 @@ pub fn seccomp_required(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-pub fn proc_mount(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn proc_mount(pod: &Pod<'_>) -> Option<Violation> {
     fn unmasked(security: &Value) -> Option<&str> {
         security["procMount"].as_str().filter(|kind| *kind != "Default")
     }

@@ -21,19 +21,19 @@ const SAFE: [(u64, &str); 12] = [
     (32, "net.ipv4.tcp_wmem"),
 ];
 
-pub fn allowed_1_0(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn allowed_1_0(pod: &Pod<'_>) -> Option<Violation> {
     allowed_at(pod, 0)
 }
 
-pub fn allowed_1_27(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn allowed_1_27(pod: &Pod<'_>) -> Option<Violation> {
     allowed_at(pod, 27)
 }
 
-pub fn allowed_1_29(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn allowed_1_29(pod: &Pod<'_>) -> Option<Violation> {
     allowed_at(pod, 29)
 }
 
-pub fn allowed_1_32(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn allowed_1_32(pod: &Pod<'_>) -> Option<Violation> {
     allowed_at(pod, 32)
 }
 

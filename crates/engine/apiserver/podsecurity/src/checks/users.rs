@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::Violation;
 use super::pod::{Pod, containers_named, setters};
 
-pub fn non_root(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn non_root(pod: &Pod<'_>) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
     let run_as_non_root = |security: &Value| security["runAsNonRoot"].as_bool();
     let of_pod = run_as_non_root(pod.security());
@@ -30,7 +30,7 @@ pub fn non_root(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-pub fn user(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn user(pod: &Pod<'_>) -> Option<Violation> {
     let is_root = |security: &Value| security["runAsUser"].as_i64() == Some(0);
     let bad = pod.containers_where(|container| is_root(container.security));
     setters(is_root(pod.security()), &bad).map(|setters| Violation {

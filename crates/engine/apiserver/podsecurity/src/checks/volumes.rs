@@ -44,7 +44,7 @@ const RESTRICTED: [&str; 21] = [
     "storageos",
 ];
 
-pub fn host_path(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn host_path(pod: &Pod<'_>) -> Option<Violation> {
     let volumes = items(&pod.spec["volumes"]).iter();
     let bad: Vec<&str> = volumes
         .filter(|volume| given(&volume["hostPath"]))
@@ -56,7 +56,7 @@ pub fn host_path(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-pub fn restricted(pod: &Pod<'_>) -> Option<Violation> {
+pub(crate) fn restricted(pod: &Pod<'_>) -> Option<Violation> {
     let mut kinds = Set::new();
     let mut bad = Vec::new();
     for volume in items(&pod.spec["volumes"]) {

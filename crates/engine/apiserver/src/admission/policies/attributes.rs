@@ -22,7 +22,7 @@ pub(crate) enum Operation {
 
 impl Operation {
     /// Returns the operation's name in rules and CEL expressions.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
             Self::Update => "UPDATE",
@@ -50,12 +50,12 @@ impl GroupVersionName {
     }
 
     /// Returns the GroupVersionResource.
-    pub fn resource(of: &Resource) -> Self {
+    pub(crate) fn resource(of: &Resource) -> Self {
         Self::new(&of.group, &of.version, &of.plural)
     }
 
     /// Returns the GroupVersionKind of a resource or one of its subresources.
-    pub fn kind(of: &Resource, subresource: &str) -> Self {
+    pub(crate) fn kind(of: &Resource, subresource: &str) -> Self {
         let part = Some(subresource).filter(|name| !name.is_empty());
         match part.and_then(|name| of.subresource(name)).map(|part| &part.kind) {
             Some(kind) if !(kind.group.is_empty() && kind.version.is_empty()) => {
@@ -94,12 +94,12 @@ pub(crate) struct Attributes<'a> {
 
 impl<'a> Attributes<'a> {
     /// Returns whether the resource is `namespaces`.
-    pub fn is_namespace(&self) -> bool {
+    pub(crate) fn is_namespace(&self) -> bool {
         self.context.resource.group.is_empty() && self.context.resource.plural == "namespaces"
     }
 
     /// Returns the object's namespace. For a Namespace, that is its own name.
-    pub fn namespace(&self) -> &'a str {
+    pub(crate) fn namespace(&self) -> &'a str {
         if self.is_namespace() {
             self.name
         } else if self.context.resource.namespaced {
@@ -110,7 +110,7 @@ impl<'a> Attributes<'a> {
     }
 
     /// Returns the object name for error messages.
-    pub fn shown_name(&self) -> &'a str {
+    pub(crate) fn shown_name(&self) -> &'a str {
         let metadata = &self.object["metadata"];
         let names = [self.name, text(&metadata["name"]), text(&metadata["generateName"])];
         names.into_iter().find(|name| !name.is_empty()).unwrap_or("Unknown")
@@ -127,7 +127,7 @@ impl<'a> Attributes<'a> {
     }
 
     /// Returns the CEL variable `authorizer.requestResource`.
-    pub fn check(&self) -> ResourceCheck {
+    pub(crate) fn check(&self) -> ResourceCheck {
         let mut check = ResourceCheck::new(&self.context.resource.group, &self.context.resource.plural);
         check.subresource = self.subresource.to_owned();
         check.namespace = self.namespace().to_owned();

@@ -24,7 +24,7 @@ struct State {
 }
 
 impl<'a> CachingAuthorizer<'a> {
-    pub fn new(context: &'a Context) -> Self {
+    pub(crate) fn new(context: &'a Context) -> Self {
         Self {
             context,
             state: Mutex::default(),
@@ -32,7 +32,7 @@ impl<'a> CachingAuthorizer<'a> {
     }
 
     /// Repeats an evaluation until all its checks are decided.
-    pub async fn settle<T>(&self, evaluate: impl Fn() -> T) -> T {
+    pub(crate) async fn settle<T>(&self, evaluate: impl Fn() -> T) -> T {
         loop {
             let result = evaluate();
             if !self.resolve_pending().await {

@@ -47,7 +47,7 @@ pub(super) struct Selector<'a> {
 }
 
 impl<'a> Selector<'a> {
-    pub fn new(attributes: Attributes<'a>) -> Self {
+    pub(crate) fn new(attributes: Attributes<'a>) -> Self {
         Self {
             attributes,
             namespace: OnceLock::new(),
@@ -70,7 +70,7 @@ impl<'a> Selector<'a> {
     }
 
     /// Returns the CEL variable `namespaceObject`.
-    pub fn namespace_object(&self) -> Result<&Value, Status> {
+    pub(crate) fn namespace_object(&self) -> Result<&Value, Status> {
         if self.attributes.is_namespace() || self.attributes.namespace().is_empty() {
             return Ok(&Value::Null);
         }
@@ -81,7 +81,7 @@ impl<'a> Selector<'a> {
     ///
     /// # Errors
     /// The policy is misconfigured. Its failure policy applies.
-    pub fn select(&self, hook: &'a PolicyHook) -> Result<Option<Selection<'a>>, String> {
+    pub(crate) fn select(&self, hook: &'a PolicyHook) -> Result<Option<Selection<'a>>, String> {
         let attributes = &self.attributes;
         let misconfigured = |error: String| format!("failed to configure policy: {error}");
         let namespace = || self.namespace().clone().map_err(|status| status.message);

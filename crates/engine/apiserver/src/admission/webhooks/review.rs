@@ -20,7 +20,7 @@ impl ReviewVersion {
     ///
     /// # Errors
     /// No entry is supported.
-    pub fn choose(accepted: &[String]) -> Result<Self, String> {
+    pub(crate) fn choose(accepted: &[String]) -> Result<Self, String> {
         let known = |version: &String| match version.as_str() {
             "v1" => Some(Self::V1),
             "v1beta1" => Some(Self::V1beta1),
@@ -40,7 +40,7 @@ impl ReviewVersion {
     }
 
     /// Wraps an AdmissionRequest, which must have its uid and objects, in an AdmissionReview.
-    pub fn wrap(self, request: Value) -> Value {
+    pub(crate) fn wrap(self, request: Value) -> Value {
         json!({
             "kind": "AdmissionReview",
             "apiVersion": format!("admission.k8s.io/{}", self.name()),

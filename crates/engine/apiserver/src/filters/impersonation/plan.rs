@@ -42,7 +42,7 @@ pub(super) enum Step {
 
 impl Mode {
     /// All modes, in the order in which they are tried.
-    pub const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 5] = [
         Self::AssociatedNode,
         Self::ArbitraryNode,
         Self::ServiceAccount,
@@ -51,7 +51,7 @@ impl Mode {
     ];
 
     /// Returns the name in verbs and metric labels.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::AssociatedNode => "associated-node",
             Self::ArbitraryNode => "arbitrary-node",
@@ -62,12 +62,12 @@ impl Mode {
     }
 
     /// Returns the verb that grants the identity, unless the mode is unconstrained.
-    pub fn constraint(self) -> Option<String> {
+    pub(crate) fn constraint(self) -> Option<String> {
         (self != Self::Legacy).then(|| format!("impersonate:{}", self.name()))
     }
 
     /// Returns whether the mode covers this requester and target.
-    pub fn applies(self, requester: &Identity, target: &Identity) -> bool {
+    pub(crate) fn applies(self, requester: &Identity, target: &Identity) -> bool {
         let is_name_only = target.uid.is_empty() && target.groups.is_empty() && target.extra.is_empty();
         let (node, account) = (users::node(&target.user), users::service_account(&target.user));
         match self {
@@ -80,7 +80,7 @@ impl Mode {
     }
 
     /// Returns the requirements for sending `request` as `target`. The first that fails decides the error.
-    pub fn steps(self, request: &Attributes, target: &Identity) -> Vec<Step> {
+    pub(crate) fn steps(self, request: &Attributes, target: &Identity) -> Vec<Step> {
         let is_constrained = self != Self::Legacy;
         let mut requester = request.identity.clone();
         if self == Self::AssociatedNode {
@@ -145,7 +145,7 @@ impl Mode {
     }
 
     /// Adds the groups that the impersonated user has implicitly.
-    pub fn complete(self, target: &mut Identity) {
+    pub(crate) fn complete(self, target: &mut Identity) {
         if matches!(self, Self::AssociatedNode | Self::ArbitraryNode) {
             target.groups = vec!["system:nodes".into()];
         }

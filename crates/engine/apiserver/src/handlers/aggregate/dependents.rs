@@ -21,7 +21,7 @@ pub(super) struct OwnerScan(Arc<AtomicBool>);
 
 impl OwnerScan {
     /// Starts to scan the body, if the request writes an object.
-    pub fn start(info: &RequestInfo, sent: &mut Body) -> Self {
+    pub(crate) fn start(info: &RequestInfo, sent: &mut Body) -> Self {
         let scan = Self::default();
         if !matches!(info.verb.as_str(), "create" | "update" | "patch") || !info.subresource.is_empty() {
             return scan;
@@ -41,7 +41,7 @@ impl OwnerScan {
     }
 
     /// Adds the warning to the response of a successful write with owner references.
-    pub fn warn(&self, response: &mut Response<Body>) {
+    pub(crate) fn warn(&self, response: &mut Response<Body>) {
         if response.status().is_success() && self.0.load(Ordering::Relaxed) {
             respond::add_warnings(response.headers_mut(), &[WARNING.to_owned()]);
         }

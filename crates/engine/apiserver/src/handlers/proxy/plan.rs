@@ -33,14 +33,14 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'@');
 
 /// Returns whether a request is for the `proxy` subresource of a pod, service or node.
-pub fn is_proxied(info: &RequestInfo) -> bool {
+pub(crate) fn is_proxied(info: &RequestInfo) -> bool {
     let served = matches!(info.resource.as_str(), "pods" | "services" | "nodes");
     served && info.group.is_empty() && info.subresource == "proxy" && !info.path_name.is_empty()
 }
 
 /// The object name in a proxy path: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`. Scheme and port may be empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ProxyTarget<'a> {
+pub(crate) struct ProxyTarget<'a> {
     /// The whole path segment.
     pub id: &'a str,
     /// True for HTTPS.
@@ -53,7 +53,7 @@ pub struct ProxyTarget<'a> {
 
 impl<'a> ProxyTarget<'a> {
     /// Parses a path segment. `kind` appears in the error message.
-    pub fn read(id: &'a str, kind: &str) -> Result<Self, Status> {
+    pub(crate) fn read(id: &'a str, kind: &str) -> Result<Self, Status> {
         let parts: Vec<&str> = id.split(':').collect();
         let (scheme, name, port) = match parts.as_slice() {
             [name] => ("", *name, ""),
@@ -97,7 +97,7 @@ impl<'a> ProxyTarget<'a> {
 
 /// Address of a proxy backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Backend {
+pub(crate) struct Backend {
     /// IP address, or a node's host name.
     pub host: String,
     /// The port.
@@ -114,7 +114,7 @@ fn refused() -> Status {
 
 /// Returns whether requests may be proxied to an address: never to loopback, link-local, multicast, broadcast or
 /// unspecified ones.
-pub fn is_allowed(ip: IpAddr) -> bool {
+pub(crate) fn is_allowed(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
             !(ip.is_unspecified() || ip.is_broadcast() || ip.is_loopback() || ip.is_multicast() || ip.is_link_local())
@@ -133,7 +133,7 @@ fn pod_ips(pod: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// Returns a pod's IP with the requested port, or else with its first container port.
-pub fn pod(pod: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
+pub(crate) fn pod(pod: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
     let named = items(&pod["spec"]["containers"])
         .iter()
         .find_map(|container| items(&container["ports"]).first())
@@ -150,7 +150,7 @@ pub fn pod(pod: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
 }
 
 /// Returns a node's kubelet, or another port of the node. If the host is a name, the caller must check its addresses.
-pub fn node(node: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
+pub(crate) fn node(node: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
     // Its address is made up, and may belong to a stranger.
     if node["metadata"]["labels"][FAKE_LABEL] == "true" {
         let name = wanted.name;
@@ -187,7 +187,7 @@ pub fn node(node: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
 }
 
 /// Returns the name of the requested Service port. Resolving a port number needs the Service.
-pub fn port_name<'a>(service: Option<&'a Value>, wanted: &ProxyTarget<'a>) -> Result<&'a str, Status> {
+pub(crate) fn port_name<'a>(service: Option<&'a Value>, wanted: &ProxyTarget<'a>) -> Result<&'a str, Status> {
     let (Ok(number), Some(service)) = (wanted.port.parse::<i64>(), service) else {
         return Ok(wanted.port);
     };
@@ -201,7 +201,7 @@ pub fn port_name<'a>(service: Option<&'a Value>, wanted: &ProxyTarget<'a>) -> Re
 
 /// A ready endpoint of a Service, and the pod that must own it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// IP address.
     pub ip: String,
     /// Port number.
@@ -222,7 +222,7 @@ impl Endpoint {
     }
 
     /// Returns whether the pod has this endpoint's IP.
-    pub fn is_of(&self, pod: &Value) -> bool {
+    pub(crate) fn is_of(&self, pod: &Value) -> bool {
         pod_ips(pod).any(|ip| ip == self.ip)
     }
 }
@@ -233,7 +233,7 @@ fn port_of(ports: &Value, name: &str) -> Option<u16> {
 }
 
 /// Returns a Service's ready endpoints for a port: from its EndpointSlices, or from its Endpoints if it has none.
-pub fn endpoints(slices: &[Value], endpoints: Option<&Value>, namespace: &str, port: &str) -> Vec<Endpoint> {
+pub(crate) fn endpoints(slices: &[Value], endpoints: Option<&Value>, namespace: &str, port: &str) -> Vec<Endpoint> {
     let mut found = Vec::new();
     for slice in slices {
         let Some(port) = port_of(&slice["ports"], port) else {
@@ -265,7 +265,7 @@ pub fn endpoints(slices: &[Value], endpoints: Option<&Value>, namespace: &str, p
 }
 
 /// Returns the decoded backend path, the part after `/proxy`. Empty if not even a slash follows.
-pub fn path_below(info: &RequestInfo) -> String {
+pub(crate) fn path_below(info: &RequestInfo) -> String {
     let mut path = info.rest.join("/");
     if !path.is_empty() && !path.starts_with('/') {
         path.insert(0, '/');
@@ -284,7 +284,7 @@ pub fn path_below(info: &RequestInfo) -> String {
 }
 
 /// Returns the decoded part of the request path that precedes the backend path.
-pub fn prefix(info: &RequestInfo) -> String {
+pub(crate) fn prefix(info: &RequestInfo) -> String {
     let whole = percent_decode_str(&info.path).decode_utf8_lossy().into_owned();
     match whole.strip_suffix(&path_below(info)) {
         Some(before) => before.to_owned(),
@@ -293,7 +293,7 @@ pub fn prefix(info: &RequestInfo) -> String {
 }
 
 /// Percent-encodes a path.
-pub fn escape(path: &str) -> String {
+pub(crate) fn escape(path: &str) -> String {
     if path.is_empty() {
         return "/".to_owned();
     }

@@ -12,7 +12,7 @@ use crate::outbound::webhook_client::clean;
 
 /// Content encoding of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     /// Uncompressed.
     Identity,
     /// `gzip`
@@ -23,7 +23,7 @@ pub enum Encoding {
 
 impl Encoding {
     /// Parses a `Content-Encoding` header; `None` if the encoding is unsupported.
-    pub fn parse(name: &str) -> Option<Self> {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
         match name {
             "" => Some(Self::Identity),
             "gzip" => Some(Self::Gzip),
@@ -35,7 +35,7 @@ impl Encoding {
 
 /// The reason why a page keeps its links.
 #[derive(Debug, thiserror::Error)]
-pub enum RewriteError {
+pub(crate) enum RewriteError {
     #[error("it exceeds {bytes_max} bytes")]
     TooLarge { bytes_max: usize },
     #[error("its Content-Encoding is neither gzip nor deflate")]
@@ -46,7 +46,7 @@ pub enum RewriteError {
 
 /// Rewrites the URLs in one response.
 #[derive(Debug, Clone)]
-pub struct Rewriter {
+pub(crate) struct Rewriter {
     /// Path of the proxy subresource, which precedes the backend path.
     pub prefix: String,
     /// Host and port of the backend.
@@ -57,7 +57,7 @@ pub struct Rewriter {
 
 impl Rewriter {
     /// Rewrites one URL. Returns `None` for relative URLs and those of other hosts, which stay unchanged.
-    pub fn address(&self, address: &str) -> Option<String> {
+    pub(crate) fn address(&self, address: &str) -> Option<String> {
         let end = address.find(['?', '#']).unwrap_or(address.len());
         let (before, query) = address.split_at(end);
         let (scheme, rest) = match before.split_once("//") {
@@ -124,7 +124,12 @@ impl Rewriter {
     }
 
     /// Decompresses, rewrites and recompresses a page; `None` if it is unchanged.
-    pub fn page(&self, bytes: &[u8], encoding: Encoding, bytes_max: usize) -> Result<Option<Vec<u8>>, RewriteError> {
+    pub(crate) fn page(
+        &self,
+        bytes: &[u8],
+        encoding: Encoding,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, RewriteError> {
         let rewrite = |reader: &mut dyn Read| {
             let mut page = Vec::new();
             reader.take(bytes_max as u64 + 1).read_to_end(&mut page)?;

@@ -3,23 +3,23 @@
 use crate::base::times;
 
 /// Formats the time since `timestamp`, or `<unknown>` if it is missing or invalid.
-pub fn since(timestamp: &str, now_ms: u64) -> String {
+pub(crate) fn since(timestamp: &str, now_ms: u64) -> String {
     read(timestamp, now_ms).unwrap_or_else(|| "<unknown>".into())
 }
 
 /// Formats the time since `timestamp`; `None` if it is invalid.
-pub fn read(timestamp: &str, now_ms: u64) -> Option<String> {
+pub(crate) fn read(timestamp: &str, now_ms: u64) -> Option<String> {
     times::parse(timestamp).map(|then_ms| between(then_ms, now_ms))
 }
 
 /// Formats the time between two Unix times in milliseconds.
-pub fn between(then_ms: u64, now_ms: u64) -> String {
+pub(crate) fn between(then_ms: u64, now_ms: u64) -> String {
     human(now_ms.cast_signed() / 1000 - then_ms.cast_signed() / 1000)
 }
 
 /// Formats the time until `timestamp`.
 #[cfg(test)]
-pub fn until(timestamp: &str, now_ms: u64) -> String {
+pub(crate) fn until(timestamp: &str, now_ms: u64) -> String {
     times::parse(timestamp).map_or_else(
         || "<unknown>".into(),
         |then| human((then / 1000).cast_signed() - (now_ms / 1000).cast_signed()),
@@ -27,7 +27,7 @@ pub fn until(timestamp: &str, now_ms: u64) -> String {
 }
 
 /// Formats a number of seconds.
-pub fn human(seconds: i64) -> String {
+pub(crate) fn human(seconds: i64) -> String {
     let (s, m, h, d) = (seconds, seconds / 60, seconds / 3600, seconds / 86400);
     let two = |a: i64, a_unit: &str, b: i64, b_unit: &str| {
         if b == 0 {

@@ -26,7 +26,7 @@ pub(crate) struct RowEncoder<'a> {
 }
 
 impl<'a> RowEncoder<'a> {
-    pub fn new(context: &'a Context, version: &'static str) -> Result<Self, Status> {
+    pub(crate) fn new(context: &'a Context, version: &'static str) -> Result<Self, Status> {
         let resource = &context.resource;
         Ok(Self {
             context,
@@ -44,11 +44,11 @@ impl<'a> RowEncoder<'a> {
     }
 
     /// Returns the `columnDefinitions`.
-    pub fn definitions(&self) -> Value {
+    pub(crate) fn definitions(&self) -> Value {
         self.columns.iter().map(column).collect()
     }
 
-    pub fn write(&self, item: &Item, body: &mut Segments) -> Result<(), Status> {
+    pub(crate) fn write(&self, item: &Item, body: &mut Segments) -> Result<(), Status> {
         let cache = &self.context.server.encodings.rows;
         let row = match item.version.as_ref().and_then(|version| cache.get(version)) {
             Some(row) => row,

@@ -4,12 +4,12 @@ use engenho_apimachinery::json_selector;
 use serde_json::Value;
 
 /// Returns the text, or `<none>` if it is empty.
-pub fn or_none(text: &str) -> Value {
+pub(crate) fn or_none(text: &str) -> Value {
     or(text, "<none>")
 }
 
 /// Returns the text, or `<unset>` if it is empty.
-pub fn or_unset(text: &str) -> Value {
+pub(crate) fn or_unset(text: &str) -> Value {
     or(text, "<unset>")
 }
 
@@ -18,7 +18,7 @@ fn or(text: &str, otherwise: &str) -> Value {
 }
 
 /// Returns the strings of a JSON array.
-pub fn texts(list: &Value) -> Vec<&str> {
+pub(crate) fn texts(list: &Value) -> Vec<&str> {
     list.as_array()
         .into_iter()
         .flatten()
@@ -27,7 +27,7 @@ pub fn texts(list: &Value) -> Vec<&str> {
 }
 
 /// Joins one string field of each element.
-pub fn column(list: &Value, field: &str, separator: &str) -> String {
+pub(crate) fn column(list: &Value, field: &str, separator: &str) -> String {
     let found: Vec<&str> = list
         .as_array()
         .into_iter()
@@ -38,23 +38,23 @@ pub fn column(list: &Value, field: &str, separator: &str) -> String {
 }
 
 /// Returns the Containers and Images cells of a pod spec.
-pub fn containers(spec: &Value) -> [Value; 2] {
+pub(crate) fn containers(spec: &Value) -> [Value; 2] {
     let list = &spec["containers"];
     [column(list, "name", ",").into(), column(list, "image", ",").into()]
 }
 
 /// Formats labels as `a=b,c=d`, or `<none>`.
-pub fn labels(map: &Value) -> Value {
+pub(crate) fn labels(map: &Value) -> Value {
     or_none(&json_selector::format_labels(map))
 }
 
 /// Formats a LabelSelector in its string form, or `<none>`.
-pub fn selector(selector: &Value) -> Value {
+pub(crate) fn selector(selector: &Value) -> Value {
     or_none(&json_selector::format(selector))
 }
 
 /// Abbreviates access modes, such as `RWO,ROX`.
-pub fn access_modes(list: &Value) -> String {
+pub(crate) fn access_modes(list: &Value) -> String {
     let short = |mode: &&str| match *mode {
         "ReadWriteOnce" => "RWO",
         "ReadOnlyMany" => "ROX",
@@ -69,7 +69,7 @@ pub fn access_modes(list: &Value) -> String {
 }
 
 /// Joins at most `max` strings and appends the number of further ones.
-pub fn limited(all: &[String], max: usize) -> String {
+pub(crate) fn limited(all: &[String], max: usize) -> String {
     if all.len() <= max {
         return all.join(",");
     }
@@ -77,7 +77,7 @@ pub fn limited(all: &[String], max: usize) -> String {
 }
 
 /// Formats an IntOrString.
-pub fn int_or_string(value: &Value) -> String {
+pub(crate) fn int_or_string(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),

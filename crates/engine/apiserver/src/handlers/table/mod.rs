@@ -66,34 +66,34 @@ impl<'a> Row<'a> {
     }
 
     /// Returns the Name cell.
-    pub fn name(&self) -> Value {
+    pub(crate) fn name(&self) -> Value {
         object::name(self.object).into()
     }
 
     /// Returns the Age cell.
-    pub fn age(&self) -> Value {
+    pub(crate) fn age(&self) -> Value {
         self.has_age.set(true);
         self.since(object::creation_timestamp(self.object)).into()
     }
 
     /// Formats the time since a timestamp, or `<unknown>`.
-    pub fn since(&self, timestamp: &str) -> String {
+    pub(crate) fn since(&self, timestamp: &str) -> String {
         self.relative_times.update(|count| count + 1);
         age::since(timestamp, self.now_ms)
     }
 
     /// Returns the field at a dotted path, or null.
-    pub fn at(&self, path: &str) -> &Value {
+    pub(crate) fn at(&self, path: &str) -> &Value {
         at(self.object, path)
     }
 
     /// Returns the string at a dotted path, or an empty string.
-    pub fn text(&self, path: &str) -> &str {
+    pub(crate) fn text(&self, path: &str) -> &str {
         self.at(path).as_str().unwrap_or_default()
     }
 
     /// Returns the integer at a dotted path, or 0.
-    pub fn int(&self, path: &str) -> i64 {
+    pub(crate) fn int(&self, path: &str) -> i64 {
         self.at(path).as_i64().unwrap_or(0)
     }
 }

@@ -8,7 +8,7 @@ use super::Row;
 use super::format::or_none;
 
 /// The fields that this file reads. Lists decode no others.
-pub const FIELDS: [&str; 9] = [
+pub(crate) const FIELDS: [&str; 9] = [
     "metadata.name",
     "metadata.creationTimestamp",
     "metadata.deletionTimestamp",
@@ -21,7 +21,7 @@ pub const FIELDS: [&str; 9] = [
 ];
 
 /// Returns the row condition `Completed` of a finished Pod.
-pub fn conditions(pod: &Value) -> Option<Value> {
+pub(crate) fn conditions(pod: &Value) -> Option<Value> {
     let (reason, message) = match pod["status"]["phase"].as_str()? {
         "Succeeded" => ("Succeeded", "The pod has completed successfully."),
         "Failed" => ("Failed", "The pod failed."),
@@ -43,7 +43,7 @@ fn is_true(conditions: &Value, kind: &str) -> bool {
 }
 
 /// Returns the cells of a Pod.
-pub fn cells(row: &Row<'_>) -> Vec<Value> {
+pub(crate) fn cells(row: &Row<'_>) -> Vec<Value> {
     let pod = row.object;
     let status = &pod["status"];
     let mut shown = text(status, "phase").to_owned();

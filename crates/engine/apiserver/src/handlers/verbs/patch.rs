@@ -29,7 +29,7 @@ pub(crate) enum PatchType {
 
 impl PatchType {
     /// Determines the patch type from the `Content-Type` header.
-    pub fn of(context: &Context) -> Result<Self, Status> {
+    pub(crate) fn of(context: &Context) -> Result<Self, Status> {
         let custom = context.resource.is_custom();
         match negotiate::content_type(&context.headers).as_str() {
             "application/json-patch+json" => Ok(Self::Json),
@@ -59,7 +59,7 @@ pub(crate) enum Patch {
 
 impl Patch {
     /// Parses a patch, and appends errors about duplicate fields to `strict_errors`.
-    pub fn parse(kind: PatchType, bytes: &Bytes, strict_errors: &mut Vec<String>) -> Result<Self, Status> {
+    pub(crate) fn parse(kind: PatchType, bytes: &Bytes, strict_errors: &mut Vec<String>) -> Result<Self, Status> {
         let patch = match kind {
             PatchType::Json => {
                 let patch = json_patch::parse(bytes).map_err(|e| refusal(&e))?;
@@ -88,7 +88,7 @@ impl Patch {
     }
 
     /// Returns the patch as it was sent, for the audit log.
-    pub fn sent(&self, bytes: &Bytes) -> Option<Value> {
+    pub(crate) fn sent(&self, bytes: &Bytes) -> Option<Value> {
         match self {
             Self::Json(_) => serde_json::from_slice(bytes).ok(),
             Self::Merge(value) | Self::Strategic(value) | Self::Apply(value) => Some(value.clone()),
@@ -106,7 +106,7 @@ impl Patch {
     }
 
     /// Applies the patch to `live`. Server-side apply goes through the field manager instead.
-    pub fn apply(&self, live: &Value, schema: Option<IndexedSchema<'_>>) -> Result<Value, Status> {
+    pub(crate) fn apply(&self, live: &Value, schema: Option<IndexedSchema<'_>>) -> Result<Value, Status> {
         let patched = match self {
             Self::Json(patch) => patch.apply(live.clone()),
             Self::Merge(patch) => Ok(merge_patch::apply(live.clone(), patch)),
@@ -152,7 +152,7 @@ pub(crate) struct PatchRequest {
 
 impl PatchRequest {
     /// Reads and parses the request's options and body.
-    pub async fn read(context: &Context) -> Result<Self, Status> {
+    pub(crate) async fn read(context: &Context) -> Result<Self, Status> {
         let kind = PatchType::of(context)?;
         let is_apply = kind == PatchType::ApplyYaml;
         let options = WriteOptions::read(&context.info.query, &context.headers, "PatchOptions", is_apply)?;
@@ -189,7 +189,7 @@ impl PatchRequest {
     }
 
     /// Decodes a patched object of a built-in kind: checks its types, drops unknown fields and makes it canonical.
-    pub fn decode_builtin(
+    pub(crate) fn decode_builtin(
         &self,
         context: &Context,
         object: &mut Value,

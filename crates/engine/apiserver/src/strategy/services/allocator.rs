@@ -57,12 +57,12 @@ pub(crate) struct Range(IpNet);
 
 impl Range {
     /// Parses a CIDR such as `10.96.0.0/16`. `::/0` is rejected, because its size does not fit in a `u128`.
-    pub fn parse(cidr: &str) -> Option<Self> {
+    pub(crate) fn parse(cidr: &str) -> Option<Self> {
         let net: IpNet = cidr.trim().parse().ok()?;
         (net.max_prefix_len() - net.prefix_len() < 128).then(|| Self(net.trunc()))
     }
 
-    pub fn family(&self) -> &'static str {
+    pub(crate) fn family(&self) -> &'static str {
         match self.0 {
             IpNet::V4(_) => "IPv4",
             IpNet::V6(_) => "IPv6",
@@ -139,7 +139,7 @@ pub(crate) struct Allocator<'a> {
 }
 
 impl<'a> Allocator<'a> {
-    pub fn new(
+    pub(crate) fn new(
         storage: &'a Storage,
         catalog: &'a Catalog,
         entropy: &'a dyn Entropy,
@@ -164,7 +164,7 @@ impl<'a> Allocator<'a> {
     }
 
     /// Returns the preconditions and writes to commit with the Service.
-    pub fn into_extras(self) -> TxnExtras {
+    pub(crate) fn into_extras(self) -> TxnExtras {
         self.extras
     }
 
@@ -178,7 +178,7 @@ impl<'a> Allocator<'a> {
     }
 
     /// Allocates a requested cluster IP.
-    pub fn address(&mut self, ip: &str) -> Result<Result<(), AllocationError>, Status> {
+    pub(crate) fn address(&mut self, ip: &str) -> Result<Result<(), AllocationError>, Status> {
         let Ok(address) = canonical(ip).ok_or(()) else {
             return Ok(Err(AllocationError::ForeignAddress));
         };
@@ -201,7 +201,7 @@ impl<'a> Allocator<'a> {
     }
 
     /// Allocates a free cluster IP of an IP family.
-    pub fn any_address(&mut self, family: &str) -> Result<Result<String, AllocationError>, Status> {
+    pub(crate) fn any_address(&mut self, family: &str) -> Result<Result<String, AllocationError>, Status> {
         let ranges: Vec<Range> = self
             .ranges
             .iter()
@@ -256,7 +256,7 @@ impl<'a> Allocator<'a> {
     }
 
     /// Releases a cluster IP.
-    pub fn free_address(&mut self, ip: &str) -> Result<(), Status> {
+    pub(crate) fn free_address(&mut self, ip: &str) -> Result<(), Status> {
         if let Some(address) = canonical(ip) {
             let key = self.addresses()?.storage_key("", &address.to_string());
             self.free(key, |value| {
@@ -268,7 +268,7 @@ impl<'a> Allocator<'a> {
     }
 
     /// Allocates a requested node port.
-    pub fn port(&mut self, port: u16) -> Result<(), AllocationError> {
+    pub(crate) fn port(&mut self, port: u16) -> Result<(), AllocationError> {
         if !self.allowed_ports.contains(&port) {
             return Err(AllocationError::ForeignPort(*self.ports.start(), *self.ports.end()));
         }
@@ -281,7 +281,7 @@ impl<'a> Allocator<'a> {
     }
 
     /// Allocates a free node port.
-    pub fn any_port(&mut self) -> Result<u16, AllocationError> {
+    pub(crate) fn any_port(&mut self) -> Result<u16, AllocationError> {
         let (first, count) = (*self.ports.start(), self.ports.len());
         let (start, size) = (u128::from(first), count as u128);
         // The static band is left to explicitly requested ports until the rest is full.
@@ -307,7 +307,7 @@ impl<'a> Allocator<'a> {
     }
 
     /// Releases a node port.
-    pub fn free_port(&mut self, port: u16) -> Result<(), Status> {
+    pub(crate) fn free_port(&mut self, port: u16) -> Result<(), Status> {
         self.free(format!("{NODE_PORT_KEYS}{port}"), |value| {
             (value["namespace"].as_str(), value["name"].as_str())
         })

@@ -62,7 +62,7 @@ pub(super) struct Scope {
 
 impl Scope {
     /// Creates the environments. `params` and `variables` are true if the policy has a `paramKind` and variables.
-    pub fn new(params: bool, variables: bool, features: Features) -> Self {
+    pub(crate) fn new(params: bool, variables: bool, features: Features) -> Self {
         let environment = match variables {
             true => Environment::admission_policy,
             false => Environment::admission,
@@ -74,7 +74,7 @@ impl Scope {
     }
 
     /// Declares a variable and returns the compile error of its expression, if any.
-    pub fn add(&mut self, name: &str, expression: &str, path: &Path<'_>) -> Option<FieldError> {
+    pub(crate) fn add(&mut self, name: &str, expression: &str, path: &Path<'_>) -> Option<FieldError> {
         let (of, error) = match compile_new(expression, &self.all) {
             Ok(program) => (program.result_type().clone(), None),
             Err(error) => (Type::Dyn, Some(invalid(expression, &error, path))),

@@ -45,7 +45,7 @@ pub(super) struct CelContext {
 
 impl CelContext {
     /// Returns the context of the root of a schema.
-    pub fn root(schema: &Value) -> Self {
+    pub(crate) fn root(schema: &Value) -> Self {
         Self {
             of: None,
             cardinality: Some(1),
@@ -73,7 +73,7 @@ impl CelContext {
     }
 
     /// Returns the context of the property `name`.
-    pub fn property(&self, above: &Value, inner: &Value, name: &str) -> Self {
+    pub(crate) fn property(&self, above: &Value, inner: &Value, name: &str) -> Self {
         self.below(above, inner, |of| match of {
             Type::Struct(of) => of.fields.get(&escape(name)?).cloned(),
             _ => None,
@@ -81,7 +81,7 @@ impl CelContext {
     }
 
     /// Returns the context of a list's items or a map's values.
-    pub fn element(&self, above: &Value, inner: &Value) -> Self {
+    pub(crate) fn element(&self, above: &Value, inner: &Value) -> Self {
         self.below(above, inner, |of| match of {
             Type::List(of) | Type::Map(_, of) => Some((**of).clone()),
             _ => None,
@@ -100,7 +100,7 @@ fn elements_max(schema: &Value) -> Option<u64> {
 }
 
 impl RuleChecker {
-    pub fn new(features: Features) -> Self {
+    pub(crate) fn new(features: Features) -> Self {
         Self {
             features,
             errors: Errors::new(),
@@ -112,7 +112,13 @@ impl RuleChecker {
 
     /// Checks the rules of a node. `uncorrelatable` is the outermost ancestor below which old values cannot be
     /// correlated with new ones.
-    pub fn check(&mut self, schema: &Value, cel: &CelContext, uncorrelatable: Option<&Path<'_>>, path: &Path<'_>) {
+    pub(crate) fn check(
+        &mut self,
+        schema: &Value,
+        cel: &CelContext,
+        uncorrelatable: Option<&Path<'_>>,
+        path: &Path<'_>,
+    ) {
         let rules = items(&schema["x-kubernetes-validations"]);
         if rules.is_empty() {
             return;
@@ -187,7 +193,7 @@ impl RuleChecker {
     }
 
     /// Returns the errors, including that for the total cost of the schema at `path`.
-    pub fn into_errors(self, path: &Path<'_>) -> Errors {
+    pub(crate) fn into_errors(self, path: &Path<'_>) -> Errors {
         let mut errors = self.errors;
         if self.total > TOTAL_COST_MAX {
             let detail = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";

@@ -22,7 +22,7 @@ pub(super) struct Spec {
 
 impl Spec {
     /// Converts an `apiextensions.k8s.io/v1` spec.
-    pub fn of(spec: &Value) -> Self {
+    pub(crate) fn of(spec: &Value) -> Self {
         let mut versions = items(&spec["versions"]).to_vec();
         let mut shared = [const { None }; 4];
         for ((key, _), shared) in SHARED.iter().zip(&mut shared) {
@@ -42,13 +42,13 @@ impl Spec {
 
     /// Returns the top-level `validation`, `subresources`, `additionalPrinterColumns` or `selectableFields`, or null if
     /// the versions differ.
-    pub fn shared(&self, name: &str) -> &Value {
+    pub(crate) fn shared(&self, name: &str) -> &Value {
         let at = SHARED.iter().position(|(_, named)| *named == name);
         at.and_then(|i| self.shared[i].as_ref()).unwrap_or(&Value::Null)
     }
 
     /// Formats the versions as upstream prints them.
-    pub fn versions_text(&self) -> String {
+    pub(crate) fn versions_text(&self) -> String {
         gojson::text(&Shape::List(&VERSION), &Value::Array(self.versions.clone()))
     }
 }

@@ -9,7 +9,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-pub enum Strategy {
+pub(crate) enum Strategy {
     #[default]
     OneForOne,
     OneForAll,
@@ -18,14 +18,14 @@ pub enum Strategy {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub enum Restart {
+pub(crate) enum Restart {
     Permanent,
     Transient,
     Temporary,
 }
 
 #[derive(Debug, Clone)]
-pub struct Rules {
+pub(crate) struct Rules {
     pub strategy: Strategy,
     pub max_restarts: usize,
     pub window_ms: u64,
@@ -33,7 +33,7 @@ pub struct Rules {
 }
 
 #[derive(Debug, Clone)]
-pub struct Child {
+pub(crate) struct Child {
     pub name: String,
     pub restart: Restart,
     pub instances: u32,
@@ -42,7 +42,7 @@ pub struct Child {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exit {
+pub(crate) enum Exit {
     Normal,
     Failure,
     /// An eviction or a reboot. It is handled like a failure, but is not charged to the budget.
@@ -51,7 +51,7 @@ pub enum Exit {
 
 /// The observed state of a pod or a child supervisor. The default is one that does not exist.
 #[derive(Debug, Clone, Default)]
-pub struct Process {
+pub(crate) struct Process {
     pub is_alive: bool,
     pub is_ready: bool,
     /// With a description.
@@ -59,7 +59,7 @@ pub struct Process {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
+pub(crate) enum Phase {
     #[default]
     Stopped,
     Running,
@@ -67,7 +67,7 @@ pub enum Phase {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SlotState {
+pub(crate) enum SlotState {
     #[default]
     Waiting,
     Starting,
@@ -81,7 +81,7 @@ pub enum SlotState {
 /// One instance of a child. `kinds.yaml` describes the fields here and in [`State`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Slot {
+pub(crate) struct Slot {
     pub caixa: String,
     pub instance: u32,
     pub state: SlotState,
@@ -95,11 +95,11 @@ impl Slot {
         matches!(self.state, SlotState::Starting | SlotState::Running)
     }
 
-    pub fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         matches!(self.state, SlotState::Restarting | SlotState::Stopping)
     }
 
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         matches!(self.state, SlotState::Running | SlotState::Done)
     }
 
@@ -115,7 +115,7 @@ impl Slot {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct State {
+pub(crate) struct State {
     pub phase: Phase,
     pub run: String,
     pub starts: u64,
@@ -127,7 +127,7 @@ pub struct State {
 
 impl State {
     /// Returns the slots whose process must not be stopped now. Children stop in reverse order.
-    pub fn wanted(&self) -> impl Iterator<Item = &Slot> {
+    pub(crate) fn wanted(&self) -> impl Iterator<Item = &Slot> {
         let last = self
             .children
             .iter()
@@ -138,12 +138,18 @@ impl State {
             .filter(move |slot| slot.is_active() || (slot.is_ending() && Some(&slot.caixa) != last))
     }
 
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.phase == Phase::Running || self.children.iter().any(Slot::is_ending)
     }
 
     /// Takes one step. `run` is `None` if the supervisor must stop. After it has given up, only another `run` starts it.
-    pub fn advance(&mut self, rules: &Rules, run: Option<&str>, observe: impl Fn(&Slot) -> Process, now_ms: u64) {
+    pub(crate) fn advance(
+        &mut self,
+        rules: &Rules,
+        run: Option<&str>,
+        observe: impl Fn(&Slot) -> Process,
+        now_ms: u64,
+    ) {
         match run {
             Some(run) if self.phase == Phase::Running => self.run = run.to_owned(),
             Some(run) if !self.is_alive() && (self.phase == Phase::Stopped || self.run != run) => {

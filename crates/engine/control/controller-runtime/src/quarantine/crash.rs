@@ -199,7 +199,7 @@ fn lock_patiently<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
 pub(super) struct Tracked(u64);
 
 impl Tracked {
-    pub fn new(controller: &'static str, key: &Key) -> Self {
+    pub(crate) fn new(controller: &'static str, key: &Key) -> Self {
         let Some(recorder) = RECORDER.get() else { return Self(0) };
         let id = recorder.next_id.fetch_add(1, Ordering::Relaxed);
         let running = Running {
@@ -213,7 +213,7 @@ impl Tracked {
     }
 
     /// Runs a part of the reconcile on this thread.
-    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         struct Restore(u64);
         impl Drop for Restore {
             fn drop(&mut self) {

@@ -221,7 +221,10 @@ impl ControllerContext {
 
 impl Admitted<'_> {
     /// Runs the reconcile, so that a crash report can name it. A panic becomes an error.
-    pub async fn run<T>(self, reconcile: impl Future<Output = Result<T, ControlError>>) -> Result<T, ControlError> {
+    pub(crate) async fn run<T>(
+        self,
+        reconcile: impl Future<Output = Result<T, ControlError>>,
+    ) -> Result<T, ControlError> {
         let (context, controller, key) = (self.context, self.controller, self.key);
         let alone = match self.is_suspect {
             true => tokio::time::timeout(PROBATION_WAIT_MAX, context.quarantine.probation.lock())

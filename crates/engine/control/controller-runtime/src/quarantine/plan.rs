@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::kinds::Key;
 
 /// Evidence in a crash report: the process aborted inside this reconcile.
-pub const CERTAIN: &str = "aborted";
+pub(crate) const CERTAIN: &str = "aborted";
 /// Evidence in a crash report: this reconcile was running when the process ended.
-pub const POSSIBLE: &str = "running";
+pub(crate) const POSSIBLE: &str = "running";
 
 /// Number of strikes at which a key is quarantined.
 const STRIKES_MIN: u32 = 2;
@@ -26,7 +26,7 @@ const ENTRIES_MAX: usize = 256;
 
 /// A reconcile that a crash report names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Suspect {
+pub(crate) struct Suspect {
     pub controller: String,
     pub key: Key,
     pub is_certain: bool,
@@ -34,14 +34,14 @@ pub struct Suspect {
 
 /// The crash report of one process.
 #[derive(Debug, Clone)]
-pub struct Report {
+pub(crate) struct Report {
     pub id: String,
     pub at_unix_ms: u64,
     pub suspects: BTreeSet<Suspect>,
 }
 
 /// Parses entries of four NUL-terminated fields. An entry that is certain clears all others.
-pub fn parse(bytes: &[u8]) -> BTreeSet<Suspect> {
+pub(crate) fn parse(bytes: &[u8]) -> BTreeSet<Suspect> {
     let text = String::from_utf8_lossy(bytes);
     let mut fields: Vec<&str> = text.split('\0').collect();
     // The text after the last terminator is empty or incomplete.
@@ -64,7 +64,7 @@ pub fn parse(bytes: &[u8]) -> BTreeSet<Suspect> {
 /// The crashes in which one key of one controller was involved.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub controller: String,
     pub namespace: String,
     pub name: String,
@@ -106,7 +106,7 @@ impl Entry {
 
 /// The treatment of one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Free,
     /// Reconcile it while no other suspect runs, so that another crash tells them apart.
     Probation,
@@ -118,11 +118,11 @@ pub enum Verdict {
 
 /// All entries, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record(pub Vec<Entry>);
+pub(crate) struct Record(pub Vec<Entry>);
 
 impl Record {
     /// Adds the strikes of a crash. Adding a report again changes nothing.
-    pub fn add(&mut self, report: &Report) {
+    pub(crate) fn add(&mut self, report: &Report) {
         if self.0.iter().any(|entry| entry.report == report.id) {
             return;
         }
@@ -151,14 +151,14 @@ impl Record {
     }
 
     /// Notes a successful reconcile. The strikes remain, because the next reconcile may crash.
-    pub fn release(&mut self, controller: &str, key: &Key) {
+    pub(crate) fn release(&mut self, controller: &str, key: &Key) {
         for entry in self.0.iter_mut().filter(|entry| entry.is(controller, key)) {
             entry.released = true;
         }
     }
 
     /// `has_changed` tells whether the key's object has changed since it was first held back.
-    pub fn verdict(&self, controller: &str, key: &Key, has_changed: bool, now_unix_ms: u64) -> Verdict {
+    pub(crate) fn verdict(&self, controller: &str, key: &Key, has_changed: bool, now_unix_ms: u64) -> Verdict {
         let held = |until_unix_ms, is_namespace| Verdict::Held {
             until_unix_ms,
             is_namespace,

@@ -43,7 +43,7 @@ pub(crate) struct EndpointSliceController {
 }
 
 impl EndpointSliceController {
-    pub fn new(context: &ControllerContext, selection: Arc<SelectorIndex>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, selection: Arc<SelectorIndex>) -> Self {
         Self {
             cache: context.cache.clone(),
             members: context.deps.members.clone(),

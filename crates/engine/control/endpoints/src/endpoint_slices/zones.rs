@@ -86,7 +86,7 @@ pub(super) fn weight(node: &Node) -> Option<(Option<&str>, i64)> {
 
 impl Zones {
     /// Computes the CPU shares of the Nodes' zones.
-    pub fn of<'n>(nodes: impl Iterator<Item = &'n Node>) -> Self {
+    pub(crate) fn of<'n>(nodes: impl Iterator<Item = &'n Node>) -> Self {
         let mut by_zone: BTreeMap<String, i64> = BTreeMap::new();
         for (zone, milli) in nodes.filter_map(weight) {
             // One Node without a zone or CPU would distort all shares.

@@ -34,7 +34,7 @@ pub(crate) struct EndpointsController {
 }
 
 impl EndpointsController {
-    pub fn new(context: &ControllerContext, selection: Arc<SelectorIndex>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, selection: Arc<SelectorIndex>) -> Self {
         Self {
             cache: context.cache.clone(),
             members: context.deps.members.clone(),

@@ -41,7 +41,7 @@ pub(crate) struct NodeIpam {
 
 impl NodeIpam {
     /// Creates the controller. Fails if the cluster's pod CIDR is invalid.
-    pub fn new(context: &ControllerContext) -> Result<Self, ClusterCidrError> {
+    pub(crate) fn new(context: &ControllerContext) -> Result<Self, ClusterCidrError> {
         let parse = |text: &str| -> Result<IpNet, ClusterCidrError> {
             text.trim().parse().map_err(|source| ClusterCidrError {
                 text: text.to_owned(),

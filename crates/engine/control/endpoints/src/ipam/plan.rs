@@ -33,7 +33,7 @@ fn number(address: IpAddr) -> u128 {
 
 impl CidrSet {
     /// Divides a cluster CIDR such as `10.244.0.0/16`.
-    pub fn new(network: IpNet) -> Self {
+    pub(crate) fn new(network: IpNet) -> Self {
         let (usual, width) = match network {
             IpNet::V4(_) => (NODE_BITS_V4, 32),
             IpNet::V6(_) => (NODE_BITS_V6, 128),

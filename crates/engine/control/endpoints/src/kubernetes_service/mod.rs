@@ -23,7 +23,7 @@ pub(crate) struct KubernetesService {
 }
 
 impl KubernetesService {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         let options = context.deps.api.options();
         Self {
             cache: context.cache.clone(),

@@ -45,7 +45,7 @@ pub(crate) struct NodeLoadBalancer {
 }
 
 impl NodeLoadBalancer {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             cache: context.cache.clone(),
             objects: context.client(Self::NAME),
@@ -57,7 +57,7 @@ impl NodeLoadBalancer {
     }
 
     /// Returns the task that enqueues the Services when the ports in use on the nodes change. Never returns.
-    pub fn follow_ports(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn follow_ports(&self) -> impl Future<Output = ()> + Send + use<> {
         let (members, cache, queue) = (self.members.clone(), self.cache.clone(), self.queue.clone());
         let (mut changes, mut before) = (members.watch(), members.used_ports());
         async move {

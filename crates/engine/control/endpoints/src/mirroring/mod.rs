@@ -25,7 +25,7 @@ pub(crate) struct MirroringController {
 }
 
 impl MirroringController {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             cache: context.cache.clone(),
             objects: context.client(Self::NAME),

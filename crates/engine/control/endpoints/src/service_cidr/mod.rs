@@ -38,7 +38,7 @@ pub(crate) struct ServiceCidrController {
 }
 
 impl ServiceCidrController {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         let configured = context.deps.api.options().service_cidr.split(',').filter_map(|cidr| {
             let network: IpNet = cidr.trim().parse().ok()?;
             Some(network.trunc())

@@ -21,7 +21,7 @@ fn releases_of(record: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// Marks a record that a tenant writes. Only an administrator can remove the mark.
-pub async fn mark_record(write: &Write<'_>, new: &mut Value) -> Result<(), Status> {
+pub(crate) async fn mark_record(write: &Write<'_>, new: &mut Value) -> Result<(), Status> {
     if releases_of(new).next().is_none() {
         return Ok(());
     }
@@ -44,7 +44,7 @@ pub async fn mark_record(write: &Write<'_>, new: &mut Value) -> Result<(), Statu
 }
 
 /// Refuses a chart that would give cluster-admin's rights to a record that a tenant wrote before it was protected.
-pub fn check_takeover(write: &Write<'_>, new: Chart<'_>) -> Result<(), Status> {
+pub(crate) fn check_takeover(write: &Write<'_>, new: Chart<'_>) -> Result<(), Status> {
     let (server, namespace) = (write.server(), new.target_namespace());
     // A user who can write Secrets in kube-system has those rights already.
     let is_exempt = new.service_account().is_some() || namespace == api::SYSTEM && new.driver() == "secret";
@@ -103,7 +103,7 @@ fn refusal(write: &Write<'_>, refused: &Value, chart: &Value) -> Status {
 }
 
 /// Refuses a tenant's chart for such a release, because it would prevent the uninstall.
-pub fn check_rival(write: &Write<'_>, new: Chart<'_>) -> Result<(), Status> {
+pub(crate) fn check_rival(write: &Write<'_>, new: Chart<'_>) -> Result<(), Status> {
     let charts = admin_charts(write, new.target_namespace(), object::name(new.0))?;
     match charts.iter().find(|chart| Chart(chart).claims_release()) {
         Some(chart) if new.is_managed() => Err(refusal(write, new.0, chart)),
@@ -112,7 +112,7 @@ pub fn check_rival(write: &Write<'_>, new: Chart<'_>) -> Result<(), Status> {
 }
 
 /// Refuses a tenant's change to a record of such a release. `new` is null for a deletion.
-pub async fn check_record(write: &Write<'_>, new: &Value) -> Result<(), Status> {
+pub(crate) async fn check_record(write: &Write<'_>, new: &Value) -> Result<(), Status> {
     let record = write.old.filter(|_| new.is_null()).unwrap_or(new);
     for name in Vec::from_iter(releases_of(record)) {
         for chart in admin_charts(write, object::namespace(record), name)?.iter().map(Chart) {

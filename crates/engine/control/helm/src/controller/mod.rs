@@ -18,7 +18,7 @@ use crate::api::{self, ALL_FINALIZERS, CHARTS, CONFIGS, CRDS, Chart, FINALIZER, 
 use crate::approval::{self, Approval};
 use crate::triggers::Triggers;
 
-pub struct Charts {
+pub(crate) struct Charts {
     context: ControllerContext,
     client: Client,
     server: Loopback,
@@ -29,7 +29,7 @@ pub struct Charts {
 }
 
 impl Charts {
-    pub fn new(context: &ControllerContext, options: Options, proxy_env: Vec<(&'static str, String)>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, options: Options, proxy_env: Vec<(&'static str, String)>) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME).client().clone(),

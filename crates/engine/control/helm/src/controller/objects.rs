@@ -16,19 +16,19 @@ use crate::{approval, job, release};
 type Result<T> = std::result::Result<T, ControlError>;
 
 /// The objects of one chart. A missing object is null.
-pub struct Objects<'a> {
+pub(crate) struct Objects<'a> {
     pub charts: &'a Charts,
     pub key: &'a Key,
 }
 
 impl Objects<'_> {
     /// Reads an object, and reconciles the chart again when it changes.
-    pub fn read(&self, storage_key: &str) -> Result<Value> {
+    pub(crate) fn read(&self, storage_key: &str) -> Result<Value> {
         self.charts.triggers.add(self.key, storage_key);
         Ok(self.charts.server.get(storage_key)?.unwrap_or_default())
     }
 
-    pub fn job(&self, namespace: &str) -> Result<Value> {
+    pub(crate) fn job(&self, namespace: &str) -> Result<Value> {
         for name in job::names(self.key, namespace) {
             let job = self.read(&storage_key::namespaced(storage_key::JOBS, namespace, &name))?;
             if job::belongs_to(&job, self.key) {
@@ -38,12 +38,12 @@ impl Objects<'_> {
         Ok(Value::Null)
     }
 
-    pub fn pods_of(&self, job: &Value) -> Vec<Arc<Pod>> {
+    pub(crate) fn pods_of(&self, job: &Value) -> Vec<Arc<Pod>> {
         self.charts.context.cache.owned(object::uid(job))
     }
 
     /// Returns whether a pod of the chart, also of a deleted Job, is in one of these phases.
-    pub fn has_pod(&self, namespace: &str, phases: &[&str]) -> bool {
+    pub(crate) fn has_pod(&self, namespace: &str, phases: &[&str]) -> bool {
         self.charts
             .context
             .cache
@@ -58,7 +58,7 @@ impl Objects<'_> {
     }
 
     /// Returns Helm's latest record of the release.
-    pub fn release(&self, chart: Chart<'_>) -> Result<Value> {
+    pub(crate) fn release(&self, chart: Chart<'_>) -> Result<Value> {
         let folder = storage_key::object("", &format!("{}s", chart.driver()), Some(chart.target_namespace()), "");
         let prefix = format!("{folder}{}{}", release::NAME_PREFIX, self.key.name);
         self.charts.triggers.add(self.key, &prefix);
@@ -73,7 +73,7 @@ impl Objects<'_> {
     }
 
     /// Returns the other HelmCharts for the same release.
-    pub fn rivals(&self, chart: Chart<'_>) -> Result<Vec<Value>> {
+    pub(crate) fn rivals(&self, chart: Chart<'_>) -> Result<Vec<Value>> {
         let mut rivals = Vec::new();
         for other in api::charts_named(&self.charts.server, &self.key.name)? {
             let key = api::key_of(&other);
@@ -97,7 +97,7 @@ impl Objects<'_> {
             .await
     }
 
-    pub async fn delete_job(&self, job: &Value) -> Result<()> {
+    pub(crate) async fn delete_job(&self, job: &Value) -> Result<()> {
         self.delete(
             &format!("/apis/batch/v1/namespaces/{}/jobs", object::namespace(job)),
             job,
@@ -106,7 +106,7 @@ impl Objects<'_> {
     }
 
     /// Deletes the rights and the inputs of a run.
-    pub async fn revoke(&self, namespace: &str) -> Result<()> {
+    pub(crate) async fn revoke(&self, namespace: &str) -> Result<()> {
         let (client, name) = (&self.charts.client, job::account(self.key));
         let core = |plural| {
             (
@@ -127,7 +127,7 @@ impl Objects<'_> {
     }
 
     /// Deletes the Job and all that it needs. Returns false, and interrupts nothing, while Helm runs.
-    pub async fn clean_up(&self, namespace: &str) -> Result<bool> {
+    pub(crate) async fn clean_up(&self, namespace: &str) -> Result<bool> {
         if self.has_pod(namespace, &["Running"]) {
             return Ok(false);
         }
@@ -137,7 +137,7 @@ impl Objects<'_> {
     }
 
     /// Deletes an approval, unless admission has written it again.
-    pub async fn delete_approval(&self, secret: &Value) -> Result<()> {
+    pub(crate) async fn delete_approval(&self, secret: &Value) -> Result<()> {
         let how = Delete {
             resource_version: Some(object::resource_version(secret)),
             ..Delete::default()
@@ -154,7 +154,7 @@ impl Objects<'_> {
     }
 
     /// Changes the finalizers. Returns whether it wrote, which starts another reconcile.
-    pub async fn set_finalizers(&self, chart: Chart<'_>, add: Option<&str>, remove: &[&str]) -> Result<bool> {
+    pub(crate) async fn set_finalizers(&self, chart: Chart<'_>, add: Option<&str>, remove: &[&str]) -> Result<bool> {
         let mut wanted = Vec::from_iter(object::finalizers(chart.0).filter(|name| !remove.contains(name)));
         wanted.extend(add.filter(|name| !wanted.contains(name)));
         if object::finalizers(chart.0).eq(wanted.iter().copied()) {
@@ -165,7 +165,7 @@ impl Objects<'_> {
     }
 
     /// Writes the status and an Event, if the status differs.
-    pub async fn report(&self, chart: Chart<'_>, job: &Value, report: Report) -> Result<Requeue> {
+    pub(crate) async fn report(&self, chart: Chart<'_>, job: &Value, report: Report) -> Result<Requeue> {
         let status = report.status(chart.0, job, self.charts.context.now_unix_ms());
         if status != chart.0["status"] {
             let mut updated = chart.0.clone();
@@ -179,7 +179,7 @@ impl Objects<'_> {
         Ok(Requeue::OnChange)
     }
 
-    pub fn record(&self, chart: Chart<'_>, report: Report) {
+    pub(crate) fn record(&self, chart: Chart<'_>, report: Report) {
         let subject = ObjectReference {
             api_version: Some(format!("{GROUP}/v1")),
             kind: Some("HelmChart".to_owned()),

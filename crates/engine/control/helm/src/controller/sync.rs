@@ -32,7 +32,7 @@ struct Pass<'a> {
     release: Value,
 }
 
-pub async fn release(objects: &Objects<'_>, chart: Chart<'_>, config: &Value, approval: &Approval) -> Outcome {
+pub(crate) async fn release(objects: &Objects<'_>, chart: Chart<'_>, config: &Value, approval: &Approval) -> Outcome {
     let options = &objects.charts.options;
     let pass = Pass {
         objects,

@@ -30,7 +30,7 @@ pub(crate) struct CronJobs {
 }
 
 impl CronJobs {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),

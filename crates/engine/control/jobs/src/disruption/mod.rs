@@ -48,7 +48,7 @@ enum ExpectedError {
 }
 
 impl DisruptionController {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         let objects = context.client(ACCOUNT);
         Self {
             context: context.clone(),

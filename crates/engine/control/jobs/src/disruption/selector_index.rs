@@ -29,7 +29,7 @@ pub(crate) struct SelectorIndex(Mutex<BTreeMap<Key, Budget>>);
 
 impl SelectorIndex {
     /// Updates the index for a changed budget.
-    pub fn budget_changed(&self, change: &Change<PodDisruptionBudget>, cache: &Cache) {
+    pub(crate) fn budget_changed(&self, change: &Change<PodDisruptionBudget>, cache: &Cache) {
         let Some(budget) = &change.after else {
             self.0.lock().remove(&change.key);
             return;
@@ -56,7 +56,7 @@ impl SelectorIndex {
     }
 
     /// Updates the index for a changed Pod, and returns the affected budgets.
-    pub fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
+    pub(crate) fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
         let mut all = self.0.lock();
         let first = Key::new(&change.key.namespace, "");
         let near = all
@@ -78,7 +78,7 @@ impl SelectorIndex {
     }
 
     /// Returns the Pods that a budget selects.
-    pub fn of(&self, budget: &Key) -> BTreeSet<Key> {
+    pub(crate) fn of(&self, budget: &Key) -> BTreeSet<Key> {
         self.0
             .lock()
             .get(budget)

@@ -21,7 +21,7 @@ pub(crate) struct StaleConditions {
 }
 
 impl StaleConditions {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(super::ACCOUNT),

@@ -76,14 +76,14 @@ fn window(rules: Option<&HPAScalingRules>, default_s: i32) -> u64 {
 
 impl History {
     /// Seeds the history with the current replicas, so that a new leader does not scale down abruptly.
-    pub fn begin(&mut self, current: i32, now: u64) {
+    pub(crate) fn begin(&mut self, current: i32, now: u64) {
         if self.recommendations.is_empty() {
             self.recommendations.push((current, now));
         }
     }
 
     /// Records a scale event.
-    pub fn changed(&mut self, behavior: Option<&HorizontalPodAutoscalerBehavior>, from: i32, to: i32, now: u64) {
+    pub(crate) fn changed(&mut self, behavior: Option<&HorizontalPodAutoscalerBehavior>, from: i32, to: i32, now: u64) {
         let Some(behavior) = behavior else { return };
         let (events, rules) = if to > from {
             (&mut self.added, &behavior.scale_up)
@@ -97,7 +97,7 @@ impl History {
     }
 
     /// Applies stabilization and limits to the recommended replica count.
-    pub fn limit(&mut self, current: i32, wanted: i32, bounds: Bounds<'_>, now: u64) -> Limited {
+    pub(crate) fn limit(&mut self, current: i32, wanted: i32, bounds: Bounds<'_>, now: u64) -> Limited {
         let (stable, reason_message) = match bounds.behavior {
             Some(behavior) => self.stable_by_behavior(current, wanted, behavior, now),
             None => self.stable(wanted, now),

@@ -39,7 +39,7 @@ pub(crate) struct Tolerance {
 }
 
 impl Tolerance {
-    pub fn of(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Self {
+    pub(crate) fn of(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Self {
         let given = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
             let amount = Quantity::parse(&rules?.tolerance.as_ref()?.0).ok()?;
             Some(amount.approximate())

@@ -59,7 +59,7 @@ fn at(item: &Value) -> u64 {
 }
 
 impl MetricsClient {
-    pub fn new(client: Client, scales: Arc<Scales>) -> Self {
+    pub(crate) fn new(client: Client, scales: Arc<Scales>) -> Self {
         Self { client, scales }
     }
 
@@ -78,7 +78,7 @@ impl MetricsClient {
     }
 
     /// Fetches the selected Pods' usage of a resource, for one container or for all.
-    pub async fn resource(
+    pub(crate) async fn resource(
         &self,
         namespace: &str,
         selector: &str,
@@ -103,7 +103,7 @@ impl MetricsClient {
     }
 
     /// Fetches a custom metric of the selected Pods.
-    pub async fn pods(
+    pub(crate) async fn pods(
         &self,
         namespace: &str,
         selector: &str,
@@ -137,7 +137,7 @@ impl MetricsClient {
     }
 
     /// Fetches a custom metric of one object, in milli-units.
-    pub async fn object(
+    pub(crate) async fn object(
         &self,
         namespace: &str,
         object: &CrossVersionObjectReference,
@@ -164,7 +164,7 @@ impl MetricsClient {
     }
 
     /// Fetches the sum of an external metric, in milli-units.
-    pub async fn external(&self, namespace: &str, metric: &MetricIdentifier) -> Result<i64, MetricsError> {
+    pub(crate) async fn external(&self, namespace: &str, metric: &MetricIdentifier) -> Result<i64, MetricsError> {
         let wanted = text(metric)?;
         let (namespace, name) = (segment(namespace), segment(&metric.name));
         let path = format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{name}");

@@ -51,7 +51,7 @@ pub(crate) struct HpaController {
 }
 
 impl HpaController {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         let objects = context.client(Self::NAME);
         let scales = Arc::new(Scales::new(objects.client().clone()));
         Self {

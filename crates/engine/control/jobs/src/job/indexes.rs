@@ -11,7 +11,7 @@ pub(crate) struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
     /// Parses a set, skipping malformed ranges and indexes at or above `completions`.
-    pub fn parse(text: &str, completions: i32) -> Self {
+    pub(crate) fn parse(text: &str, completions: i32) -> Self {
         let ranges = text.split(',').filter_map(|part| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             Some((
@@ -43,26 +43,26 @@ impl Indexes {
     }
 
     /// Returns the union of both sets.
-    pub fn with(&self, other: &Self) -> Self {
+    pub(crate) fn with(&self, other: &Self) -> Self {
         Self::of(self.0.iter().chain(&other.0).copied().collect())
     }
 
     /// Returns the number of indexes.
-    pub fn count(&self) -> i32 {
+    pub(crate) fn count(&self) -> i32 {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn contains(&self, index: i32) -> bool {
+    pub(crate) fn contains(&self, index: i32) -> bool {
         let at = self.0.partition_point(|(_, last)| *last < index);
         self.0.get(at).is_some_and(|(first, _)| *first <= index)
     }
 
     /// Returns the size of the intersection.
-    pub fn shared(&self, other: &Self) -> i32 {
+    pub(crate) fn shared(&self, other: &Self) -> i32 {
         let (mut mine, mut theirs) = (self.0.iter().peekable(), other.0.iter().peekable());
         let mut shared = 0;
         while let (Some(a), Some(b)) = (mine.peek(), theirs.peek()) {
@@ -77,7 +77,7 @@ impl Indexes {
     }
 
     /// Returns the first `most` indexes below `completions` that are not in the set.
-    pub fn missing(&self, completions: i32, most: usize) -> Vec<i32> {
+    pub(crate) fn missing(&self, completions: i32, most: usize) -> Vec<i32> {
         let mut next = 0;
         let mut missing = Vec::new();
         for (first, last) in self.0.iter().copied().chain([(completions, completions)]) {

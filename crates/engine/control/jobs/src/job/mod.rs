@@ -55,7 +55,7 @@ pub(crate) struct JobController {
 }
 
 impl JobController {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(ACCOUNT),

@@ -19,7 +19,7 @@ pub(crate) struct OrphanPods {
 }
 
 impl OrphanPods {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             cache: context.cache.clone(),
             objects: context.client(super::ACCOUNT),

@@ -21,7 +21,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// Returns the action of the first rule that matches a failed Pod.
-    pub fn of(pod: &Pod, policy: Option<&PodFailurePolicy>) -> Self {
+    pub(crate) fn of(pod: &Pod, policy: Option<&PodFailurePolicy>) -> Self {
         let rules = policy.map(|policy| policy.rules.as_slice()).unwrap_or_default();
         for (at, rule) in rules.iter().enumerate() {
             let fits = if let Some(asked) = &rule.on_exit_codes {

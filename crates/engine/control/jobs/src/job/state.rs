@@ -62,7 +62,7 @@ impl Outcome {
     }
 
     /// Returns the interim condition type, which is set before all Pods are counted.
-    pub fn interim(&self) -> &'static str {
+    pub(crate) fn interim(&self) -> &'static str {
         if self.is_success {
             "SuccessCriteriaMet"
         } else {
@@ -71,7 +71,7 @@ impl Outcome {
     }
 
     /// Returns the terminal condition type.
-    pub fn terminal(&self) -> &'static str {
+    pub(crate) fn terminal(&self) -> &'static str {
         if self.is_success { "Complete" } else { "Failed" }
     }
 }
@@ -164,7 +164,7 @@ pub(crate) fn has_failed(pod: &Pod, spec: &JobSpec) -> bool {
 
 impl<'a> JobState<'a> {
     /// Computes the state of a Job.
-    pub fn of(view: View<'a>) -> Self {
+    pub(crate) fn of(view: View<'a>) -> Self {
         let spec = view.job.spec.clone().unwrap_or_default();
         let status = view.job.status.clone().unwrap_or_default();
         let active: Vec<&Arc<Pod>> = view.pods.iter().filter(|pod| pods::is_active(pod)).collect();
@@ -192,22 +192,22 @@ impl<'a> JobState<'a> {
     }
 
     /// Returns `spec.completions`.
-    pub fn completions(&self) -> Option<i32> {
+    pub(crate) fn completions(&self) -> Option<i32> {
         self.spec.completions
     }
 
     /// Returns a Pod's completion index if it is within the Job's range.
-    pub fn index(&self, pod: &Pod) -> Option<i32> {
+    pub(crate) fn index(&self, pod: &Pod) -> Option<i32> {
         index(pod).filter(|index| *index < self.spec.completions.unwrap_or(0))
     }
 
     /// Returns whether a Pod can affect the counts: it has the tracking finalizer and, in an Indexed Job, a valid
     /// index.
-    pub fn matters(&self, pod: &Pod) -> bool {
+    pub(crate) fn matters(&self, pod: &Pod) -> bool {
         pods::is_tracked(pod) && (!is_indexed(&self.spec) || self.index(pod).is_some())
     }
 
-    pub fn failure(&self, pod: &Pod) -> Failure {
+    pub(crate) fn failure(&self, pod: &Pod) -> Failure {
         Failure::of(pod, self.spec.pod_failure_policy.as_ref())
     }
 
@@ -368,7 +368,7 @@ impl<'a> JobState<'a> {
 
     /// Returns the active deadline in Unix milliseconds. There is none while the Job is suspended, or resumed without a
     /// new `startTime` yet.
-    pub fn deadline(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<u64> {
         let is_running = !is_suspended(&self.spec) && !is_true(&self.status, "Suspended");
         let seconds = self.spec.active_deadline_seconds.filter(|_| is_running)?;
         let started = times::unix_ms(self.status.start_time.as_ref()?);

@@ -31,7 +31,7 @@ pub(crate) struct StatusPlan {
 }
 
 impl StatusPlan {
-    pub fn is_nothing(&self) -> bool {
+    pub(crate) fn is_nothing(&self) -> bool {
         self.status.is_none() && self.release.is_empty() && self.end.is_empty()
     }
 }

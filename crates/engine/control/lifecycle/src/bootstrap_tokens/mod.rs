@@ -26,7 +26,7 @@ pub(crate) struct BootstrapSigner {
 }
 
 impl BootstrapSigner {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),
@@ -78,7 +78,7 @@ pub(crate) struct TokenCleaner {
 }
 
 impl TokenCleaner {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),

@@ -35,7 +35,7 @@ pub(crate) struct Approver {
 }
 
 impl Approver {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(ACCOUNT),
@@ -101,7 +101,7 @@ pub(crate) struct Signer {
 }
 
 impl Signer {
-    pub fn new(context: &ControllerContext, authority: Arc<dyn Authority>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, authority: Arc<dyn Authority>) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(ACCOUNT),
@@ -178,7 +178,7 @@ pub(crate) struct Cleaner {
 }
 
 impl Cleaner {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(ACCOUNT),

@@ -43,7 +43,7 @@ pub(super) fn der(request: &CertificateSigningRequest) -> Result<Vec<u8>, String
 
 impl ParsedCsr {
     /// Parses a PKCS #10 request from DER.
-    pub fn read(der: &[u8]) -> Result<Self, String> {
+    pub(crate) fn read(der: &[u8]) -> Result<Self, String> {
         let (_, request) = X509CertificationRequest::from_der(der).map_err(|error| error.to_string())?;
         let subject = &request.certification_request_info.subject;
         let mut asked = Self::default();
@@ -72,7 +72,7 @@ impl ParsedCsr {
     }
 
     /// Validates the request as a kubelet client certificate.
-    pub fn kubelet_client(&self, usages: &[String]) -> Result<(), String> {
+    pub(crate) fn kubelet_client(&self, usages: &[String]) -> Result<(), String> {
         self.of_node()?;
         let refused = [
             (self.dns, "DNS subjectAltNames are not allowed"),
@@ -88,7 +88,7 @@ impl ParsedCsr {
     }
 
     /// Validates the request as a kubelet serving certificate.
-    pub fn kubelet_serving(&self, usages: &[String]) -> Result<(), String> {
+    pub(crate) fn kubelet_serving(&self, usages: &[String]) -> Result<(), String> {
         self.of_node()?;
         if self.dns + self.ips == 0 {
             return Err("DNS or IP subjectAltName is required".into());

@@ -69,7 +69,7 @@ struct Owner {
 
 impl Graph {
     /// Adds or updates an object, and returns the objects to requeue.
-    pub fn put(&mut self, id: &Id, meta: &Meta, resolver: &impl OwnerResolver) -> Vec<Id> {
+    pub(crate) fn put(&mut self, id: &Id, meta: &Meta, resolver: &impl OwnerResolver) -> Vec<Id> {
         let mut requeue = Vec::new();
         if meta.is_waiting() || meta.is_orphaning() {
             requeue.push(id.clone());
@@ -156,7 +156,7 @@ impl Graph {
     }
 
     /// Removes a deleted object, and returns the objects to requeue.
-    pub fn remove(&mut self, id: &Id) -> Vec<Id> {
+    pub(crate) fn remove(&mut self, id: &Id) -> Vec<Id> {
         let mut requeue = Vec::new();
         if let Some(owner) = self.owners.get_mut(id) {
             // Keep the UID, to distinguish a deleted owner from one that never existed.
@@ -176,7 +176,7 @@ impl Graph {
     }
 
     /// Records that all owners of a dependent were found.
-    pub fn found_owners(&mut self, id: &Id) {
+    pub(crate) fn found_owners(&mut self, id: &Id) {
         let Some(dependent) = self.dependents.get(id) else {
             return;
         };
@@ -191,7 +191,7 @@ impl Graph {
     }
 
     /// Retries resolving the owners whose kind was not served.
-    pub fn resolve_again(&mut self, id: &Id, meta: &Meta, resolver: &impl OwnerResolver) {
+    pub(crate) fn resolve_again(&mut self, id: &Id, meta: &Meta, resolver: &impl OwnerResolver) {
         if !self.unserved.remove(id) {
             return;
         }
@@ -213,37 +213,37 @@ impl Graph {
     }
 
     /// Returns whether an object with this UID was seen at the key `owner`.
-    pub fn was_at(&self, owner: &Id, uid: &str) -> bool {
+    pub(crate) fn was_at(&self, owner: &Id, uid: &str) -> bool {
         self.owners
             .get(owner)
             .is_some_and(|owner| owner.uid.as_deref() == Some(uid))
     }
 
     /// Returns the dependents with an owner of an unserved kind, to requeue when CRDs change.
-    pub fn unserved(&self) -> Vec<Id> {
+    pub(crate) fn unserved(&self) -> Vec<Id> {
         self.unserved.iter().cloned().collect()
     }
 
     /// Returns the resolved location of a dependent's owner with this UID, if the graph has that reference.
-    pub fn location_of(&self, dependent: &Id, uid: &str) -> Option<OwnerLocation> {
+    pub(crate) fn location_of(&self, dependent: &Id, uid: &str) -> Option<OwnerLocation> {
         let references = &self.dependents.get(dependent)?.references;
         let reference = references.iter().find(|reference| &*reference.uid == uid)?;
         Some(reference.owner.clone())
     }
 
     /// Returns the dependents of the owner with this UID.
-    pub fn dependents(&self, owner: &Id, uid: &str) -> Vec<Id> {
+    pub(crate) fn dependents(&self, owner: &Id, uid: &str) -> Vec<Id> {
         self.referring(owner, uid).map(|(id, ..)| id.clone()).collect()
     }
 
     /// Returns whether any dependent of this owner is itself in foreground deletion.
-    pub fn has_waiting_dependent(&self, owner: &Id, uid: &str) -> bool {
+    pub(crate) fn has_waiting_dependent(&self, owner: &Id, uid: &str) -> bool {
         self.referring(owner, uid).any(|(_, dependent, _)| dependent.is_waiting)
     }
 
     /// Returns whether an object in foreground deletion still has a blocking dependent. Objects that wait for each
     /// other in a cycle are not blocked, because they would wait forever.
-    pub fn is_blocked(&self, owner: &Id, uid: &str) -> bool {
+    pub(crate) fn is_blocked(&self, owner: &Id, uid: &str) -> bool {
         let mut blocking = self
             .referring(owner, uid)
             .filter(|(id, _, is_blocking)| *is_blocking && *id != owner);

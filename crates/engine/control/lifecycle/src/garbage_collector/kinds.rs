@@ -20,7 +20,7 @@ pub(super) struct Kinds {
 }
 
 impl Kinds {
-    pub fn new(catalog: Arc<Catalog>) -> Self {
+    pub(crate) fn new(catalog: Arc<Catalog>) -> Self {
         let mut by_prefix = BTreeMap::new();
         let needed = [Verb::Delete, Verb::List, Verb::Watch];
         let fits = |r: &&Arc<Resource>| r.is_stored() && needed.iter().all(|verb| r.verbs.contains(*verb));
@@ -34,18 +34,18 @@ impl Kinds {
     }
 
     /// Returns whether the mapping was built from this catalog.
-    pub fn is_of(&self, catalog: &Arc<Catalog>) -> bool {
+    pub(crate) fn is_of(&self, catalog: &Arc<Catalog>) -> bool {
         Arc::ptr_eq(&self.catalog, catalog)
     }
 
     /// Returns the resource of a storage key.
-    pub fn resource(&self, id: &Id) -> Option<&Arc<Resource>> {
+    pub(crate) fn resource(&self, id: &Id) -> Option<&Arc<Resource>> {
         let end = id.match_indices('/').nth(1)?.0;
         self.by_prefix.get(&format!("{REGISTRY}{}", &id[..=end]))
     }
 
     /// Returns the API path of an object.
-    pub fn path(resource: &Resource, namespace: &str, name: &str) -> String {
+    pub(crate) fn path(resource: &Resource, namespace: &str, name: &str) -> String {
         let (api, plural, name) = (resource.api_path(), &resource.plural, segment(name));
         if resource.namespaced {
             format!("{api}/namespaces/{}/{plural}/{name}", segment(namespace))
@@ -55,7 +55,7 @@ impl Kinds {
     }
 
     /// Returns the resource that an owner reference names.
-    pub fn owner(&self, reference: &OwnerReference) -> Option<&Arc<Resource>> {
+    pub(crate) fn owner(&self, reference: &OwnerReference) -> Option<&Arc<Resource>> {
         let (group, version) = reference
             .api_version
             .split_once('/')

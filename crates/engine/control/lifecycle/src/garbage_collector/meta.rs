@@ -45,7 +45,7 @@ fn without_nulls<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::E
 
 impl Meta {
     /// Decodes the metadata of a stored object, which begins with `kind`, `apiVersion` and `metadata`.
-    pub fn read(object: &[u8]) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &[u8]) -> Result<Self, serde_json::Error> {
         let object = &*engenho_typed::without_managed_fields(object);
         let head = &object[..object.len().min(BEFORE_BYTES_MAX)];
         if let Some(at) = head.windows(BEFORE.len()).position(|part| part == BEFORE) {
@@ -60,22 +60,22 @@ impl Meta {
     }
 
     /// Returns whether the object has a deletion timestamp.
-    pub fn is_terminating(&self) -> bool {
+    pub(crate) fn is_terminating(&self) -> bool {
         self.deletion_timestamp.is_some()
     }
 
     /// Returns whether the object has this finalizer.
-    pub fn has(&self, finalizer: &str) -> bool {
+    pub(crate) fn has(&self, finalizer: &str) -> bool {
         self.finalizers.iter().any(|have| have == finalizer)
     }
 
     /// Returns whether the object is in foreground deletion, waiting for its dependents.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.is_terminating() && self.has(FOREGROUND)
     }
 
     /// Returns whether the object is terminating and its dependents must be orphaned.
-    pub fn is_orphaning(&self) -> bool {
+    pub(crate) fn is_orphaning(&self) -> bool {
         self.is_terminating() && self.has(ORPHAN)
     }
 }

@@ -91,7 +91,7 @@ impl OwnerResolver for Shared {
 }
 
 impl GarbageCollector {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         let client = context.client(Self::NAME).client().clone();
         let kinds = Arc::new(Kinds::new(client.api().catalog()));
         Self {

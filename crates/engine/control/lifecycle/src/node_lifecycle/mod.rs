@@ -26,7 +26,7 @@ pub(crate) struct NodeLifecycle {
 }
 
 impl NodeLifecycle {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(NODE_CONTROLLER),

@@ -137,7 +137,7 @@ fn owner_of(cache: &Cache, pod: &Pod) -> Option<Owner> {
 }
 
 impl PodFailover {
-    pub fn new(context: &ControllerContext, placer: Arc<dyn Placer>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, placer: Arc<dyn Placer>) -> Self {
         Self {
             context: context.clone(),
             objects: context.privileged_client(Self::NAME),

@@ -41,7 +41,7 @@ pub(super) struct Pace {
 
 impl Pace {
     /// Records the state of the members, and returns whether any node is failing.
-    pub fn observe(&mut self, members: &[MemberInfo], health: &ClusterHealth, now_ms: u64) -> bool {
+    pub(crate) fn observe(&mut self, members: &[MemberInfo], health: &ClusterHealth, now_ms: u64) -> bool {
         let voters = members
             .iter()
             .filter(|it| matches!(it.role, Role::Voter | Role::Witness));
@@ -78,7 +78,7 @@ impl Pace {
     }
 
     /// Returns the failing nodes that may be vacated now, and whether others wait.
-    pub fn admit(&mut self, zones: &Zones, now_ms: u64) -> (Vec<(String, Failing)>, bool) {
+    pub(crate) fn admit(&mut self, zones: &Zones, now_ms: u64) -> (Vec<(String, Failing)>, bool) {
         let is_held = self.is_disrupted || now_ms < self.held_until_ms.max(TERM_HOLD_MS);
         let mut admitted = Vec::new();
         for (name, failing) in &mut self.failing {

@@ -34,7 +34,7 @@ pub(super) enum Fault {
 
 impl Fault {
     /// Returns the reason of the `DisruptionTarget` condition.
-    pub fn reason(self) -> &'static str {
+    pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::Dead => "MachineDown",
             Self::Unhealthy(cause) => cause.name(),
@@ -42,7 +42,7 @@ impl Fault {
     }
 
     /// Returns the predicate of a sentence about the Node.
-    pub fn predicate(self) -> &'static str {
+    pub(crate) fn predicate(self) -> &'static str {
         match self {
             Self::Dead => "is down",
             Self::Unhealthy(cause) => cause.predicate(),
@@ -50,7 +50,7 @@ impl Fault {
     }
 
     /// Returns the key of the `NoSchedule` taint that the Node gets for this fault.
-    pub fn taint(self) -> &'static str {
+    pub(crate) fn taint(self) -> &'static str {
         match self {
             Self::Dead => UNREACHABLE,
             Self::Unhealthy(cause) if cause.is_network() => "node.kubernetes.io/network-unavailable",
@@ -75,7 +75,7 @@ pub(super) enum Owner {
 }
 
 impl Owner {
-    pub fn metadata(&self) -> &ObjectMeta {
+    pub(crate) fn metadata(&self) -> &ObjectMeta {
         match self {
             Self::ReplicaSet(set, _) => &set.metadata,
             Self::ReplicationController(controller) => &controller.metadata,
@@ -178,7 +178,7 @@ pub(super) fn is_serving(pod: &Pod) -> bool {
 
 impl Candidate<'_> {
     /// Decides on the pod, provided that its replacement fits elsewhere.
-    pub fn decide(&self) -> Result<Move, Stay> {
+    pub(crate) fn decide(&self) -> Result<Move, Stay> {
         let (metadata, spec) = (&self.pod.metadata, self.pod.spec.as_ref().ok_or(Stay::Quietly)?);
         let controller = engenho_controller_runtime::controller_of(metadata).map(|owner| owner.kind.as_str());
         let is_of_node = matches!(controller, Some("DaemonSet" | "Node"));

@@ -27,7 +27,7 @@ pub(crate) struct PodCollector {
 }
 
 impl PodCollector {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),

@@ -64,7 +64,7 @@ impl Nodes {
 }
 
 impl TaintEviction {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(NODE_CONTROLLER),

@@ -20,7 +20,7 @@ pub(super) struct NoExecuteTaint {
 
 impl NoExecuteTaint {
     /// Returns whether this is the unreachable or the not-ready taint.
-    pub fn is_condition_taint(&self) -> bool {
+    pub(crate) fn is_condition_taint(&self) -> bool {
         CONDITION_TAINTS.contains(&self.taint.key.as_str())
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct ZoneNode {
 
 impl ZoneNode {
     /// Extracts the zone and readiness of a node.
-    pub fn of(node: &Node, tainted_since: Option<u64>) -> Self {
+    pub(crate) fn of(node: &Node, tainted_since: Option<u64>) -> Self {
         let label = |key: &str| {
             node.metadata
                 .labels
@@ -101,7 +101,7 @@ pub(crate) struct Zones {
 impl Zones {
     /// Updates a node, or removes it if `member` is `None`. Returns the tainted nodes of the zones whose eviction rate
     /// changed.
-    pub fn change(&mut self, name: &Arc<str>, member: Option<ZoneNode>, now_unix_ms: u64) -> Vec<Arc<str>> {
+    pub(crate) fn change(&mut self, name: &Arc<str>, member: Option<ZoneNode>, now_unix_ms: u64) -> Vec<Arc<str>> {
         if self.members.get(name) == member.as_ref() {
             return Vec::new();
         }
@@ -158,14 +158,14 @@ impl Zones {
     }
 
     /// Returns a node's zone and the interval between two of its nodes, or `None` while evictions are stopped.
-    pub fn rate(&self, name: &str) -> Option<(&ZoneKey, u64)> {
+    pub(crate) fn rate(&self, name: &str) -> Option<(&ZoneKey, u64)> {
         let key = &self.members.get(name)?.zone;
         Some((key, self.zones.get(key)?.gap_ms?))
     }
 
     /// Returns the time in Unix milliseconds from which a node's unreachable or not-ready taint evicts Pods, or `None`
     /// while evictions are stopped.
-    pub fn counts_from(&self, name: &str) -> Option<u64> {
+    pub(crate) fn counts_from(&self, name: &str) -> Option<u64> {
         let zone = self.zones.get(&self.members.get(name)?.zone)?;
         let gap_ms = zone.gap_ms?;
         let mut next_slot = 0;

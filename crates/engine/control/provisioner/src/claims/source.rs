@@ -25,7 +25,7 @@ pub(super) enum DataSource {
 }
 
 impl DataSource {
-    pub fn of(claim: &PersistentVolumeClaim) -> Self {
+    pub(crate) fn of(claim: &PersistentVolumeClaim) -> Self {
         let (spec, own) = (claim_spec(claim), Key::of(claim).namespace);
         let (group, kind, name, namespace) = match (spec.data_source_ref, spec.data_source) {
             (Some(source), _) => (source.api_group, source.kind, source.name, source.namespace),

@@ -20,7 +20,7 @@ pub(super) struct Countdowns(Mutex<BTreeMap<String, (Period, Instant)>>);
 
 impl Countdowns {
     /// Returns the time until the period has ended on both clocks.
-    pub fn left(&self, name: &str, period: Period, now_ms: u64) -> Duration {
+    pub(crate) fn left(&self, name: &str, period: Period, now_ms: u64) -> Duration {
         let on_wall = Duration::from_millis(period.end_ms.saturating_sub(now_ms));
         let whole = Duration::from_millis(period.end_ms.saturating_sub(period.start_ms));
         let now = Instant::now();
@@ -44,7 +44,7 @@ impl Countdowns {
         on_wall.max(left)
     }
 
-    pub fn forget(&self, name: &str) {
+    pub(crate) fn forget(&self, name: &str) {
         self.0.lock().remove(name);
     }
 }

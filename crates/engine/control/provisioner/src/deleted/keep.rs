@@ -40,7 +40,7 @@ const BINDING_PREFIXES: [&str; 3] = [
 pub(crate) struct RecentClaims(Mutex<VecDeque<Arc<PersistentVolumeClaim>>>);
 
 impl RecentClaims {
-    pub fn add(&self, claim: &Arc<PersistentVolumeClaim>) {
+    pub(crate) fn add(&self, claim: &Arc<PersistentVolumeClaim>) {
         let mut all = self.0.lock();
         if !volume_name(claim).is_empty() {
             all.push_front(claim.clone());

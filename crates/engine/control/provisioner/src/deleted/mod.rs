@@ -78,7 +78,7 @@ async fn forget(cluster: &Cluster, deleted: &Deleted) -> Result<Requeue, Control
 }
 
 impl DeletedClaims {
-    pub fn new(cluster: Arc<Cluster>) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self {
             cluster,
             released: Mutex::default(),

@@ -49,7 +49,7 @@ fn lasting_claims(pod: &Pod) -> impl Iterator<Item = (Key, &PersistentVolumeClai
 }
 
 impl Failover {
-    pub fn new(cluster: Arc<Cluster>) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self {
             cluster,
             reported: Mutex::default(),

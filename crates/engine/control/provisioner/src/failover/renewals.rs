@@ -13,7 +13,7 @@ pub(crate) struct Renewals {
 }
 
 impl Renewals {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             started: Instant::now(),
             by_volume: Mutex::default(),
@@ -21,7 +21,7 @@ impl Renewals {
     }
 
     /// Returns the milliseconds until the last renewal in this version of a volume has run out.
-    pub fn observe(&self, volume: &Volume) -> u64 {
+    pub(crate) fn observe(&self, volume: &Volume) -> u64 {
         let holder = volume.spec.record.as_ref().and_then(|record| record.lease_holder());
         let renewal = holder.and_then(|node| volume.status.nodes.get(node)?.lease_renewal);
         let now_ms = self.started.elapsed().as_millis() as u64;
@@ -30,7 +30,7 @@ impl Renewals {
         grants.or_insert_with(|| Grants::new(now_ms)).observe(renewal, now_ms)
     }
 
-    pub fn forget(&self, volume: &str) {
+    pub(crate) fn forget(&self, volume: &str) {
         self.by_volume.lock().remove(volume);
     }
 }

@@ -96,7 +96,7 @@ async fn write(cluster: &Cluster, step: Step) -> Result<(), ControlError> {
 }
 
 impl Switches {
-    pub fn new(cluster: Arc<Cluster>) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self {
             cluster,
             seen: Mutex::default(),

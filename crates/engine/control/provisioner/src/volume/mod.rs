@@ -38,7 +38,7 @@ pub(crate) struct Volumes {
 }
 
 impl Volumes {
-    pub fn new(cluster: Arc<Cluster>) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self {
             cluster,
             renewals: Renewals::new(),

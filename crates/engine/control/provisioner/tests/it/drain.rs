@@ -15,7 +15,7 @@ impl Cluster {
         self.patch("/api/v1/nodes", &format!("{node}/status"), ready).await;
     }
 
-    pub async fn cordon(&self, node: &str, is_cordoned: bool) {
+    pub(crate) async fn cordon(&self, node: &str, is_cordoned: bool) {
         self.patch("/api/v1/nodes", node, json!({"spec": {"unschedulable": is_cordoned}}))
             .await;
     }

@@ -12,12 +12,12 @@ use engenho_volume_api::{DeletedClaim, KINDS, NodeStorage, PATH, Volume};
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-pub const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
-pub const PVS: &str = "/api/v1/persistentvolumes";
-pub const PODS: &str = "/api/v1/namespaces/default/pods";
-pub const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+pub(crate) const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+pub(crate) const PVS: &str = "/api/v1/persistentvolumes";
+pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
+pub(crate) const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub world: World,
     term: Option<Term>,
     incarnation: &'static str,
@@ -90,7 +90,7 @@ fn report(record: &Record, node: &str, hears_primary: bool, are_snapshots_damage
 
 impl Cluster {
     /// Creates a cluster whose controllers do not run yet.
-    pub async fn stopped(format_level: u32) -> Self {
+    pub(crate) async fn stopped(format_level: u32) -> Self {
         let cluster = Box::pin(Self::build(format_level, false, None)).await;
         let off = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: "false"}}});
         cluster.world.send("PATCH", "/api/v1/namespaces/kube-system", off).await;
@@ -98,14 +98,14 @@ impl Cluster {
     }
 
     /// Starts a new cluster, which keeps deleted claims, with the snapshot controllers.
-    pub async fn keeping() -> Self {
+    pub(crate) async fn keeping() -> Self {
         let mut cluster = Box::pin(Self::build(DeletedClaim::FORMAT_LEVEL, true, None)).await;
         cluster.restart().await;
         cluster
     }
 
     /// Like [`Self::keeping`], with a further admission plugin.
-    pub async fn with_plugin(plugin: Arc<dyn Admitter>) -> Self {
+    pub(crate) async fn with_plugin(plugin: Arc<dyn Admitter>) -> Self {
         let mut cluster = Box::pin(Self::build(DeletedClaim::FORMAT_LEVEL, true, Some(plugin))).await;
         cluster.restart().await;
         cluster
@@ -162,20 +162,20 @@ impl Cluster {
         }
     }
 
-    pub async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let mut cluster = Self::stopped(5).await;
         cluster.restart().await;
         cluster
     }
 
-    pub async fn end_term(&mut self) {
+    pub(crate) async fn end_term(&mut self) {
         if let Some(term) = self.term.take() {
             term.stop().await;
         }
     }
 
     /// Starts the controllers afresh, as after an election.
-    pub async fn restart(&mut self) {
+    pub(crate) async fn restart(&mut self) {
         self.end_term().await;
         let (incarnation, has_snapshotter) = (self.incarnation, self.has_snapshotter);
         self.term = Some(self.world.run(1, move |manager| {
@@ -189,7 +189,7 @@ impl Cluster {
     }
 
     /// Continues as a cluster that was restored from the present state, and that one node has yet to rejoin.
-    pub async fn restore_without(&mut self, node: &'static str) {
+    pub(crate) async fn restore_without(&mut self, node: &'static str) {
         self.term.take().unwrap().stop().await;
         (self.incarnation, self.down) = ("restored", node);
         self.world
@@ -198,12 +198,12 @@ impl Cluster {
         self.restart().await;
     }
 
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.world.store.store.revision()
     }
 
     /// Writes the nodes' reports until nothing changes any more.
-    pub async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         for _ in 0..100 {
             let before = self.revision();
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -228,7 +228,7 @@ impl Cluster {
         panic!("the controllers keep writing: {:?}", self.volumes().await);
     }
 
-    pub async fn pass(&self, seconds: u64) {
+    pub(crate) async fn pass(&self, seconds: u64) {
         self.world
             .clock
             .0
@@ -238,7 +238,7 @@ impl Cluster {
     }
 
     /// Stops one member, and starts all others.
-    pub async fn stop(&mut self, node: &'static str, is_machine_down: bool) {
+    pub(crate) async fn stop(&mut self, node: &'static str, is_machine_down: bool) {
         (self.down, self.is_machine_down) = (node, is_machine_down);
         self.world
             .members
@@ -246,7 +246,7 @@ impl Cluster {
         self.settle().await;
     }
 
-    pub async fn list(&self, path: &str) -> Vec<Value> {
+    pub(crate) async fn list(&self, path: &str) -> Vec<Value> {
         self.world.get(path).await.unwrap()["items"]
             .as_array()
             .cloned()
@@ -254,26 +254,26 @@ impl Cluster {
     }
 
     /// Returns an object, or null.
-    pub async fn get(&self, path: &str, name: &str) -> Value {
+    pub(crate) async fn get(&self, path: &str, name: &str) -> Value {
         self.world.get(&format!("{path}/{name}")).await.unwrap_or_default()
     }
 
-    pub async fn volumes(&self) -> Vec<Volume> {
+    pub(crate) async fn volumes(&self) -> Vec<Volume> {
         serde_json::from_value(self.list(PATH).await.into()).unwrap()
     }
 
-    pub async fn volume(&self, name: &str) -> Volume {
+    pub(crate) async fn volume(&self, name: &str) -> Volume {
         serde_json::from_value(self.get(PATH, name).await).unwrap()
     }
 
-    pub async fn patch(&self, path: &str, name: &str, patch: Value) {
+    pub(crate) async fn patch(&self, path: &str, name: &str, patch: Value) {
         let (code, answer) = self.world.send("PATCH", &format!("{path}/{name}"), patch).await;
         assert_eq!(code, 200, "{answer}");
         self.settle().await;
     }
 
     /// Deletes an object, and removes the finalizers of upstream's protection controllers.
-    pub async fn delete(&self, path: &str, name: &str) {
+    pub(crate) async fn delete(&self, path: &str, name: &str) {
         self.world.send("DELETE", &format!("{path}/{name}"), Value::Null).await;
         if let Some(all) = self.get(path, name).await["metadata"]["finalizers"].as_array() {
             let own: Vec<_> = all
@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     /// Creates a claim of 1Gi that is scheduled to n1, with further fields. Returns its volume's name, if it is bound.
-    pub async fn claim(&self, name: &str, class: &str, fields: Value) -> Option<String> {
+    pub(crate) async fn claim(&self, name: &str, class: &str, fields: Value) -> Option<String> {
         let mut spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": size("1Gi")});
         spec.as_object_mut()
             .unwrap()
@@ -304,7 +304,7 @@ impl Cluster {
     }
 
     /// Creates a pod of a StatefulSet, after `change`.
-    pub async fn pod(&self, name: &str, node: &str, claims: &[&str], change: fn(&mut Value)) {
+    pub(crate) async fn pod(&self, name: &str, node: &str, claims: &[&str], change: fn(&mut Value)) {
         let volumes: Vec<_> = claims
             .iter()
             .map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}))
@@ -322,7 +322,7 @@ impl Cluster {
         self.settle().await;
     }
 
-    pub async fn set_in_use(&self, volume: &str, in_use: bool) {
+    pub(crate) async fn set_in_use(&self, volume: &str, in_use: bool) {
         self.patch(
             PATH,
             &format!("{volume}/status"),
@@ -331,7 +331,7 @@ impl Cluster {
         .await;
     }
 
-    pub async fn assert_event(&self, about: &str, text: &str) {
+    pub(crate) async fn assert_event(&self, about: &str, text: &str) {
         let mut events = self.list("/api/v1/events").await;
         events.retain(|event| event["involvedObject"]["name"] == about);
         let messages: Vec<_> = events.iter().filter_map(|event| event["message"].as_str()).collect();
@@ -342,6 +342,6 @@ impl Cluster {
     }
 }
 
-pub fn size(quantity: &str) -> Value {
+pub(crate) fn size(quantity: &str) -> Value {
     json!({"requests": {"storage": quantity}})
 }

@@ -30,7 +30,7 @@ fn is_of_type(problem: &Problem, name: &str) -> bool {
 }
 
 /// Opens the stored account, or creates one. For a new one, it also returns the credentials to store.
-pub async fn account(
+pub(crate) async fn account(
     server: &Server,
     credentials: Option<&[u8]>,
     retry_after: &RetryAfter,
@@ -87,7 +87,7 @@ impl Drop for Published<'_> {
 
 /// The means by which an order proves its names.
 #[derive(Default)]
-pub struct Solvers {
+pub(crate) struct Solvers {
     /// The names that use DNS-01. All others use HTTP-01.
     pub dns: BTreeMap<String, Updater>,
     /// The frontends that answer HTTP-01.
@@ -95,7 +95,7 @@ pub struct Solvers {
 }
 
 /// The requests for one certificate.
-pub struct Exchange<'a> {
+pub(crate) struct Exchange<'a> {
     pub account: &'a Account,
     pub retry_after: &'a RetryAfter,
     pub hosts: &'a BTreeSet<String>,
@@ -107,7 +107,7 @@ pub struct Exchange<'a> {
 
 impl Exchange<'_> {
     /// Places an order and proves its names. Nothing is issued yet.
-    pub async fn authorize(&self, replaces: Option<CertificateIdentifier<'static>>) -> Result<Order, AcmeError> {
+    pub(crate) async fn authorize(&self, replaces: Option<CertificateIdentifier<'static>>) -> Result<Order, AcmeError> {
         let mut order = self.place(replaces).await?;
         let _answers = self.publish(&mut order).await?;
         let mut authorizations = order.authorizations();
@@ -211,7 +211,7 @@ impl Exchange<'_> {
     }
 
     /// Has the certificate issued, and returns its chain.
-    pub async fn finalize(&self, order: &mut Order, key: &rcgen::KeyPair) -> Result<String, AcmeError> {
+    pub(crate) async fn finalize(&self, order: &mut Order, key: &rcgen::KeyPair) -> Result<String, AcmeError> {
         let mut request = rcgen::CertificateParams::new(Vec::from_iter(self.hosts.iter().cloned()))?;
         request.distinguished_name = rcgen::DistinguishedName::new();
         order.finalize_csr(request.serialize_request(key)?.der()).await?;
@@ -219,7 +219,7 @@ impl Exchange<'_> {
     }
 
     /// Returns the chain of an earlier order, or `None` if that will never have one.
-    pub async fn resume(&self, url: &str) -> Result<Option<String>, AcmeError> {
+    pub(crate) async fn resume(&self, url: &str) -> Result<Option<String>, AcmeError> {
         let mut order = match self.account.order(url.to_owned()).await {
             Ok(order) => order,
             Err(Error::Api(problem)) if is_gone(&problem) => return Ok(None),

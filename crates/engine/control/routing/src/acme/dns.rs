@@ -23,7 +23,7 @@ const PROPAGATION_MAX_S: u64 = 900;
 
 /// The reason that an update failed.
 #[derive(Debug, thiserror::Error)]
-pub enum UpdateError {
+pub(crate) enum UpdateError {
     #[error("the name server answered \"{0}\": check the zone, and that the TSIG key may update its TXT records")]
     Refused(ResponseCode),
     #[error(
@@ -40,7 +40,7 @@ pub enum UpdateError {
 
 /// Updates the challenge record of one name.
 #[derive(Clone)]
-pub struct Updater {
+pub(crate) struct Updater {
     /// `HOST:PORT`
     nameserver: String,
     zone: Name,
@@ -63,7 +63,7 @@ fn with_port(text: &str) -> Option<String> {
 }
 
 impl Updater {
-    pub fn new(fields: &Fields, host: &str) -> Result<Self, AcmeError> {
+    pub(crate) fn new(fields: &Fields, host: &str) -> Result<Self, AcmeError> {
         let name = |key: &'static str| {
             fields
                 .get(key)
@@ -139,14 +139,14 @@ impl Updater {
     }
 }
 
-pub async fn write_frame(stream: &mut TcpStream, message: &[u8]) -> std::io::Result<()> {
+pub(crate) async fn write_frame(stream: &mut TcpStream, message: &[u8]) -> std::io::Result<()> {
     let length = u16::try_from(message.len()).map_err(std::io::Error::other)?;
     stream
         .write_all(&[length.to_be_bytes().as_slice(), message].concat())
         .await
 }
 
-pub async fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+pub(crate) async fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
     let mut message = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut message).await?;
     Ok(message)
@@ -156,10 +156,10 @@ pub async fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
 ///
 /// Other values of a record are left alone: a domain and its wildcard share one, as do other ACME clients.
 #[derive(Default)]
-pub struct TxtRecords(Vec<(Updater, RecordSet)>);
+pub(crate) struct TxtRecords(Vec<(Updater, RecordSet)>);
 
 impl TxtRecords {
-    pub async fn add(&mut self, updater: &Updater, value: String) -> Result<(), AcmeError> {
+    pub(crate) async fn add(&mut self, updater: &Updater, value: String) -> Result<(), AcmeError> {
         let record = updater.txt(&value)?;
         let update = update_message::append(record.clone(), updater.zone.clone(), false, false);
         // An update whose response is lost may have been applied.
@@ -168,7 +168,7 @@ impl TxtRecords {
     }
 
     /// Returns the time to wait before validation; `None` without records.
-    pub fn propagation(&self) -> Option<Duration> {
+    pub(crate) fn propagation(&self) -> Option<Duration> {
         self.0.iter().map(|(updater, _)| updater.propagation).max()
     }
 }

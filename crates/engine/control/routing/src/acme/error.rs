@@ -8,7 +8,7 @@ use super::dns::UpdateError;
 
 /// The reason why an order failed.
 #[derive(Debug, thiserror::Error)]
-pub enum AcmeError {
+pub(crate) enum AcmeError {
     #[error("the directory {0:?} is not an https URL")]
     Directory(String),
     #[error("the stored ACME account is damaged: delete its Secret")]
@@ -68,7 +68,7 @@ pub enum AcmeError {
 
 impl AcmeError {
     /// Returns the message, followed by those of its causes.
-    pub fn with_causes(&self) -> String {
+    pub(crate) fn with_causes(&self) -> String {
         let (mut text, mut cause) = (self.to_string(), self.source());
         while let Some(error) = cause {
             text = format!("{text}: {error}");

@@ -4,16 +4,16 @@
 //! or Ingress names, and reaches the members like any other. Orders run side by side, and each namespace has a limit,
 //! so that one's failing orders delay no other's.
 
-pub mod client;
-pub mod dns;
+pub(crate) mod client;
+pub(crate) mod dns;
 mod error;
 mod orderer;
 mod plan;
-pub mod progress;
+pub(crate) mod progress;
 mod quota;
-pub mod renewal;
+pub(crate) mod renewal;
 mod settings;
-pub mod transport;
+pub(crate) mod transport;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ struct Running {
 }
 
 /// The controller's state. Its maps are keyed by the certificate's Secret.
-pub struct Issuer {
+pub(crate) struct Issuer {
     orderer: Arc<Orderer>,
     recorder: EventRecorder,
     orders: watch::Receiver<Vec<Order>>,
@@ -81,7 +81,7 @@ fn is_progress(secret: &Key) -> bool {
 }
 
 impl Issuer {
-    pub fn new(
+    pub(crate) fn new(
         context: &ControllerContext,
         orders: watch::Receiver<Vec<Order>>,
         hosts: watch::Receiver<Vec<Host>>,
@@ -114,7 +114,7 @@ impl Issuer {
     }
 
     /// Returns the task that wakes this controller when the orders change.
-    pub fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
         self.trigger
             .clone()
             .follow(self.orders.clone(), self.orderer.hosts.clone(), stop)
@@ -303,7 +303,7 @@ impl Issuer {
 }
 
 /// Runs an [`Issuer`].
-pub struct Certificates {
+pub(crate) struct Certificates {
     trigger: Trigger,
     issuer: tokio::sync::Mutex<Issuer>,
 }

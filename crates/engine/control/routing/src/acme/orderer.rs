@@ -32,7 +32,7 @@ const ATTEMPT_DEADLINE: Duration = Duration::from_secs(180);
 const TARGET_ANNOTATION: &str = "engenho.io/acme-secret";
 
 /// The inputs of an attempt.
-pub struct Attempt {
+pub(crate) struct Attempt {
     pub order: Order,
     pub server: Arc<Server>,
     pub solvers: Solvers,
@@ -42,14 +42,14 @@ pub struct Attempt {
 }
 
 /// The end of an attempt.
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub result: Result<(), AcmeError>,
     pub progress: Progress,
     pub is_saved: bool,
 }
 
 /// The state that orders in progress share.
-pub struct Orderer {
+pub(crate) struct Orderer {
     pub context: ControllerContext,
     pub objects: TypedClient,
     pub hosts: watch::Receiver<Vec<Host>>,
@@ -59,7 +59,7 @@ pub struct Orderer {
 }
 
 impl Orderer {
-    pub async fn run(&self, attempt: &Attempt, mut progress: Progress) -> Outcome {
+    pub(crate) async fn run(&self, attempt: &Attempt, mut progress: Progress) -> Outcome {
         let retry_after = RetryAfter::default();
         let propagation = attempt.solvers.dns.values().map(|updater| updater.propagation).max();
         let deadline = ATTEMPT_DEADLINE + propagation.unwrap_or_default();
@@ -236,7 +236,7 @@ impl Orderer {
         self.store(&key, secret).await
     }
 
-    pub async fn delete(&self, key: &Key) -> Result<(), AcmeError> {
+    pub(crate) async fn delete(&self, key: &Key) -> Result<(), AcmeError> {
         match self.objects.delete::<Secret>(key, &Delete::default()).await {
             Err(error) if !error.is_not_found() => Err(AcmeError::Api(Box::new(error))),
             _ => Ok(()),

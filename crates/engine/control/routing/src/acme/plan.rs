@@ -18,7 +18,7 @@ use crate::translate::owners::SHARE;
 const NAMES_MAX: usize = 100;
 
 /// Joins the orders that name one Secret. Orders from other namespaces are kept only to report them.
-pub fn by_secret(orders: &[Order]) -> BTreeMap<Key, Order> {
+pub(crate) fn by_secret(orders: &[Order]) -> BTreeMap<Key, Order> {
     let is_local = |order: &Order| order.secret.namespace == order.owner.key.namespace;
     let mut joined: BTreeMap<Key, Order> = BTreeMap::new();
     for order in orders.iter().filter(|order| is_local(order)) {
@@ -50,7 +50,7 @@ fn without_covered(hosts: &BTreeSet<String>) -> BTreeSet<String> {
 }
 
 /// Returns the server and the solvers for an order, or the reason that it cannot be placed.
-pub fn check(
+pub(crate) fn check(
     order: &Order,
     server: Option<&Arc<Server>>,
     secret: Option<&Secret>,
@@ -94,13 +94,13 @@ pub fn check(
 }
 
 /// Returns a hash of the inputs whose change may make a failed order succeed.
-pub fn terms(order: &Order, server: &Server) -> String {
+pub(crate) fn terms(order: &Order, server: &Server) -> String {
     let inputs = serde_json::to_vec(&(&order.hosts, &order.gateway, server)).unwrap_or_default();
     blake3::hash(&inputs).to_string()
 }
 
 /// Returns the directory that issued a Secret's certificate.
-pub fn issuer(secret: &Secret) -> Option<&str> {
+pub(crate) fn issuer(secret: &Secret) -> Option<&str> {
     secret
         .metadata
         .annotations
@@ -110,7 +110,7 @@ pub fn issuer(secret: &Secret) -> Option<&str> {
 }
 
 /// Returns a Secret's certificate, if it is from this directory and has all names.
-pub fn current(hosts: &BTreeSet<String>, directory: &str, secret: Option<&Secret>) -> Option<Leaf> {
+pub(crate) fn current(hosts: &BTreeSet<String>, directory: &str, secret: Option<&Secret>) -> Option<Leaf> {
     let secret = secret.filter(|secret| issuer(secret) == Some(directory))?;
     Leaf::parse(&secret.data.as_ref()?.get("tls.crt")?.0, hosts)
 }

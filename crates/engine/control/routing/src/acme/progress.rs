@@ -11,23 +11,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::SYSTEM;
 
-pub const PREFIX: &str = "engenho-acme-order-";
-pub const FIELD: &str = "order.json";
+pub(crate) const PREFIX: &str = "engenho-acme-order-";
+pub(crate) const FIELD: &str = "order.json";
 /// Delays after failed orders. Let's Encrypt allows five failures an hour for each name.
 const BACKOFF_MIN: Duration = Duration::from_secs(60);
-pub const BACKOFF_MAX: Duration = Duration::from_secs(4 * 3_600);
+pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(4 * 3_600);
 /// Delays after a failure to store a certificate. These tries do not reach the server.
 const DELIVERY_BACKOFF_MIN: Duration = Duration::from_secs(5);
 const DELIVERY_BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// The time between certificates that stays below Let's Encrypt's five a week for one set of names.
-pub const REISSUE_MS: u64 = 36 * 3_600_000;
+pub(crate) const REISSUE_MS: u64 = 36 * 3_600_000;
 /// The time for which state that no object uses is kept.
 const KEEP_MS: u64 = 7 * 86_400_000;
 
 /// An order that the server may have issued a certificate for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Pending {
+pub(crate) struct Pending {
     pub directory: String,
     pub hosts: BTreeSet<String>,
     pub url: String,
@@ -39,7 +39,7 @@ pub struct Pending {
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// A hash of the names and settings that the backoff applies to.
     pub terms: String,
     pub failures: u32,
@@ -50,18 +50,18 @@ pub struct Progress {
 }
 
 /// Returns the key of the state for a certificate's Secret.
-pub fn key_of(secret: &Key) -> Key {
+pub(crate) fn key_of(secret: &Key) -> Key {
     let hash = blake3::hash(secret.to_string().as_bytes()).to_hex();
     Key::new(SYSTEM, &format!("{PREFIX}{}", &hash[..32]))
 }
 
 impl Progress {
-    pub fn read(stored: &Secret) -> Option<Self> {
+    pub(crate) fn read(stored: &Secret) -> Option<Self> {
         serde_json::from_slice(&stored.data.as_ref()?.get(FIELD)?.0).ok()
     }
 
     /// Ends the backoff if the terms have changed, and drops a certificate with a name that the order no longer has.
-    pub fn adapt(&mut self, terms: String, directory: &str, hosts: &BTreeSet<String>) {
+    pub(crate) fn adapt(&mut self, terms: String, directory: &str, hosts: &BTreeSet<String>) {
         if self.terms != terms {
             (self.terms, self.failures, self.retry_unix_ms) = (terms, 0, 0);
         }
@@ -69,11 +69,11 @@ impl Progress {
             .take_if(|pending| pending.directory != directory || !pending.hosts.is_subset(hosts));
     }
 
-    pub fn has_certificate(&self) -> bool {
+    pub(crate) fn has_certificate(&self) -> bool {
         self.pending.as_ref().is_some_and(|pending| pending.chain_pem.is_some())
     }
 
-    pub fn fail(&mut self, retry_after: Option<Duration>, now_unix_ms: u64) {
+    pub(crate) fn fail(&mut self, retry_after: Option<Duration>, now_unix_ms: u64) {
         let (min, max, asked) = match self.has_certificate() {
             true => (DELIVERY_BACKOFF_MIN, DELIVERY_BACKOFF_MAX, Duration::ZERO),
             false => (BACKOFF_MIN, BACKOFF_MAX, retry_after.unwrap_or_default()),
@@ -86,14 +86,14 @@ impl Progress {
     }
 
     /// Returns whether nothing has used this state for long, or it is empty.
-    pub fn is_stale(&self, now_unix_ms: u64) -> bool {
+    pub(crate) fn is_stale(&self, now_unix_ms: u64) -> bool {
         let placed = self.pending.as_ref().map_or(0, |pending| pending.placed_unix_ms);
         let last = placed.max(self.retry_unix_ms).max(self.early_from_unix_ms);
         last.saturating_add(KEEP_MS) < now_unix_ms
     }
 
     /// Returns the rest of the backoff. One that is longer than any delay was set by a wrong clock, and has ended.
-    pub fn backoff_ms(&mut self, now_unix_ms: u64) -> u64 {
+    pub(crate) fn backoff_ms(&mut self, now_unix_ms: u64) -> u64 {
         if self.retry_unix_ms > now_unix_ms + 2 * KEEP_MS {
             self.retry_unix_ms = 0;
         }

@@ -16,11 +16,11 @@ const FIRST_TRIES: u32 = 10;
 
 /// The time at which each namespace's bucket is full again.
 #[derive(Default)]
-pub struct Quotas(BTreeMap<Arc<str>, Instant>);
+pub(crate) struct Quotas(BTreeMap<Arc<str>, Instant>);
 
 impl Quotas {
     /// Returns the time that a namespace's recent orders take to expire.
-    pub fn debt(&self, namespace: &str, now: Instant) -> Duration {
+    pub(crate) fn debt(&self, namespace: &str, now: Instant) -> Duration {
         self.0
             .get(namespace)
             .map_or(Duration::ZERO, |full_at| full_at.saturating_duration_since(now))
@@ -30,7 +30,7 @@ impl Quotas {
     ///
     /// # Errors
     /// Returns the time until the namespace may place it.
-    pub fn take(&mut self, namespace: &Arc<str>, is_retry: bool, now: Instant) -> Result<(), Duration> {
+    pub(crate) fn take(&mut self, namespace: &Arc<str>, is_retry: bool, now: Instant) -> Result<(), Duration> {
         let debt = self.debt(namespace, now) + INTERVAL;
         let allowed = INTERVAL * if is_retry { BURST - FIRST_TRIES } else { BURST };
         if debt > allowed {

@@ -19,7 +19,7 @@ const POLL_MIN: Duration = Duration::from_secs(60);
 const POLL_MAX: Duration = Duration::from_secs(86_400);
 
 /// The first certificate of a chain.
-pub struct Leaf {
+pub(crate) struct Leaf {
     pub valid_unix_ms: Range<u64>,
     /// `None` without an authority key identifier.
     pub id: Option<CertificateIdentifier<'static>>,
@@ -31,7 +31,7 @@ fn unix_ms(seconds: i64) -> u64 {
 
 impl Leaf {
     /// Returns `None` if the certificate is unreadable or lacks one of `hosts`.
-    pub fn parse(chain_pem: &[u8], hosts: &BTreeSet<String>) -> Option<Self> {
+    pub(crate) fn parse(chain_pem: &[u8], hosts: &BTreeSet<String>) -> Option<Self> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(chain_pem).ok()?;
         let certificate = pem.parse_x509().ok()?;
         let names = &certificate.subject_alternative_name().ok()??.value.general_names;
@@ -61,13 +61,13 @@ impl Leaf {
     }
 
     /// Returns the time of renewal without advice: two thirds into the lifetime.
-    pub fn due_unix_ms(&self) -> u64 {
+    pub(crate) fn due_unix_ms(&self) -> u64 {
         self.valid_unix_ms.end - self.lifetime_ms() / 3
     }
 
     /// Returns a time in the server's window that every leader agrees on, and that leaves a tenth of the lifetime for
     /// retries. A renewal ahead of the usual time waits for `early_from_unix_ms`.
-    pub fn advised_unix_ms(&self, window: &Range<u64>, early_from_unix_ms: u64) -> u64 {
+    pub(crate) fn advised_unix_ms(&self, window: &Range<u64>, early_from_unix_ms: u64) -> u64 {
         let valid = &self.valid_unix_ms;
         // A window around the whole lifetime expresses no preference.
         if window.is_empty() || window.start <= valid.start && window.end >= valid.end {
@@ -84,7 +84,7 @@ impl Leaf {
 }
 
 /// The server's renewal information for one certificate.
-pub struct Advice {
+pub(crate) struct Advice {
     pub id: CertificateIdentifier<'static>,
     /// `None` if the server gave none.
     pub window_unix_ms: Option<Range<u64>>,
@@ -93,7 +93,7 @@ pub struct Advice {
 
 impl Advice {
     /// Returns the time of the next request. One beyond the longest interval was set by a wrong clock, and has come.
-    pub fn next_poll(&self, now_unix_ms: u64) -> u64 {
+    pub(crate) fn next_poll(&self, now_unix_ms: u64) -> u64 {
         match self.next_poll_unix_ms > now_unix_ms + POLL_MAX.as_secs() * 1_000 {
             true => 0,
             false => self.next_poll_unix_ms,
@@ -101,7 +101,7 @@ impl Advice {
     }
 
     /// Asks the server. After a failure, the `known` window stays.
-    pub async fn poll(
+    pub(crate) async fn poll(
         server: &Server,
         id: CertificateIdentifier<'static>,
         known: Option<Range<u64>>,

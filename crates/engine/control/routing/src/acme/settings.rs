@@ -12,11 +12,11 @@ use super::error::AcmeError;
 use crate::names::SYSTEM;
 
 /// The ConfigMap with the server's settings.
-pub const SETTINGS: &str = "engenho-acme";
+pub(crate) const SETTINGS: &str = "engenho-acme";
 /// The Secret with the external account binding.
 const BINDING: &str = "engenho-acme-eab";
 /// The start of the name of each zone's Secret.
-pub const ZONE_PREFIX: &str = "engenho-acme-dns";
+pub(crate) const ZONE_PREFIX: &str = "engenho-acme-dns";
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 fn trimmed(text: &str) -> String {
@@ -24,19 +24,19 @@ fn trimmed(text: &str) -> String {
 }
 
 /// Returns whether a Secret holds settings.
-pub fn is_setting(secret: &Key) -> bool {
+pub(crate) fn is_setting(secret: &Key) -> bool {
     *secret.namespace == *SYSTEM && (*secret.name == *BINDING || secret.name.starts_with(ZONE_PREFIX))
 }
 
 /// The values of a Secret with settings.
 #[derive(Serialize)]
-pub struct Fields {
+pub(crate) struct Fields {
     secret: String,
     values: BTreeMap<String, String>,
 }
 
 impl Fields {
-    pub fn new<'a>(secret: &str, values: impl Iterator<Item = (&'a str, &'a [u8])>) -> Self {
+    pub(crate) fn new<'a>(secret: &str, values: impl Iterator<Item = (&'a str, &'a [u8])>) -> Self {
         let values = values.map(|(key, value)| (key.to_owned(), trimmed(&String::from_utf8_lossy(value))));
         Self {
             secret: secret.to_owned(),
@@ -52,18 +52,18 @@ impl Fields {
         )
     }
 
-    pub fn get(&self, key: &str) -> Option<&str> {
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.values.get(key).map(String::as_str)
     }
 
     /// Returns the items of a list that is separated by commas or white space.
-    pub fn list(&self, key: &str) -> Vec<&str> {
+    pub(crate) fn list(&self, key: &str) -> Vec<&str> {
         let items = self.get(key).unwrap_or_default().split(',');
         items.flat_map(str::split_whitespace).collect()
     }
 
     /// Returns the error for a bad value. It does not quote the value, because other namespaces see it in Events.
-    pub fn invalid(&self, key: &'static str, expected: &'static str) -> AcmeError {
+    pub(crate) fn invalid(&self, key: &'static str, expected: &'static str) -> AcmeError {
         AcmeError::Setting {
             secret: self.secret.clone(),
             key,
@@ -72,7 +72,7 @@ impl Fields {
     }
 
     /// Decodes a key in either alphabet of base64, with or without padding.
-    pub fn base64(&self, key: &'static str) -> Result<Vec<u8>, AcmeError> {
+    pub(crate) fn base64(&self, key: &'static str) -> Result<Vec<u8>, AcmeError> {
         let text: String = self.get(key).unwrap_or_default().split_whitespace().collect();
         let text = text.trim_end_matches('=').replace('-', "+").replace('_', "/");
         let bytes = data_encoding::BASE64_NOPAD.decode(text.as_bytes()).ok();
@@ -84,7 +84,7 @@ impl Fields {
 
 /// The settings of an ACME server.
 #[derive(Default, Serialize)]
-pub struct Server {
+pub(crate) struct Server {
     pub directory: String,
     pub email: Option<String>,
     /// CAs that are trusted besides the host's.
@@ -95,7 +95,7 @@ pub struct Server {
 
 impl Server {
     /// Returns `None` if ACME is not set up.
-    pub fn read(cache: &Cache) -> Option<Arc<Self>> {
+    pub(crate) fn read(cache: &Cache) -> Option<Arc<Self>> {
         let settings = cache.get::<ConfigMap>(&Key::new(SYSTEM, SETTINGS))?;
         let field = |name: &str| Some(trimmed(settings.data.as_ref()?.get(name)?));
         let mut zones = Vec::new();
@@ -121,7 +121,7 @@ impl Server {
     ///
     /// DNS-01 succeeds for names that do not point at the cluster, and a wildcard covers the names of other namespaces,
     /// so each needs a grant. Only the Secrets with the longest matching domain count.
-    pub fn zone_for(&self, host: &str, namespace: &str) -> Option<&Fields> {
+    pub(crate) fn zone_for(&self, host: &str, namespace: &str) -> Option<&Fields> {
         let dotted = format!(".{}", host.to_ascii_lowercase());
         let matched = |zone: &Fields| {
             let domains = zone.list(if zone.get("domains").is_some() {
@@ -152,7 +152,7 @@ impl Server {
 pub(super) mod tests {
     use super::*;
 
-    pub fn fields(values: &[(&str, &str)]) -> Fields {
+    pub(crate) fn fields(values: &[(&str, &str)]) -> Fields {
         Fields::new("s", values.iter().map(|(key, value)| (*key, value.as_bytes())))
     }
 

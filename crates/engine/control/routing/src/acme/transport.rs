@@ -18,10 +18,10 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The `Retry-After` of the latest response. The errors of instant-acme do not carry it.
 #[derive(Clone, Default)]
-pub struct RetryAfter(Arc<Mutex<Option<Duration>>>);
+pub(crate) struct RetryAfter(Arc<Mutex<Option<Duration>>>);
 
 impl RetryAfter {
-    pub fn get(&self) -> Option<Duration> {
+    pub(crate) fn get(&self) -> Option<Duration> {
         *self.0.lock()
     }
 }
@@ -31,14 +31,14 @@ fn failed(error: impl Into<engenho_http::Error>) -> AcmeError {
 }
 
 #[derive(Clone)]
-pub struct Http {
+pub(crate) struct Http {
     client: Client,
     retry_after: RetryAfter,
 }
 
 impl Http {
     /// `ca_pem` has CAs that are trusted besides the host's.
-    pub fn new(ca_pem: &str, retry_after: &RetryAfter) -> Result<Self, AcmeError> {
+    pub(crate) fn new(ca_pem: &str, retry_after: &RetryAfter) -> Result<Self, AcmeError> {
         let mut options = Options::new(Trust::HostAnd(pem::certificates(ca_pem.as_bytes())));
         options.timeout = Some(REQUEST_TIMEOUT);
         options.follows_https_redirects = true;
@@ -48,7 +48,7 @@ impl Http {
         })
     }
 
-    pub async fn get_json(&self, url: &str) -> Result<serde_json::Value, AcmeError> {
+    pub(crate) async fn get_json(&self, url: &str) -> Result<serde_json::Value, AcmeError> {
         let (response, body) = self.exchange(self.client.get(url)).await?;
         response.error_for_status().map_err(failed)?;
         Ok(serde_json::from_slice(&body)?)
@@ -98,7 +98,7 @@ impl HttpClient for Http {
 }
 
 /// Rejects a directory whose `newNonce` is not a URL, on which instant-acme would panic.
-pub struct CheckedDirectory<H>(pub H);
+pub(crate) struct CheckedDirectory<H>(pub H);
 
 impl<H: HttpClient> HttpClient for CheckedDirectory<H> {
     fn request(

@@ -3,10 +3,10 @@
 //! Each address is a Lease in kube-system that names its owner and its holder. Members learn of a holder only after that
 //! write, which the leader's term fences. The settings are a ConfigMap, so they outlive the member that had the flags.
 
-pub mod admission;
-pub mod plan;
-pub mod pool;
-pub mod services;
+pub(crate) mod admission;
+pub(crate) mod plan;
+pub(crate) mod pool;
+pub(crate) mod services;
 mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,7 @@ const OWNER_ANNOTATION: &str = "engenho.io/owner";
 /// The other users of the address, comma-separated. A release without sharing leaves the address to the owner.
 const SHARERS_ANNOTATION: &str = "engenho.io/sharers";
 
-pub struct Allocator {
+pub(crate) struct Allocator {
     context: ControllerContext,
     objects: TypedClient,
     recorder: EventRecorder,
@@ -67,7 +67,7 @@ fn lease_key(address: IpAddr) -> Key {
 }
 
 impl Allocator {
-    pub fn new(
+    pub(crate) fn new(
         context: &ControllerContext,
         hosts: watch::Receiver<Vec<Host>>,
         requests: watch::Receiver<Option<Vec<Request>>>,
@@ -112,12 +112,12 @@ impl Allocator {
         }
     }
 
-    pub fn allocations(&self) -> watch::Receiver<Option<Allocations>> {
+    pub(crate) fn allocations(&self) -> watch::Receiver<Option<Allocations>> {
         self.allocations.subscribe()
     }
 
     /// Returns the task that wakes this controller when the members or the requests change.
-    pub fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
         self.trigger
             .clone()
             .follow(self.hosts.clone(), self.requests.clone(), stop)
@@ -307,7 +307,7 @@ fn stored_assignments(cache: &Cache) -> Result<BTreeMap<IpAddr, Assignment>, Con
 }
 
 /// Returns the assignments that the Leases of kube-system record.
-pub fn assignments(leases: &[Arc<Lease>]) -> BTreeMap<IpAddr, Assignment> {
+pub(crate) fn assignments(leases: &[Arc<Lease>]) -> BTreeMap<IpAddr, Assignment> {
     let assignment = |lease: &Arc<Lease>| {
         let annotations = lease.metadata.annotations.as_ref()?;
         let address = annotations

@@ -10,7 +10,7 @@ use super::sharing::{Obstacle, Sharing};
 use crate::host::{Health, Host};
 
 /// The owner of the API's address.
-pub const API_OWNER: &str = "API";
+pub(crate) const API_OWNER: &str = "API";
 /// Services on one address.
 const SHARERS_MAX: usize = 64;
 
@@ -19,7 +19,7 @@ type Users<'a> = BTreeMap<IpAddr, Vec<&'a Request>>;
 
 /// The traffic that the holder of an address must serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Need {
+pub(crate) enum Need {
     Api,
     Gateway,
     Service {
@@ -33,7 +33,7 @@ pub enum Need {
 
 /// An object's request for addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub(crate) struct Request {
     /// `KIND/NAMESPACE/NAME`
     pub owner: String,
     /// Creation time. When addresses are short, older objects get them first.
@@ -45,7 +45,7 @@ pub struct Request {
 
 /// The stored state of one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     pub owner: String,
     /// The other Services that use it.
     pub sharers: Vec<String>,
@@ -53,14 +53,14 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    pub fn users(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn users(&self) -> impl Iterator<Item = &String> {
         std::iter::once(&self.owner).chain(&self.sharers)
     }
 }
 
 /// The reason that a request gets no address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Shortage {
+pub(crate) enum Shortage {
     #[error("the pool has no free address of the required IP family: extend --lb-pool")]
     Exhausted,
     #[error("{0} is not in --lb-pool")]
@@ -73,12 +73,12 @@ pub enum Shortage {
 
 /// The addresses of each owner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Allocations {
+pub(crate) struct Allocations {
     pub has_pool: bool,
     pub by_owner: BTreeMap<String, Result<Vec<IpAddr>, Shortage>>,
 }
 
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     pub pool: Option<&'a Pool>,
     pub api_vip: Option<IpAddr>,
     pub requests: &'a [Request],
@@ -91,7 +91,7 @@ pub struct View<'a> {
 }
 
 /// Returns the allocations, and the assignments to store.
-pub fn plan(view: &View<'_>) -> (Allocations, BTreeMap<IpAddr, Assignment>) {
+pub(crate) fn plan(view: &View<'_>) -> (Allocations, BTreeMap<IpAddr, Assignment>) {
     let api = Request {
         owner: API_OWNER.to_owned(),
         created: 0,
@@ -136,7 +136,7 @@ pub fn plan(view: &View<'_>) -> (Allocations, BTreeMap<IpAddr, Assignment>) {
 }
 
 /// Returns requests that keep the addresses and holders of `unknown` users, whose objects exist but cannot be decoded.
-pub fn reservations(stored: &BTreeMap<IpAddr, Assignment>, unknown: &[String]) -> Vec<Request> {
+pub(crate) fn reservations(stored: &BTreeMap<IpAddr, Assignment>, unknown: &[String]) -> Vec<Request> {
     let kept = stored
         .iter()
         .filter(|(_, old)| old.users().all(|user| unknown.contains(user)));
@@ -154,7 +154,7 @@ pub fn reservations(stored: &BTreeMap<IpAddr, Assignment>, unknown: &[String]) -
 }
 
 /// Returns the namespace of an address's user. The API and the Ingresses have none.
-pub fn namespace_of(user: &str) -> &str {
+pub(crate) fn namespace_of(user: &str) -> &str {
     let name = user.split_once('/').and_then(|(_, name)| name.split_once('/'));
     name.map_or("", |(namespace, _)| namespace)
 }

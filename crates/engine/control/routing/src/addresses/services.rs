@@ -34,10 +34,10 @@ const GUEST_ANNOTATIONS: [&str; 2] = ["engenho.io/share-ip-with", "lbipam.cilium
 const NAMED_POOL_ANNOTATIONS: [&str; 2] = ["metallb.io/address-pool", "metallb.universe.tf/address-pool"];
 
 /// The reason and the message of a Warning Event.
-pub type Warning = (&'static str, String);
+pub(crate) type Warning = (&'static str, String);
 
 /// Returns the warning for an address in no member's network. There is none while a member's networks may be unknown.
-pub fn outside_networks(address: IpAddr, hosts: &[Host]) -> Option<Warning> {
+pub(crate) fn outside_networks(address: IpAddr, hosts: &[Host]) -> Option<Warning> {
     let is_unknown = |host: &Host| host.health != Health::Up && host.networks.is_empty();
     let mut networks = hosts.iter().flat_map(|host| &host.networks).peekable();
     let is_outside = networks.peek().is_some() && networks.all(|network| !network.contains(&address));
@@ -50,18 +50,18 @@ pub fn outside_networks(address: IpAddr, hosts: &[Host]) -> Option<Warning> {
     })
 }
 
-pub fn sync_failed(problem: &str) -> Warning {
+pub(crate) fn sync_failed(problem: &str) -> Warning {
     (
         "SyncLoadBalancerFailed",
         format!("Error syncing load balancer: {problem}"),
     )
 }
 
-pub fn is_balancer(service: &Service) -> bool {
+pub(crate) fn is_balancer(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer")
 }
 
-pub fn is_local(service: &Service) -> bool {
+pub(crate) fn is_local(service: &Service) -> bool {
     service
         .spec
         .as_ref()
@@ -69,7 +69,7 @@ pub fn is_local(service: &Service) -> bool {
         == Some("Local")
 }
 
-pub fn owner(service: &Service) -> String {
+pub(crate) fn owner(service: &Service) -> String {
     format!("Service/{}", Key::of(service))
 }
 
@@ -161,13 +161,13 @@ fn sharing(service: &Service) -> Option<Sharing> {
 
 /// A node's fitness to hold the address of a Service, by the rules of the load balancer without a pool.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Fitness {
+pub(crate) enum Fitness {
     Eligible,
     NotReady,
     Excluded,
 }
 
-pub fn fitness(node: Option<&Node>) -> Fitness {
+pub(crate) fn fitness(node: Option<&Node>) -> Fitness {
     match node {
         Some(node) if is_excluded_node(node) => Fitness::Excluded,
         Some(node) if is_eligible_node(node) => Fitness::Eligible,
@@ -207,7 +207,7 @@ fn nodes(service: &Service, cache: &Cache, hosts: &[Host]) -> BTreeSet<String> {
 }
 
 /// Returns the request of a Service, or the reason that it is invalid.
-pub fn request(
+pub(crate) fn request(
     service: &Service,
     cache: &Cache,
     pool: &Pool,
@@ -241,14 +241,14 @@ pub fn request(
     })
 }
 
-pub fn current_ingress(service: &Service) -> &[LoadBalancerIngress] {
+pub(crate) fn current_ingress(service: &Service) -> &[LoadBalancerIngress] {
     let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     balancer
         .and_then(|balancer| balancer.ingress.as_deref())
         .unwrap_or_default()
 }
 
-pub fn ingress(addresses: &[IpAddr]) -> Vec<LoadBalancerIngress> {
+pub(crate) fn ingress(addresses: &[IpAddr]) -> Vec<LoadBalancerIngress> {
     let entry = |address: &IpAddr| LoadBalancerIngress {
         ip: Some(address.to_string()),
         ip_mode: Some("VIP".to_owned()),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A Service's offer to share its addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sharing {
+pub(crate) struct Sharing {
     pub key: String,
     pub namespace: String,
     /// The other namespaces that it shares with, or `*`.
@@ -17,7 +17,7 @@ pub struct Sharing {
 
 /// The reason that two Services cannot share an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub(crate) enum Obstacle {
     #[error("without the same sharing key: set engenho.io/allow-shared-ip to one value on both")]
     Key,
     #[error("of another namespace: list each other's namespace in engenho.io/share-ip-with")]
@@ -34,7 +34,7 @@ impl Sharing {
         self.namespace == other.namespace || self.guests.contains(&other.namespace) || self.guests.contains("*")
     }
 
-    pub fn check(&self, other: Option<&Self>) -> Result<(), Obstacle> {
+    pub(crate) fn check(&self, other: Option<&Self>) -> Result<(), Obstacle> {
         let other = other.filter(|other| other.key == self.key).ok_or(Obstacle::Key)?;
         if !self.admits(other) || !other.admits(self) {
             return Err(Obstacle::Namespace);

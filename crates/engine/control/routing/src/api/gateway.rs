@@ -7,14 +7,14 @@ use super::Reference;
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct GatewayClass {
+pub(crate) struct GatewayClass {
     pub controller_name: String,
     pub parameters_ref: Option<Reference>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Gateway {
+pub(crate) struct Gateway {
     pub gateway_class_name: String,
     pub listeners: Vec<Listener>,
     pub addresses: Vec<Address>,
@@ -25,40 +25,40 @@ pub struct Gateway {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ListenerSet {
+pub(crate) struct ListenerSet {
     pub parent_ref: Reference,
     pub listeners: Vec<Listener>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Address {
+pub(crate) struct Address {
     pub r#type: Option<String>,
     pub value: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Infrastructure {
+pub(crate) struct Infrastructure {
     pub parameters_ref: Option<Reference>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct AllowedListeners {
+pub(crate) struct AllowedListeners {
     pub namespaces: Namespaces,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Namespaces {
+pub(crate) struct Namespaces {
     pub from: Option<String>,
     pub selector: Value,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Listener {
+pub(crate) struct Listener {
     pub name: String,
     pub hostname: Option<String>,
     pub port: u16,
@@ -69,75 +69,75 @@ pub struct Listener {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ListenerTls {
+pub(crate) struct ListenerTls {
     pub mode: Option<String>,
     pub certificate_refs: Vec<Reference>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct AllowedRoutes {
+pub(crate) struct AllowedRoutes {
     pub namespaces: Namespaces,
     pub kinds: Vec<Reference>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct GatewayTls {
+pub(crate) struct GatewayTls {
     pub frontend: FrontendTls,
     pub backend: BackendTls,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct BackendTls {
+pub(crate) struct BackendTls {
     pub client_certificate_ref: Option<Reference>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct FrontendTls {
+pub(crate) struct FrontendTls {
     pub default: ClientTls,
     pub per_port: Vec<PortTls>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct PortTls {
+pub(crate) struct PortTls {
     pub port: u16,
     pub tls: ClientTls,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ClientTls {
+pub(crate) struct ClientTls {
     pub validation: Option<ClientValidation>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ClientValidation {
+pub(crate) struct ClientValidation {
     pub ca_certificate_refs: Vec<Reference>,
     pub mode: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ReferenceGrant {
+pub(crate) struct ReferenceGrant {
     pub from: Vec<Reference>,
     pub to: Vec<Reference>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct BackendTlsPolicy {
+pub(crate) struct BackendTlsPolicy {
     pub target_refs: Vec<Reference>,
     pub validation: BackendValidation,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct BackendValidation {
+pub(crate) struct BackendValidation {
     pub hostname: String,
     pub ca_certificate_refs: Vec<Reference>,
     #[serde(rename = "wellKnownCACertificates")]
@@ -147,7 +147,7 @@ pub struct BackendValidation {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct SubjectAltName {
+pub(crate) struct SubjectAltName {
     pub hostname: Option<String>,
     pub uri: Option<String>,
 }

@@ -1,8 +1,8 @@
 //! The objects of Gateway API and Ingress, with the fields that are read. Missing fields get their defaults, so any
 //! version of the CRDs works.
 
-pub mod gateway;
-pub mod route;
+pub(crate) mod gateway;
+pub(crate) mod route;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use self::gateway::{BackendTlsPolicy, Gateway, GatewayClass, ListenerSet, Refere
 use self::route::Route;
 use crate::guards;
 
-pub const GROUP: &str = "gateway.networking.k8s.io";
+pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
 /// Prefixes of the annotations that are kept, besides those for proxies and those that restrict access.
 const ANNOTATIONS: [&str; 3] = ["engenho.io/", "kubernetes.io/ingress.", "ingressclass."];
 
 /// A kind that the planner reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub(crate) enum Kind {
     GatewayClass,
     Gateway,
     ListenerSet,
@@ -54,15 +54,15 @@ const KINDS: [(Kind, &str, &str); 12] = [
 ];
 
 impl Kind {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         KINDS[self as usize].1
     }
 
-    pub fn plural(self) -> &'static str {
+    pub(crate) fn plural(self) -> &'static str {
         KINDS[self as usize].2
     }
 
-    pub fn group(self) -> &'static str {
+    pub(crate) fn group(self) -> &'static str {
         match self {
             Self::Ingress | Self::IngressClass => "networking.k8s.io",
             _ => GROUP,
@@ -71,30 +71,30 @@ impl Kind {
 }
 
 /// Returns all kinds that the planner reads.
-pub fn kinds() -> impl Iterator<Item = Kind> {
+pub(crate) fn kinds() -> impl Iterator<Item = Kind> {
     KINDS.into_iter().map(|(kind, ..)| kind)
 }
 
 /// Returns the kinds of Gateway API.
-pub fn gateway_kinds() -> impl Iterator<Item = Kind> {
+pub(crate) fn gateway_kinds() -> impl Iterator<Item = Kind> {
     kinds().filter(|kind| kind.group() == GROUP)
 }
 
 /// Identifies an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Id {
+pub(crate) struct Id {
     pub kind: Kind,
     pub key: Key,
 }
 
 impl Id {
-    pub fn new(kind: Kind, namespace: &str, name: &str) -> Self {
+    pub(crate) fn new(kind: Kind, namespace: &str, name: &str) -> Self {
         let key = Key::new(namespace, name);
         Self { kind, key }
     }
 
     /// Parses a storage key.
-    pub fn of_storage_key(key: &str) -> Option<Self> {
+    pub(crate) fn of_storage_key(key: &str) -> Option<Self> {
         let key = storage_key::parse(key)?;
         let (kind, ..) = KINDS
             .into_iter()
@@ -102,7 +102,7 @@ impl Id {
         Some(Self::new(kind, key.namespace.unwrap_or_default(), key.name))
     }
 
-    pub fn storage_key(&self) -> String {
+    pub(crate) fn storage_key(&self) -> String {
         storage_key::resource(self.kind.group(), self.kind.plural()) + &self.key.to_string()
     }
 }
@@ -115,7 +115,7 @@ impl std::fmt::Display for Id {
 
 /// An object without its status.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Object<T> {
+pub(crate) struct Object<T> {
     pub id: Id,
     pub uid: Arc<str>,
     pub generation: i64,
@@ -126,16 +126,16 @@ pub struct Object<T> {
 }
 
 impl<T> Object<T> {
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         &self.id.key.namespace
     }
 
-    pub fn annotation(&self, key: &str) -> Option<&str> {
+    pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
         self.annotations.get(key).map(String::as_str)
     }
 
     /// Orders objects for conflicts: the oldest wins, then the first by name.
-    pub fn age(&self) -> (i64, Key) {
+    pub(crate) fn age(&self) -> (i64, Key) {
         (self.created, self.id.key.clone())
     }
 }
@@ -148,7 +148,7 @@ struct Stored<T> {
 /// A reference to another object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Reference {
+pub(crate) struct Reference {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -164,17 +164,17 @@ pub struct Reference {
 
 impl Reference {
     /// Returns whether it names this kind of the core group, which is also the default.
-    pub fn is_core(&self, kind: &str) -> bool {
+    pub(crate) fn is_core(&self, kind: &str) -> bool {
         self.group.as_deref().unwrap_or_default().is_empty() && self.kind.as_deref().is_none_or(|own| own == kind)
     }
 
     /// Returns the key of the target. `namespace` is that of the object with the reference.
-    pub fn key(&self, namespace: &str) -> Key {
+    pub(crate) fn key(&self, namespace: &str) -> Key {
         Key::new(self.namespace.as_deref().unwrap_or(namespace), &self.name)
     }
 
     /// Returns the Gateway or ListenerSet that a parent reference names.
-    pub fn parent(&self, namespace: &str) -> Option<Id> {
+    pub(crate) fn parent(&self, namespace: &str) -> Option<Id> {
         let kind = match (self.group.as_deref().unwrap_or(GROUP), self.kind.as_deref()) {
             (GROUP, None | Some("Gateway")) => Kind::Gateway,
             (GROUP, Some("ListenerSet")) => Kind::ListenerSet,
@@ -185,11 +185,11 @@ impl Reference {
     }
 }
 
-pub type Table<T> = BTreeMap<Id, Arc<Object<T>>>;
+pub(crate) type Table<T> = BTreeMap<Id, Arc<Object<T>>>;
 
 /// All objects of the cluster that the planner reads.
 #[derive(Debug, Default)]
-pub struct Objects {
+pub(crate) struct Objects {
     pub classes: Table<GatewayClass>,
     pub gateways: Table<Gateway>,
     pub listener_sets: Table<ListenerSet>,
@@ -202,7 +202,7 @@ pub struct Objects {
 
 impl Objects {
     /// Returns the namespaces of the objects that are charged to one.
-    pub fn namespaces(&self) -> BTreeSet<&str> {
+    pub(crate) fn namespaces(&self) -> BTreeSet<&str> {
         let ids = self
             .gateways
             .keys()
@@ -218,7 +218,7 @@ impl Objects {
     }
 
     /// Stores or removes an object. Returns false if nothing changed that is read, as after a status update.
-    pub fn apply(&mut self, id: &Id, json: Option<&[u8]>) -> bool {
+    pub(crate) fn apply(&mut self, id: &Id, json: Option<&[u8]>) -> bool {
         match id.kind {
             Kind::GatewayClass => store(&mut self.classes, id, json),
             Kind::Gateway => store(&mut self.gateways, id, json),

@@ -7,7 +7,7 @@ use super::Reference;
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Route {
+pub(crate) struct Route {
     pub parent_refs: Vec<Reference>,
     pub hostnames: Vec<String>,
     pub rules: Vec<Rule>,
@@ -15,7 +15,7 @@ pub struct Route {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Rule {
+pub(crate) struct Rule {
     pub matches: Vec<Match>,
     pub filters: Vec<Filter>,
     pub backend_refs: Vec<BackendRef>,
@@ -26,7 +26,7 @@ pub struct Rule {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Match {
+pub(crate) struct Match {
     pub path: Option<Condition>,
     pub method: Option<Method>,
     pub headers: Vec<Condition>,
@@ -35,14 +35,14 @@ pub struct Match {
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(untagged)]
-pub enum Method {
+pub(crate) enum Method {
     Http(String),
     Grpc(GrpcMethod),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct GrpcMethod {
+pub(crate) struct GrpcMethod {
     pub r#type: Option<String>,
     pub service: Option<String>,
     pub method: Option<String>,
@@ -51,7 +51,7 @@ pub struct GrpcMethod {
 /// A match of the path, a header or a query parameter.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Condition {
+pub(crate) struct Condition {
     pub r#type: Option<String>,
     pub name: String,
     pub value: Option<String>,
@@ -59,7 +59,7 @@ pub struct Condition {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct BackendRef {
+pub(crate) struct BackendRef {
     #[serde(flatten)]
     pub target: Reference,
     pub weight: Option<u32>,
@@ -68,14 +68,14 @@ pub struct BackendRef {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Timeouts {
+pub(crate) struct Timeouts {
     pub request: Option<String>,
     pub backend_request: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Retry {
+pub(crate) struct Retry {
     pub attempts: Option<u32>,
     pub codes: Vec<u16>,
     pub backoff: Option<String>,
@@ -83,7 +83,7 @@ pub struct Retry {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Filter {
+pub(crate) struct Filter {
     pub r#type: String,
     pub request_header_modifier: Option<Box<HeaderModifier>>,
     pub response_header_modifier: Option<Box<HeaderModifier>>,
@@ -95,7 +95,7 @@ pub struct Filter {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct HeaderModifier {
+pub(crate) struct HeaderModifier {
     pub set: Vec<Header>,
     pub add: Vec<Header>,
     pub remove: Vec<String>,
@@ -103,7 +103,7 @@ pub struct HeaderModifier {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Header {
+pub(crate) struct Header {
     pub name: String,
     pub value: String,
 }
@@ -111,7 +111,7 @@ pub struct Header {
 /// A redirect, or a rewrite, which has only `hostname` and `path`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Redirect {
+pub(crate) struct Redirect {
     pub scheme: Option<String>,
     pub hostname: Option<String>,
     pub path: Option<PathModifier>,
@@ -121,14 +121,14 @@ pub struct Redirect {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct PathModifier {
+pub(crate) struct PathModifier {
     pub replace_full_path: Option<String>,
     pub replace_prefix_match: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Mirror {
+pub(crate) struct Mirror {
     pub backend_ref: Reference,
     pub percent: Option<u32>,
     pub fraction: Option<Fraction>,
@@ -136,14 +136,14 @@ pub struct Mirror {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Fraction {
+pub(crate) struct Fraction {
     pub numerator: u32,
     pub denominator: Option<u32>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Cors {
+pub(crate) struct Cors {
     pub allow_origins: Vec<String>,
     pub allow_methods: Vec<String>,
     pub allow_headers: Vec<String>,

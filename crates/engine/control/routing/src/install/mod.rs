@@ -28,7 +28,7 @@ const FIELD_MANAGER: &str = "kubectl";
 /// Delay before a deleted CRD is created again, so that `helm uninstall --wait` sees it gone.
 const RESTORE_DELAY: Duration = Duration::from_secs(30);
 
-pub struct Installer {
+pub(crate) struct Installer {
     client: Client,
     has_legacy_defaults: bool,
     phase: Mutex<Phase>,
@@ -122,7 +122,7 @@ fn is_outdated(metadata: &ObjectMeta) -> bool {
 }
 
 impl Installer {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         let client = context.privileged_client(Self::NAME).client().clone();
         Self {
             client,

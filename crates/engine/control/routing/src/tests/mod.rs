@@ -20,18 +20,18 @@ use crate::missing_grants::missing_grants;
 use crate::stored::{StoredRoutes, StoredSetup};
 use crate::testing::{ACME_RESPONSES, acme_order};
 
-pub fn ingresses(namespace: &str) -> String {
+pub(crate) fn ingresses(namespace: &str) -> String {
     format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses")
 }
 
-pub fn ingress(name: &str, host: &str) -> Value {
+pub(crate) fn ingress(name: &str, host: &str) -> Value {
     json!({
         "metadata": {"name": name, "annotations": {"engenho.io/acme": "true"}},
         "spec": {"ingressClassName": "engenho", "rules": [{"host": host}], "tls": [{"hosts": [host], "secretName": name}]},
     })
 }
 
-pub async fn world(namespaces: &[&str]) -> World {
+pub(crate) async fn world(namespaces: &[&str]) -> World {
     let world = World::new(Vec::new());
     for name in ["kube-system"].iter().chain(namespaces) {
         world
@@ -42,7 +42,7 @@ pub async fn world(namespaces: &[&str]) -> World {
 }
 
 /// Runs the controllers for a term. The channel of members must outlive it.
-pub fn lead(world: &World, hosts: &watch::Sender<Vec<Host>>, term: u64) -> Term {
+pub(crate) fn lead(world: &World, hosts: &watch::Sender<Vec<Host>>, term: u64) -> Term {
     let options = Options {
         gateway: true,
         load_balancer: false,
@@ -52,7 +52,7 @@ pub fn lead(world: &World, hosts: &watch::Sender<Vec<Host>>, term: u64) -> Term 
     })
 }
 
-pub fn one_member() -> watch::Sender<Vec<Host>> {
+pub(crate) fn one_member() -> watch::Sender<Vec<Host>> {
     watch::Sender::new(vec![Host {
         addresses: vec![[192, 0, 2, 1].into()],
         serves_gateways: true,

@@ -14,7 +14,7 @@ use super::report::Problem;
 
 /// The extent of a translation.
 #[derive(Clone, Copy)]
-pub enum Scope<'a> {
+pub(crate) enum Scope<'a> {
     Whole,
     /// The object is refused. Its paths get 503, so that no wider rule serves them.
     Blocked(&'a Problem),
@@ -24,7 +24,7 @@ pub enum Scope<'a> {
 
 /// The entries that an object shares with others. A namespace pays for each once.
 #[derive(Clone, Default)]
-pub struct Uses {
+pub(crate) struct Uses {
     pub backends: BTreeSet<BackendId>,
     /// With their charges.
     pub certificates: BTreeMap<config::Key, usize>,
@@ -39,7 +39,7 @@ struct Excess {
 
 /// The translation of one object.
 #[derive(Default)]
-pub struct Slot<P> {
+pub(crate) struct Slot<P> {
     pub plan: P,
     /// The position of its [`Scope`], and its cost.
     held: Option<(usize, Cost)>,
@@ -47,17 +47,17 @@ pub struct Slot<P> {
 }
 
 impl<P> Slot<P> {
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         matches!(self.held, Some((0, _)))
     }
 
-    pub fn has_only_status(&self) -> bool {
+    pub(crate) fn has_only_status(&self) -> bool {
         matches!(self.held, Some((2, _)))
     }
 }
 
 /// One pass over all objects.
-pub struct Admission<'a> {
+pub(crate) struct Admission<'a> {
     context: &'a Context,
     cluster: &'a dyn Cluster,
     /// For [`Scope::Whole`] and [`Scope::Blocked`].
@@ -68,7 +68,7 @@ pub struct Admission<'a> {
 }
 
 impl<'a> Admission<'a> {
-    pub fn new(
+    pub(crate) fn new(
         context: &'a Context,
         cluster: &'a dyn Cluster,
         blocked: Budget,
@@ -103,7 +103,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Brings a slot to the widest scope that fits.
-    pub fn admit<P: AsRef<Uses> + Default>(
+    pub(crate) fn admit<P: AsRef<Uses> + Default>(
         &mut self,
         namespace: &Arc<str>,
         slot: &mut Slot<P>,

@@ -45,7 +45,7 @@ struct Assembly<'a> {
     plan: Plan,
 }
 
-pub fn plan(
+pub(crate) fn plan(
     objects: &Objects,
     context: &Context,
     routes: &BTreeMap<Id, Slot<RoutePlan>>,

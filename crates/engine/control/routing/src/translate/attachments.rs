@@ -21,9 +21,9 @@ use crate::names::SYSTEM;
 const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// The listeners of all Gateways by their ids.
-pub type Listeners<'a> = BTreeMap<&'a str, (&'a Gateway, &'a Listener)>;
+pub(crate) type Listeners<'a> = BTreeMap<&'a str, (&'a Gateway, &'a Listener)>;
 
-pub fn listeners(context: &Context) -> Listeners<'_> {
+pub(crate) fn listeners(context: &Context) -> Listeners<'_> {
     let mut all = Listeners::new();
     for gateway in context.gateways.values() {
         all.extend(gateway.listeners.iter().map(|it| (&*it.id, (gateway, it))));
@@ -32,20 +32,20 @@ pub fn listeners(context: &Context) -> Listeners<'_> {
 }
 
 /// Returns the host name of a listener that may have it. The listener shares it with the namespaces that it admits.
-pub fn shared_name<'a>(listener: &'a Listener, owners: &Owners) -> Option<&'a str> {
+pub(crate) fn shared_name<'a>(listener: &'a Listener, owners: &Owners) -> Option<&'a str> {
     let name = listener.spec.hostname.as_deref()?;
     (owners.access(name, &listener.owner.key.namespace) != Access::Denied).then_some(name)
 }
 
 /// Returns whether a namespace's route may have a host name on a listener.
-pub fn may_serve(host: &str, namespace: &str, listener: &Listener, owners: &Owners) -> bool {
+pub(crate) fn may_serve(host: &str, namespace: &str, listener: &Listener, owners: &Owners) -> bool {
     owners.access(host, namespace) != Access::Denied
         || shared_name(listener, owners).is_some_and(|name| covers(host, name) || owners.held_as(host) == Some(name))
 }
 
 /// Returns whether a route gets connections that may be for any host name, and has no grant for that. Only a pool gives
 /// a Gateway an address of its own.
-pub fn lacks_port(id: &Id, gateway: &Gateway, listener: &Listener, context: &Context, has_pool: bool) -> bool {
+pub(crate) fn lacks_port(id: &Id, gateway: &Gateway, listener: &Listener, context: &Context, has_pool: bool) -> bool {
     let namespace = &*id.key.namespace;
     let port = listener.spec.port;
     let is_exempt = namespace == SYSTEM || has_pool && namespace == gateway.object.namespace();
@@ -56,13 +56,13 @@ pub fn lacks_port(id: &Id, gateway: &Gateway, listener: &Listener, context: &Con
 }
 
 /// The attachments that a route keeps, and the first reason for a loss.
-pub struct Restriction {
+pub(crate) struct Restriction {
     pub kept: Vec<Attachment>,
     problem: Problem,
 }
 
 /// Returns the restrictions of the routes that have any. `missing` has the ports that are yet to be granted.
-pub fn restrictions<'a>(
+pub(crate) fn restrictions<'a>(
     routes: &'a BTreeMap<Id, Slot<RoutePlan>>,
     context: &Context,
     owners: &Owners,
@@ -113,7 +113,7 @@ fn port_problem(namespace: &str, port: u16) -> Problem {
 
 impl Restriction {
     /// Changes the route's entry and report. A route without any attachment is not accepted.
-    pub fn apply(self, id: &Id, plan: &mut Plan) {
+    pub(crate) fn apply(self, id: &Id, plan: &mut Plan) {
         let key = id.to_string();
         if let Some(report) = plan.reports.get_mut(id).map(Arc::make_mut) {
             if let Status::Parents(parents) = &mut report.status

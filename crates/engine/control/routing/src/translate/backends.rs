@@ -22,7 +22,7 @@ const ENDPOINT_BYTES: usize = 64;
 
 /// One port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BackendId {
+pub(crate) struct BackendId {
     pub service: Key,
     /// Empty if it is the only port and has no name.
     pub port_name: String,
@@ -35,7 +35,7 @@ pub struct BackendId {
 
 /// The check of a backend's certificate for an Ingress.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Verification {
+pub(crate) struct Verification {
     digest: String,
     hostname: Arc<str>,
     ca_pem: Arc<str>,
@@ -43,7 +43,7 @@ pub struct Verification {
 }
 
 impl Verification {
-    pub fn new(hostname: &str, ca_pem: &str, system_roots: bool) -> Self {
+    pub(crate) fn new(hostname: &str, ca_pem: &str, system_roots: bool) -> Self {
         Self {
             digest: blake3::hash(
                 format!("{hostname}\n{ca_pem}{}", if system_roots { "\nsystem" } else { "" }).as_bytes(),
@@ -56,7 +56,7 @@ impl Verification {
         }
     }
 
-    pub fn tls(&self) -> BackendTls {
+    pub(crate) fn tls(&self) -> BackendTls {
         BackendTls {
             hostname: self.hostname.to_string(),
             ca_pem: self.ca_pem.to_string(),
@@ -67,7 +67,7 @@ impl Verification {
 }
 
 impl BackendId {
-    pub fn new(service: Key, port_name: String) -> Self {
+    pub(crate) fn new(service: Key, port_name: String) -> Self {
         Self {
             service,
             port_name,
@@ -77,7 +77,7 @@ impl BackendId {
         }
     }
 
-    pub fn key(&self) -> config::Key {
+    pub(crate) fn key(&self) -> config::Key {
         let mut key = format!("backend/{}/{}", self.service, self.port_name);
         key.extend(self.external.iter().map(|(host, port)| format!("/{host}:{port}")));
         key.extend(self.verification.iter().map(|check| format!("/{}", check.digest)));
@@ -87,13 +87,13 @@ impl BackendId {
 
 /// A reference to a port.
 #[derive(Clone, Copy)]
-pub enum Port<'a> {
+pub(crate) enum Port<'a> {
     Number(i32),
     Name(&'a str),
 }
 
 /// Finds the port of a Service with endpoints. `protocol` is `TCP` or `UDP`.
-pub fn resolve(
+pub(crate) fn resolve(
     cluster: &dyn Cluster,
     service: Key,
     port: Port<'_>,
@@ -111,7 +111,7 @@ pub fn resolve(
 }
 
 /// Finds the port of a Service of any type.
-pub fn resolve_any(
+pub(crate) fn resolve_any(
     cluster: &dyn Cluster,
     service: Key,
     port: Port<'_>,
@@ -182,7 +182,7 @@ pub fn resolve_any(
 }
 
 /// Returns the charge for one backend of a Service. It covers the search through all its slices.
-pub fn endpoint_bytes(service: &Key, cluster: &dyn Cluster) -> usize {
+pub(crate) fn endpoint_bytes(service: &Key, cluster: &dyn Cluster) -> usize {
     let slices = cluster.endpoint_slices(service);
     BACKEND_BYTES
         + slices
@@ -192,7 +192,7 @@ pub fn endpoint_bytes(service: &Key, cluster: &dyn Cluster) -> usize {
 }
 
 /// Returns the entry of a backend. Without a ready endpoint, it uses those that are terminating but still serve.
-pub fn entry(id: &BackendId, context: &Context, cluster: &dyn Cluster) -> Entry {
+pub(crate) fn entry(id: &BackendId, context: &Context, cluster: &dyn Cluster) -> Entry {
     let (service, slices) = (cluster.service(&id.service), cluster.endpoint_slices(&id.service));
     let spec = service.as_ref().and_then(|service| service.spec.as_ref());
     let mut ports = spec.into_iter().flat_map(|spec| spec.ports.iter().flatten());

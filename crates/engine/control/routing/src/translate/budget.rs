@@ -13,17 +13,17 @@ use serde::Serialize;
 use super::report::Problem;
 
 const MIB: usize = 1 << 20;
-pub const OBJECT_BYTES_MAX: usize = 4 * MIB;
+pub(crate) const OBJECT_BYTES_MAX: usize = 4 * MIB;
 /// Work on the refused objects of a namespace, after which its other objects may do none.
 const WASTED_BYTES_MAX: usize = 32 * MIB;
 /// Least charge for a regular expression.
-pub const REGEX_BYTES: usize = 8 * 1024;
+pub(crate) const REGEX_BYTES: usize = 8 * 1024;
 /// Charge for one match in the index of one host.
-pub const INDEX_BYTES: usize = 32;
+pub(crate) const INDEX_BYTES: usize = 32;
 
 /// The sizes of a [`Budget`].
 #[derive(Clone, Copy)]
-pub struct Limits {
+pub(crate) struct Limits {
     namespace: usize,
     /// Divided equally among the namespaces, so that none can use up another's part.
     reserved: usize,
@@ -32,20 +32,20 @@ pub struct Limits {
 }
 
 /// For the objects that are served. Together with [`BLOCKED`] it fits into one message of the mesh.
-pub const SERVED: Limits = Limits {
+pub(crate) const SERVED: Limits = Limits {
     namespace: 16 * MIB,
     reserved: 16 * MIB,
     pool: 24 * MIB,
 };
 /// For the rules that block the paths of refused objects.
-pub const BLOCKED: Limits = Limits {
+pub(crate) const BLOCKED: Limits = Limits {
     namespace: 4 * MIB,
     reserved: 4 * MIB,
     pool: 6 * MIB,
 };
 
 /// Returns the charge for a part of the configuration: its JSON, and a header in memory for each item.
-pub fn weight(value: &impl Serialize) -> usize {
+pub(crate) fn weight(value: &impl Serialize) -> usize {
     struct Counter(usize);
     impl std::io::Write for Counter {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
@@ -62,13 +62,13 @@ pub fn weight(value: &impl Serialize) -> usize {
 }
 
 /// Returns the charge for a host name, which stands in several lists and indexes.
-pub fn host_bytes(host: &str) -> usize {
+pub(crate) fn host_bytes(host: &str) -> usize {
     192 + 8 * host.len()
 }
 
 /// The charges of one translation.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Cost {
+pub(crate) struct Cost {
     pub bytes: usize,
     /// The part of `bytes` that took more time than the object's own size accounts for.
     work: usize,
@@ -77,23 +77,23 @@ pub struct Cost {
 }
 
 /// Counts the charges of one translation.
-pub struct Meter {
+pub(crate) struct Meter {
     allowance: usize,
     may_work: bool,
     cost: Cell<Cost>,
 }
 
 impl Meter {
-    pub fn cost(&self) -> Cost {
+    pub(crate) fn cost(&self) -> Cost {
         self.cost.get()
     }
 
-    pub fn is_exceeded(&self) -> bool {
+    pub(crate) fn is_exceeded(&self) -> bool {
         self.cost().bytes > self.allowance || self.cost().is_starved
     }
 
     /// Adds a charge, and returns whether the translation may go on.
-    pub fn charge(&self, bytes: usize) -> bool {
+    pub(crate) fn charge(&self, bytes: usize) -> bool {
         let bytes = self.cost().bytes.saturating_add(bytes);
         self.cost.set(Cost { bytes, ..self.cost() });
         !self.is_exceeded()
@@ -101,7 +101,7 @@ impl Meter {
 
     /// Adds a charge for work that counts against the namespace even if the object is refused. Returns whether it may be
     /// done.
-    pub fn work(&self, bytes: usize) -> bool {
+    pub(crate) fn work(&self, bytes: usize) -> bool {
         let mut cost = self.cost();
         cost.is_starved |= !self.may_work && bytes > 0;
         self.cost.set(cost);
@@ -116,7 +116,7 @@ impl Meter {
     }
 
     /// Checks and charges a regular expression. Each of the user's `parts` in it must also be valid alone.
-    pub fn regex(&self, parts: &[&str], whole: String) -> Result<String, String> {
+    pub(crate) fn regex(&self, parts: &[&str], whole: String) -> Result<String, String> {
         if !self.work(REGEX_BYTES) {
             return Err("there are too many regular expressions".to_owned());
         }
@@ -140,7 +140,7 @@ struct Usage {
 
 /// The charges of all namespaces in one plan.
 #[derive(Clone, Default)]
-pub struct Budget {
+pub(crate) struct Budget {
     namespace_max: usize,
     /// Each namespace's part of [`Limits::reserved`].
     part: usize,
@@ -150,7 +150,7 @@ pub struct Budget {
 
 impl Budget {
     /// `parts` is at least the number of namespaces with objects.
-    pub fn new(limits: Limits, parts: usize) -> Self {
+    pub(crate) fn new(limits: Limits, parts: usize) -> Self {
         Self {
             namespace_max: limits.namespace,
             part: limits.reserved / parts.max(1),
@@ -173,7 +173,7 @@ impl Budget {
     }
 
     /// Returns the meter for the next object of a namespace.
-    pub fn meter(&self, namespace: &str) -> Meter {
+    pub(crate) fn meter(&self, namespace: &str) -> Meter {
         Meter {
             allowance: self.left(namespace).min(OBJECT_BYTES_MAX),
             may_work: self.may_work(namespace),
@@ -183,7 +183,7 @@ impl Budget {
 
     /// Returns whether a translation that was refused at this cost could get further now. `shared` is the charge for
     /// backends and certificates that the namespace has not paid yet.
-    pub fn has_room(&self, namespace: &str, cost: Cost, shared: usize) -> bool {
+    pub(crate) fn has_room(&self, namespace: &str, cost: Cost, shared: usize) -> bool {
         cost.bytes <= OBJECT_BYTES_MAX
             && cost.bytes.saturating_add(shared) <= self.left(namespace)
             && (!cost.is_starved || self.may_work(namespace))
@@ -193,7 +193,7 @@ impl Budget {
     ///
     /// # Errors
     /// Names the limit that it exceeds. Only its work is charged then.
-    pub fn admit(&mut self, namespace: &Arc<str>, cost: Cost, shared: usize) -> Result<(), Problem> {
+    pub(crate) fn admit(&mut self, namespace: &Arc<str>, cost: Cost, shared: usize) -> Result<(), Problem> {
         let (total, used) = (cost.bytes.saturating_add(shared), self.usage(namespace).bytes);
         if !cost.is_starved && self.has_room(namespace, cost, shared) {
             self.pool_left -= total.saturating_sub(self.part.saturating_sub(used));
@@ -221,7 +221,7 @@ impl Budget {
     }
 
     /// Charges the work on a refused object.
-    pub fn waste(&mut self, namespace: &Arc<str>, cost: Cost) {
+    pub(crate) fn waste(&mut self, namespace: &Arc<str>, cost: Cost) {
         self.used.entry(Arc::clone(namespace)).or_default().wasted += cost.work;
     }
 }

@@ -11,7 +11,7 @@ use crate::api::{Id, Kind};
 const LITERAL_CHARS_MAX: usize = 64;
 
 /// Returns a rule that answers 503.
-pub fn blocking(matches: Vec<Match>) -> Rule {
+pub(crate) fn blocking(matches: Vec<Match>) -> Rule {
     Rule {
         matches,
         filters: vec![Filter::Respond(503)],
@@ -20,7 +20,7 @@ pub fn blocking(matches: Vec<Match>) -> Rule {
 }
 
 /// Returns a route that answers 503 to the requests of another.
-pub fn blocked(route: &config::Route) -> Arc<Entry> {
+pub(crate) fn blocked(route: &config::Route) -> Arc<Entry> {
     Arc::new(Entry::Route(config::Route {
         name: route.name.clone(),
         created: route.created,
@@ -32,7 +32,7 @@ pub fn blocked(route: &config::Route) -> Arc<Entry> {
 }
 
 /// Returns a condition for every path that an expression of any dialect can match: its literal beginning.
-pub fn widened_path(expression: &str, meter: &Meter) -> PathMatch {
+pub(crate) fn widened_path(expression: &str, meter: &Meter) -> PathMatch {
     let text = expression.trim_start_matches('^');
     let is_literal = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-_".contains(byte);
     let mut length = text.bytes().take(LITERAL_CHARS_MAX).take_while(is_literal).count();
@@ -64,10 +64,10 @@ fn has_alternatives(text: &str) -> bool {
 
 /// The hosts of the objects whose own paths could not be blocked, by namespace and by whether they are Ingresses.
 #[derive(Default)]
-pub struct Closed<'a>(BTreeMap<(&'a str, bool), BTreeSet<&'a str>>);
+pub(crate) struct Closed<'a>(BTreeMap<(&'a str, bool), BTreeSet<&'a str>>);
 
 impl<'a> Closed<'a> {
-    pub fn add(&mut self, id: &'a Id, hosts: impl Iterator<Item = &'a str>) {
+    pub(crate) fn add(&mut self, id: &'a Id, hosts: impl Iterator<Item = &'a str>) {
         self.0
             .entry((&id.key.namespace, id.kind == Kind::Ingress))
             .or_default()
@@ -75,7 +75,7 @@ impl<'a> Closed<'a> {
     }
 
     /// Makes a route answer 503 if it could get the requests for such an object of its own namespace.
-    pub fn apply(&self, id: &Id, key: &config::Key, entries: &mut Entries) {
+    pub(crate) fn apply(&self, id: &Id, key: &config::Key, entries: &mut Entries) {
         let Some(closed) = self.0.get(&(&*id.key.namespace, id.kind == Kind::Ingress)) else {
             return;
         };

@@ -23,7 +23,7 @@ use crate::api::{Id, Kind, Object, Objects, Reference, Table};
 use crate::names::CONTROLLER;
 
 /// A Gateway of one of this controller's classes.
-pub struct Gateway {
+pub(crate) struct Gateway {
     pub object: Arc<Object<api::Gateway>>,
     /// The reason that it is not accepted.
     pub refusal: Option<Problem>,
@@ -37,13 +37,13 @@ pub struct Gateway {
 }
 
 /// A BackendTLSPolicy.
-pub struct Policy {
+pub(crate) struct Policy {
     pub object: Arc<Object<BackendTlsPolicy>>,
     pub conditions: Vec<Condition>,
 }
 
 #[derive(Default)]
-pub struct Context {
+pub(crate) struct Context {
     /// This controller's classes, each with the reason that it is not accepted.
     pub classes: BTreeMap<Id, Option<Problem>>,
     pub gateways: BTreeMap<Id, Gateway>,
@@ -71,7 +71,7 @@ type Applied = BTreeMap<(Key, Option<String>), (Arc<BackendTls>, usize)>;
 /// The references that ReferenceGrants allow: from a kind and namespace, to a core kind and object. An empty name stands
 /// for all.
 #[derive(Default)]
-pub struct Grants(BTreeSet<(Kind, Arc<str>, &'static str, Key)>);
+pub(crate) struct Grants(BTreeSet<(Kind, Arc<str>, &'static str, Key)>);
 
 impl Grants {
     fn new(objects: &Objects) -> Self {
@@ -106,7 +106,7 @@ impl Grants {
     }
 
     /// Checks that `from` may refer to an object of a core kind.
-    pub fn check(&self, from: &Id, kind: &'static str, to: &Key) -> Result<(), Problem> {
+    pub(crate) fn check(&self, from: &Id, kind: &'static str, to: &Key) -> Result<(), Problem> {
         let has = |to: Key| self.0.contains(&(from.kind, Arc::clone(&from.key.namespace), kind, to));
         if from.key.namespace == to.namespace || has(to.clone()) || has(Key::new(&to.namespace, "")) {
             return Ok(());
@@ -122,7 +122,7 @@ impl Grants {
 }
 
 /// Resolves references of Gateways and their listeners.
-pub struct Resolver<'a> {
+pub(crate) struct Resolver<'a> {
     cluster: &'a dyn Cluster,
     grants: &'a Grants,
     pub meter: &'a Meter,
@@ -131,7 +131,7 @@ pub struct Resolver<'a> {
 
 impl Resolver<'_> {
     /// Returns the entry of a TLS Secret. `reason` is reported if it is unusable.
-    pub fn certificate(
+    pub(crate) fn certificate(
         &mut self,
         from: &Id,
         reference: &Reference,
@@ -163,7 +163,7 @@ impl Resolver<'_> {
     }
 
     /// Returns the usable CAs in PEM, and the first problem. `wrong_kind` is the reason for a reference of another kind.
-    pub fn ca_bundle(
+    pub(crate) fn ca_bundle(
         &self,
         from: &Id,
         references: &[Reference],
@@ -197,17 +197,17 @@ impl Resolver<'_> {
     }
 }
 
-pub fn certificate_key(secret: &Key) -> config::Key {
+pub(crate) fn certificate_key(secret: &Key) -> config::Key {
     format!("certificate/{secret}").into()
 }
 
 /// The result of each namespace selector for each namespace, because many routes meet the same one.
 #[derive(Default)]
-pub struct Selections(Mutex<BTreeMap<(config::Key, Arc<str>), bool>>);
+pub(crate) struct Selections(Mutex<BTreeMap<(config::Key, Arc<str>), bool>>);
 
 impl Selections {
     /// Returns whether an owner in the namespace `own` admits objects from `other`. `id` identifies the rule.
-    pub fn admits(
+    pub(crate) fn admits(
         &self,
         id: &config::Key,
         rule: &Namespaces,
@@ -269,7 +269,7 @@ fn no_parameters() -> Problem {
 }
 
 impl Context {
-    pub fn new(objects: &Objects, cluster: &dyn Cluster, budget: Budget) -> Self {
+    pub(crate) fn new(objects: &Objects, cluster: &dyn Cluster, budget: Budget) -> Self {
         let granted = NamespaceGrants::read(&cluster.namespaces());
         let mut context = Self {
             grants: Grants::new(objects),
@@ -355,13 +355,13 @@ impl Context {
     }
 
     /// Returns the policy of a backend, and its charge.
-    pub fn backend_tls(&self, id: &BackendId) -> Option<&(Arc<BackendTls>, usize)> {
+    pub(crate) fn backend_tls(&self, id: &BackendId) -> Option<&(Arc<BackendTls>, usize)> {
         let policy = |port: Option<String>| self.backend_tls.get(&(id.service.clone(), port));
         policy(Some(id.port_name.clone())).or_else(|| policy(None))
     }
 
     /// Returns the Gateway of a parent of a route, if this controller serves it.
-    pub fn gateway_of(&self, parent: &Id) -> Option<&Gateway> {
+    pub(crate) fn gateway_of(&self, parent: &Id) -> Option<&Gateway> {
         self.gateways.get(self.set_parents.get(parent).unwrap_or(parent))
     }
 }

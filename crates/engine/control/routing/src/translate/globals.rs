@@ -14,17 +14,17 @@ use super::references::{headers_in, key_of};
 use super::report::Problem;
 use crate::names::SYSTEM;
 
-pub const CONFIG_MAP: &str = "engenho-gateway";
+pub(crate) const CONFIG_MAP: &str = "engenho-gateway";
 /// The key that lists the trusted proxies, and its value for all clients.
-pub const PROXIES: &str = "proxy-real-ip-cidr";
-pub const EVERYBODY: &str = "0.0.0.0/0,::/0";
+pub(crate) const PROXIES: &str = "proxy-real-ip-cidr";
+pub(crate) const EVERYBODY: &str = "0.0.0.0/0,::/0";
 /// The keys that make the gateway believe those proxies.
 const PROXY_METHODS: [&str; 3] = ["use-proxy-protocol", "use-forwarded-headers", "enable-real-ip"];
 /// The annotation with which a Gateway asks for the PROXY protocol.
-pub const PROXY_PROTOCOL: &str = "engenho.io/proxy-protocol";
+pub(crate) const PROXY_PROTOCOL: &str = "engenho.io/proxy-protocol";
 /// The text before a key in messages, and before the name of an annotation in [`Globals::auth`].
 const SOURCE: &str = "ConfigMap kube-system/engenho-gateway, key ";
-pub const GLOBAL_AUTH: &str = "ConfigMap kube-system/engenho-gateway, key global-";
+pub(crate) const GLOBAL_AUTH: &str = "ConfigMap kube-system/engenho-gateway, key global-";
 
 /// The keys that are defaults for the annotation of the same name.
 const DEFAULTS: &str = "allowlist-source-range whitelist-source-range denylist-source-range ssl-redirect \
@@ -45,7 +45,7 @@ const CHALLENGE_PATH: &str = "/.well-known/acme-challenge";
 const HSTS_MAX_AGE_S: u64 = 31_536_000;
 
 #[derive(Default)]
-pub struct Globals {
+pub(crate) struct Globals {
     pub edge: Edge,
     /// The entry of [`Edge::default_certificate`].
     pub certificate: Option<Arc<Entry>>,
@@ -78,7 +78,7 @@ pub struct Globals {
 }
 
 impl Globals {
-    pub fn read(cluster: &dyn Cluster, are_grants_recorded: bool) -> Self {
+    pub(crate) fn read(cluster: &dyn Cluster, are_grants_recorded: bool) -> Self {
         let found = cluster.config_map(&Key::new(SYSTEM, CONFIG_MAP));
         let data = found.as_ref().and_then(|found| found.data.as_ref());
         let mut reader = Reader::new(
@@ -202,7 +202,7 @@ impl Globals {
     }
 
     /// Returns the settings of the Ingresses' frontends.
-    pub fn ingress_edge(&self, client_certificate_hosts: Vec<String>) -> Option<Box<Edge>> {
+    pub(crate) fn ingress_edge(&self, client_certificate_hosts: Vec<String>) -> Option<Box<Edge>> {
         boxed(Edge {
             client_certificate_hosts,
             ..self.edge.clone()
@@ -211,7 +211,7 @@ impl Globals {
 
     /// Returns the settings of a Gateway's frontends. Their ports may have other clients than the proxy, so a Gateway
     /// must ask for the PROXY protocol.
-    pub fn gateway_edge(&self, wants_proxy_protocol: bool) -> Option<Box<Edge>> {
+    pub(crate) fn gateway_edge(&self, wants_proxy_protocol: bool) -> Option<Box<Edge>> {
         boxed(Edge {
             proxy_protocol: wants_proxy_protocol,
             default_certificate: None,

@@ -10,42 +10,42 @@ use super::reader::items;
 use crate::names::SYSTEM;
 
 /// The host names that the namespace owns, whoever had them before.
-pub const HOSTS: &str = "engenho.io/hosts";
+pub(crate) const HOSTS: &str = "engenho.io/hosts";
 /// The host names of other namespaces on which it may serve paths.
-pub const GUEST_HOSTS: &str = "engenho.io/guest-hosts";
+pub(crate) const GUEST_HOSTS: &str = "engenho.io/guest-hosts";
 /// The ports among 80 and 443 on which it may have a TCPRoute.
-pub const TCP_ROUTE_PORTS: &str = "engenho.io/tcp-route-ports";
+pub(crate) const TCP_ROUTE_PORTS: &str = "engenho.io/tcp-route-ports";
 /// The outside servers whose certificates are not verified for it.
-pub const UNVERIFIED_SERVERS: &str = "engenho.io/unverified-servers";
+pub(crate) const UNVERIFIED_SERVERS: &str = "engenho.io/unverified-servers";
 
 const ALL: [&str; 4] = [HOSTS, GUEST_HOSTS, TCP_ROUTE_PORTS, UNVERIFIED_SERVERS];
 
 /// The items of each annotation and namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Lists(BTreeMap<&'static str, BTreeMap<Arc<str>, BTreeSet<String>>>);
+pub(crate) struct Lists(BTreeMap<&'static str, BTreeMap<Arc<str>, BTreeSet<String>>>);
 
 impl Lists {
-    pub fn add(&mut self, annotation: &'static str, namespace: &str, item: &str) {
+    pub(crate) fn add(&mut self, annotation: &'static str, namespace: &str, item: &str) {
         let list = self.0.entry(annotation).or_default().entry(namespace.into());
         list.or_default().insert(item.to_owned());
     }
 
-    pub fn get(&self, annotation: &str, namespace: &str) -> Option<&BTreeSet<String>> {
+    pub(crate) fn get(&self, annotation: &str, namespace: &str) -> Option<&BTreeSet<String>> {
         self.0.get(annotation)?.get(namespace)
     }
 
-    pub fn has(&self, annotation: &str, namespace: &str, item: &str) -> bool {
+    pub(crate) fn has(&self, annotation: &str, namespace: &str, item: &str) -> bool {
         self.get(annotation, namespace).is_some_and(|list| list.contains(item))
     }
 
     /// Returns each item of an annotation with its namespace.
-    pub fn items(&self, annotation: &str) -> impl Iterator<Item = (&Arc<str>, &str)> + use<'_> {
+    pub(crate) fn items(&self, annotation: &str) -> impl Iterator<Item = (&Arc<str>, &str)> + use<'_> {
         let lists = self.0.get(annotation).into_iter().flatten();
         lists.flat_map(|(namespace, list)| list.iter().map(move |item| (namespace, item.as_str())))
     }
 
     /// Returns each list with its annotation and namespace.
-    pub fn all(&self) -> impl Iterator<Item = (&'static str, &str, &BTreeSet<String>)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, &str, &BTreeSet<String>)> {
         self.0.iter().flat_map(|(annotation, lists)| {
             lists
                 .iter()
@@ -56,14 +56,14 @@ impl Lists {
 
 /// The grants of some Namespaces.
 #[derive(Default, PartialEq, Eq)]
-pub struct NamespaceGrants {
+pub(crate) struct NamespaceGrants {
     pub lists: Lists,
     /// False after an upgrade or an import, until what is in use has been granted. See [`super::in_use`].
     pub are_recorded: bool,
 }
 
 impl NamespaceGrants {
-    pub fn read<'a>(namespaces: impl IntoIterator<Item = &'a Arc<Namespace>>) -> Self {
+    pub(crate) fn read<'a>(namespaces: impl IntoIterator<Item = &'a Arc<Namespace>>) -> Self {
         let mut grants = Self::default();
         for namespace in namespaces {
             let name = namespace.metadata.name.as_deref().unwrap_or_default();
@@ -80,6 +80,6 @@ impl NamespaceGrants {
 }
 
 /// Returns a host in lower case, without brackets or a final dot.
-pub fn normalized(host: &str) -> String {
+pub(crate) fn normalized(host: &str) -> String {
     host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase()
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::report::Problem;
 use crate::guards::NGINX;
-pub use crate::guards::{is_of_controller, restricts_access};
+pub(crate) use crate::guards::{is_of_controller, restricts_access};
 
 /// Lists, separated by commas, the annotations that an object may be served without.
-pub const IGNORE: &str = "engenho.io/ignore-annotations";
+pub(crate) const IGNORE: &str = "engenho.io/ignore-annotations";
 
 /// Returns the annotations that ask for access control, except those of ingress-nginx and those listed in [`IGNORE`].
-pub fn refusals(annotations: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, Problem)> {
+pub(crate) fn refusals(annotations: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, Problem)> {
     let ignored = annotations
         .get(IGNORE)
         .into_iter()

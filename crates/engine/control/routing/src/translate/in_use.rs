@@ -18,7 +18,7 @@ use super::validation;
 use crate::api::Id;
 
 /// The inputs of [`Survey::missing`].
-pub struct Survey<'a> {
+pub(crate) struct Survey<'a> {
     pub context: &'a Context,
     pub routes: &'a BTreeMap<Id, Slot<RoutePlan>>,
     pub ingresses: &'a BTreeMap<Id, Slot<IngressPlan>>,
@@ -77,7 +77,7 @@ impl<'a> Closed<'a> {
 }
 
 impl Survey<'_> {
-    pub fn missing(&self) -> Lists {
+    pub(crate) fn missing(&self) -> Lists {
         let mut missing = Lists::default();
         let listeners = attachments::listeners(self.context);
         self.of_ingresses(&mut missing);

@@ -29,9 +29,9 @@ use crate::api::{Id, Kind, Object, Objects};
 use crate::names::{CLASS, CONTROLLER, DEFAULT_CLASS};
 
 /// The name of the shared frontends, and the ids of their listeners.
-pub const GATEWAY: &str = "ingress";
-pub const HTTP_LISTENER: &str = "ingress/http";
-pub const HTTPS_LISTENER: &str = "ingress/https";
+pub(crate) const GATEWAY: &str = "ingress";
+pub(crate) const HTTP_LISTENER: &str = "ingress/http";
+pub(crate) const HTTPS_LISTENER: &str = "ingress/https";
 
 /// Warnings of one translation. Each becomes an Event.
 const WARNINGS_MAX: usize = 16;
@@ -43,7 +43,7 @@ const TLS_BYTES: usize = 1_024;
 type Ingress = Object<IngressSpec>;
 
 /// An item of `tls`.
-pub struct Tls {
+pub(crate) struct Tls {
     /// The hosts that it lists, or else the certificate's names.
     pub names: Vec<String>,
     pub has_secret: bool,
@@ -53,7 +53,7 @@ pub struct Tls {
 
 /// The result for one Ingress.
 #[derive(Default)]
-pub struct IngressPlan {
+pub(crate) struct IngressPlan {
     /// False if it belongs to another controller.
     pub is_ours: bool,
     pub is_canary: bool,
@@ -140,7 +140,7 @@ fn settings_of(ingress: &Ingress, references: &References<'_>) -> Settings {
 }
 
 /// Returns the host of each rule, which is empty for any host.
-pub fn hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
+pub(crate) fn hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
     ingress
         .spec
         .rules
@@ -149,7 +149,7 @@ pub fn hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
         .map(|rule| rule.host.as_deref().unwrap_or_default())
 }
 
-pub fn tls_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
+pub(crate) fn tls_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
     ingress
         .spec
         .tls
@@ -170,13 +170,13 @@ fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressPath)> {
 type Main<'a> = (&'a Ingress, &'a HTTPIngressPath);
 
 /// The oldest Ingress for each host and path that is no canary. A namespace is indexed when a canary needs it.
-pub struct Mains<'a> {
+pub(crate) struct Mains<'a> {
     objects: &'a Objects,
     by_namespace: RefCell<HashMap<&'a str, HashMap<(&'a str, &'a str), Main<'a>>>>,
 }
 
 impl<'a> Mains<'a> {
-    pub fn new(objects: &'a Objects) -> Self {
+    pub(crate) fn new(objects: &'a Objects) -> Self {
         Self {
             objects,
             by_namespace: RefCell::default(),
@@ -233,7 +233,7 @@ struct Translation<'a> {
 }
 
 /// The result is incomplete if it exceeds `meter`.
-pub fn translate<'a>(
+pub(crate) fn translate<'a>(
     ingress: &'a Ingress,
     mains: &Mains<'a>,
     context: &Context,

@@ -14,7 +14,7 @@ const CA: &str = "-----BEGIN CERTIFICATE-----";
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 
-pub fn nginx(pairs: Pairs<'_>) -> Value {
+pub(crate) fn nginx(pairs: Pairs<'_>) -> Value {
     pairs
         .iter()
         .map(|(name, value)| (format!("{PREFIX}{name}"), *value))
@@ -22,7 +22,7 @@ pub fn nginx(pairs: Pairs<'_>) -> Value {
 }
 
 /// Returns a cluster with these settings, and the Secret `login` in the namespaces `a` and `closed`.
-pub fn world_with(settings: Pairs<'_>) -> World {
+pub(crate) fn world_with(settings: Pairs<'_>) -> World {
     let mut world = World::default();
     let cluster = &mut world.offline.cluster;
     let data = Some(

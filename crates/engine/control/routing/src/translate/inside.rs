@@ -19,14 +19,14 @@ const PER_NAMESPACE_MAX: usize = 4_096;
 const PER_NODE_MAX: usize = 64;
 
 /// The addresses of each Node, pod and Service that has any to list, by kind and key.
-pub type Listed = BTreeMap<(&'static str, Key), Vec<SocketAddr>>;
+pub(crate) type Listed = BTreeMap<(&'static str, Key), Vec<SocketAddr>>;
 
 fn is_in_ranges(layout: &Layout, address: IpAddr) -> bool {
     let mut ranges = layout.ranges.iter().filter_map(|range| range.parse::<IpNet>().ok());
     ranges.any(|range| range.contains(&address))
 }
 
-pub fn of_node(node: &Node) -> Vec<SocketAddr> {
+pub(crate) fn of_node(node: &Node) -> Vec<SocketAddr> {
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     all.filter_map(|listed| Some(SocketAddr::new(listed.address.parse().ok()?, ALL_PORTS)))
         .take(PER_NODE_MAX)
@@ -34,7 +34,7 @@ pub fn of_node(node: &Node) -> Vec<SocketAddr> {
 }
 
 /// Returns the addresses that another CNI plugin has given a pod from its own ranges. A finished pod has returned them.
-pub fn of_pod(pod: &Pod, layout: &Layout) -> Vec<SocketAddr> {
+pub(crate) fn of_pod(pod: &Pod, layout: &Layout) -> Vec<SocketAddr> {
     let is_on_host = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
     pod.status
         .iter()
@@ -47,7 +47,7 @@ pub fn of_pod(pod: &Pod, layout: &Layout) -> Vec<SocketAddr> {
 }
 
 /// Only the Service's own ports count, because an external IP may be that of a router.
-pub fn of_service(service: &Service, layout: &Layout) -> Vec<SocketAddr> {
+pub(crate) fn of_service(service: &Service, layout: &Layout) -> Vec<SocketAddr> {
     let Some(spec) = &service.spec else { return Vec::new() };
     let balanced = service
         .status
@@ -70,7 +70,7 @@ pub fn of_service(service: &Service, layout: &Layout) -> Vec<SocketAddr> {
 }
 
 /// Returns the warning for an outside server at which a member's gateway has found a fault.
-pub fn reported_fault(backend: &BackendId, network: &Network<'_>) -> Option<Problem> {
+pub(crate) fn reported_fault(backend: &BackendId, network: &Network<'_>) -> Option<Problem> {
     let (host, port) = backend.external.as_ref()?;
     let key = backend.key();
     let mut gateways = network.hosts.iter().filter(|member| member.serves_gateways);
@@ -78,11 +78,11 @@ pub fn reported_fault(backend: &BackendId, network: &Network<'_>) -> Option<Prob
     Some(Problem::new("OutsideServerRefused", format!("{host}:{port} {why}")))
 }
 
-pub struct Inside(BTreeSet<SocketAddr>);
+pub(crate) struct Inside(BTreeSet<SocketAddr>);
 
 impl Inside {
     /// `forwarders` are the routers and proxies that the settings list.
-    pub fn new(network: &Network<'_>, forwarders: &[IpAddr]) -> Self {
+    pub(crate) fn new(network: &Network<'_>, forwarders: &[IpAddr]) -> Self {
         let mut whole: Vec<IpAddr> = network
             .allocations
             .by_owner
@@ -115,7 +115,7 @@ impl Inside {
     }
 
     /// Returns the warning for an outside server that is given by an address which the data plane refuses.
-    pub fn refusal(&self, backend: &BackendId, layout: &Layout) -> Option<Problem> {
+    pub(crate) fn refusal(&self, backend: &BackendId, layout: &Layout) -> Option<Problem> {
         let (host, port) = backend.external.as_ref()?;
         let address = effective(host.parse().ok()?);
         let has = |port| self.0.contains(&SocketAddr::new(address, port));
@@ -130,7 +130,7 @@ impl Inside {
         Some(Problem::new("RefNotPermitted", format!("{host} {why}")))
     }
 
-    pub fn into_entry(self) -> (config::Key, Arc<Entry>) {
+    pub(crate) fn into_entry(self) -> (config::Key, Arc<Entry>) {
         let list = Backend {
             endpoints: Vec::from_iter(self.0),
             ..Backend::default()

@@ -19,7 +19,7 @@ const LISTENER_BYTES: usize = 8 * 1024;
 type Validations = BTreeMap<u16, (Arc<ClientValidation>, Option<Problem>)>;
 
 /// A listener of a Gateway or of one of its ListenerSets.
-pub struct Listener {
+pub(crate) struct Listener {
     pub id: config::Key,
     /// The Gateway or ListenerSet that has it.
     pub owner: Id,
@@ -42,7 +42,7 @@ pub struct Listener {
 
 impl Listener {
     /// Returns the reason that it cannot be served, whatever the state of the members.
-    pub fn defect(&self) -> Option<Problem> {
+    pub(crate) fn defect(&self) -> Option<Problem> {
         let lacks_certificate =
             matches!(self.mode, Some(Mode::Https | Mode::Terminate)) && self.certificates.is_empty();
         match &self.refusal {
@@ -52,7 +52,7 @@ impl Listener {
         }
     }
 
-    pub fn is_conflicted(&self) -> bool {
+    pub(crate) fn is_conflicted(&self) -> bool {
         self.refusal
             .as_ref()
             .is_some_and(|refusal| refusal.reason.ends_with("Conflict"))
@@ -60,7 +60,7 @@ impl Listener {
 }
 
 /// Resolves the listeners of `owner`, which follow the `earlier` ones of the same Gateway.
-pub fn resolve(
+pub(crate) fn resolve(
     gateway: &Object<Gateway>,
     owner: &Id,
     specs: &[api::Listener],
@@ -84,7 +84,7 @@ pub fn resolve(
 }
 
 /// Refuses the listeners of a Gateway whose hostname belongs to another namespace. They then conflict with no other.
-pub fn refuse_foreign(all: &mut [Listener], owners: &Owners) {
+pub(crate) fn refuse_foreign(all: &mut [Listener], owners: &Owners) {
     let mut has_changed = false;
     for listener in all.iter_mut() {
         let namespace = &*listener.owner.key.namespace;

@@ -12,9 +12,9 @@ use crate::api::Id;
 use crate::names::SYSTEM;
 
 /// The Ingresses with a login, oldest first.
-pub struct Logins<'a>(pub Vec<(&'a Id, &'a IngressPlan, &'a Login)>);
+pub(crate) struct Logins<'a>(pub Vec<(&'a Id, &'a IngressPlan, &'a Login)>);
 
-pub fn served_hosts(plan: &IngressPlan) -> impl Iterator<Item = &str> {
+pub(crate) fn served_hosts(plan: &IngressPlan) -> impl Iterator<Item = &str> {
     plan.claims
         .iter()
         .filter(|claim| claim.is_served)
@@ -22,7 +22,7 @@ pub fn served_hosts(plan: &IngressPlan) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the hosts that a login guards. The cluster-wide one is not meant for a whole domain behind a catch-all rule.
-pub fn guarded_hosts<'a>(plan: &'a IngressPlan, login: &'a Login) -> impl Iterator<Item = &'a str> {
+pub(crate) fn guarded_hosts<'a>(plan: &'a IngressPlan, login: &'a Login) -> impl Iterator<Item = &'a str> {
     served_hosts(plan).filter(move |host| !(login.is_global && host.starts_with('*')))
 }
 
@@ -33,7 +33,7 @@ fn is_address(host: &str) -> bool {
 
 impl<'a> Logins<'a> {
     /// `listed` is the value of [`super::owners::LOGIN_NAMESPACES`].
-    pub fn names(&self, listed: Option<&'a str>) -> LoginNames<'a> {
+    pub(crate) fn names(&self, listed: Option<&'a str>) -> LoginNames<'a> {
         let mut users: BTreeMap<&str, LoginUsers<'_>> = BTreeMap::new();
         for &(id, _, login) in &self.0 {
             let user: &str = if login.is_global { SYSTEM } else { &id.key.namespace };
@@ -52,7 +52,7 @@ impl<'a> Logins<'a> {
 
     /// Lets the namespace of the Service in an owner's `auth-url` add paths, unless the owner has a list. That Service
     /// gets the cookies of every request anyway.
-    pub fn invite_servers(&self, owners: &mut Owners) {
+    pub(crate) fn invite_servers(&self, owners: &mut Owners) {
         for (id, plan, login) in &self.0 {
             let Some(server) = &login.server else { continue };
             for host in guarded_hosts(plan, login) {

@@ -5,35 +5,35 @@
 //! `owners.rs` decides who owns each host name, and `assemble.rs` then joins the results with the addresses.
 
 mod admission;
-pub mod annotations;
+pub(crate) mod annotations;
 mod assemble;
 mod attachments;
 mod backends;
-pub mod budget;
+pub(crate) mod budget;
 mod closure;
 mod context;
-pub mod globals;
-pub mod grants;
+pub(crate) mod globals;
+pub(crate) mod grants;
 mod guards;
 mod in_use;
 mod ingress;
 #[cfg(test)]
 mod ingress_tests;
-pub mod inside;
+pub(crate) mod inside;
 mod listeners;
 #[cfg(test)]
 mod login_tests;
 mod logins;
 #[cfg(any(test, feature = "testing"))]
-pub mod offline;
-pub mod owners;
+pub(crate) mod offline;
+pub(crate) mod owners;
 mod paths;
 #[cfg(test)]
 mod reach_tests;
 mod reader;
-pub mod records;
+pub(crate) mod records;
 mod references;
-pub mod report;
+pub(crate) mod report;
 mod routes;
 mod rules;
 #[cfg(test)]
@@ -79,7 +79,7 @@ use crate::names::CONTROLLER;
 use crate::order::Order;
 
 /// The built-in objects that routes refer to.
-pub trait Cluster {
+pub(crate) trait Cluster {
     fn namespace_labels(&self, namespace: &str) -> Value;
     fn namespaces(&self) -> Vec<Arc<Namespace>>;
     fn has_namespace(&self, name: &str) -> bool;
@@ -99,14 +99,14 @@ pub trait Cluster {
 }
 
 /// The names and addresses inside the cluster.
-pub struct Layout {
+pub(crate) struct Layout {
     pub domain: String,
     /// The CIDRs of pods and Services.
     pub ranges: Vec<String>,
 }
 
 /// A usable TLS Secret.
-pub struct Certificate {
+pub(crate) struct Certificate {
     entry: Arc<Entry>,
     /// Its DNS names in lower case.
     names: Vec<String>,
@@ -117,7 +117,7 @@ pub struct Certificate {
 
 impl Certificate {
     /// Drops malformed names such as `*bank.example`, which would pass for another name in the data plane.
-    pub fn new<'a>(pair: KeyPair, names: impl Iterator<Item = &'a str>) -> Self {
+    pub(crate) fn new<'a>(pair: KeyPair, names: impl Iterator<Item = &'a str>) -> Self {
         let is_label = |label: &str| {
             !label.is_empty()
                 && label
@@ -139,7 +139,7 @@ impl Certificate {
 }
 
 /// The state of the members.
-pub struct Network<'a> {
+pub(crate) struct Network<'a> {
     pub hosts: &'a [Host],
     pub allocations: &'a Allocations,
     /// All Services of type LoadBalancer.
@@ -150,7 +150,7 @@ pub struct Network<'a> {
 
 /// The result of a translation.
 #[derive(Default)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub entries: Entries,
     pub reports: BTreeMap<Id, Arc<Report>>,
     pub requests: Vec<Request>,
@@ -161,7 +161,7 @@ pub struct Plan {
 
 /// The grants that a plan has assumed, because they are not recorded yet.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Missing {
+pub(crate) struct Missing {
     pub lists: Lists,
     /// True if every client is a trusted proxy.
     pub proxies: bool,
@@ -169,7 +169,7 @@ pub struct Missing {
 
 /// The objects, and the results that are still valid.
 #[derive(Default)]
-pub struct Translator {
+pub(crate) struct Translator {
     objects: Objects,
     context: Option<Context>,
     /// The number of parts in the context's budget.
@@ -189,7 +189,7 @@ pub struct Translator {
 
 impl Translator {
     /// Stores or removes an object. Returns whether that can change the plan.
-    pub fn apply(&mut self, id: &Id, json: Option<&[u8]>) -> bool {
+    pub(crate) fn apply(&mut self, id: &Id, json: Option<&[u8]>) -> bool {
         let is_changed = self.objects.apply(id, json);
         match id.kind {
             _ if !is_changed => {}
@@ -206,19 +206,19 @@ impl Translator {
     }
 
     /// Sets the owners of host names that earlier leaders recorded. It has no effect after the first plan.
-    pub fn restore(&mut self, read: impl FnOnce() -> Records) {
+    pub(crate) fn restore(&mut self, read: impl FnOnce() -> Records) {
         if self.records.is_none() {
             self.records = Some(Arc::new(read())).filter(|records| !records.is_empty());
         }
     }
 
     /// Makes the next plan forget these owners, unless they have an object with the name.
-    pub fn release(&mut self, records: Records) {
+    pub(crate) fn release(&mut self, records: Records) {
         self.released.extend(records);
     }
 
     /// Forgets all results. Call it when an object changes that was read through [`Cluster`].
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         *self = Self {
             objects: std::mem::take(&mut self.objects),
             records: self.records.take(),
@@ -228,17 +228,17 @@ impl Translator {
     }
 
     /// Forgets the endpoints of a Service.
-    pub fn invalidate_endpoints(&mut self, service: &Key) {
+    pub(crate) fn invalidate_endpoints(&mut self, service: &Key) {
         self.backends.retain(|backend, _| backend.service != *service);
         self.endpoints.remove(service);
     }
 
     /// Returns whether the next plan starts from nothing.
-    pub fn is_invalid(&self) -> bool {
+    pub(crate) fn is_invalid(&self) -> bool {
         self.context.is_none()
     }
 
-    pub fn plan(&mut self, cluster: &dyn Cluster, network: &Network<'_>) -> Plan {
+    pub(crate) fn plan(&mut self, cluster: &dyn Cluster, network: &Network<'_>) -> Plan {
         // Rounded up, so that a new namespace seldom changes the others' parts.
         let parts = self.objects.namespaces().len().next_power_of_two();
         if parts != self.parts {

@@ -16,14 +16,14 @@ use crate::names::SYSTEM;
 
 /// On the owner's object, the namespaces that may use its hosts as if they owned them, or `*`. On an IngressClass, the
 /// default.
-pub const SHARE: &str = "engenho.io/share-hosts";
+pub(crate) const SHARE: &str = "engenho.io/share-hosts";
 /// On an IngressClass, the namespaces that may claim the name of another namespace's login server.
-pub const LOGIN_NAMESPACES: &str = "engenho.io/login-namespaces";
+pub(crate) const LOGIN_NAMESPACES: &str = "engenho.io/login-namespaces";
 /// A longer list shares with nobody.
 const SHARE_BYTES_MAX: usize = 2_048;
 
 /// An object's use of a name.
-pub struct Claim {
+pub(crate) struct Claim {
     pub host: Arc<str>,
     /// False if the object only lists it under `tls`. That yields to a namespace that serves it.
     pub is_served: bool,
@@ -33,7 +33,7 @@ pub struct Claim {
 }
 
 /// An object that is served.
-pub struct Claimant<'a> {
+pub(crate) struct Claimant<'a> {
     pub namespace: &'a Arc<str>,
     pub claims: &'a [Claim],
     /// The value of [`SHARE`].
@@ -43,7 +43,7 @@ pub struct Claimant<'a> {
 }
 
 /// The logins that use one name.
-pub struct LoginUsers<'a> {
+pub(crate) struct LoginUsers<'a> {
     /// Their namespaces, the oldest login's first.
     pub namespaces: Vec<&'a str>,
     /// The namespaces that all of them rely on anyway: their own, and that of their Service.
@@ -51,7 +51,7 @@ pub struct LoginUsers<'a> {
 }
 
 /// The names of login servers.
-pub struct LoginNames<'a> {
+pub(crate) struct LoginNames<'a> {
     pub users: BTreeMap<&'a str, LoginUsers<'a>>,
     /// The value of [`LOGIN_NAMESPACES`].
     pub listed: Option<&'a str>,
@@ -74,7 +74,7 @@ impl<'a> LoginNames<'a> {
 }
 
 /// The inputs of [`Owners::decide`].
-pub struct Demand<'a> {
+pub(crate) struct Demand<'a> {
     /// Every name in any object, with its namespace.
     pub named: HashSet<(&'a str, &'a str)>,
     /// Sorted by age.
@@ -91,7 +91,7 @@ pub struct Demand<'a> {
 
 /// The rights of a namespace on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub(crate) enum Access {
     /// It may get and supply certificates.
     Owner,
     /// It may add paths.
@@ -101,7 +101,7 @@ pub enum Access {
 
 /// The owners in one plan.
 #[derive(Default)]
-pub struct Owners {
+pub(crate) struct Owners {
     by_host: HashMap<Arc<str>, Record>,
     /// The names among them that are only held for this plan.
     unrecorded: HashSet<Arc<str>>,
@@ -115,7 +115,7 @@ pub struct Owners {
 }
 
 /// Returns the wildcard that covers a name, which is the name itself for a wildcard.
-pub fn wildcard_of(host: &str) -> Option<String> {
+pub(crate) fn wildcard_of(host: &str) -> Option<String> {
     host.split_once('.').map(|(_, parent)| format!("*.{parent}"))
 }
 
@@ -156,7 +156,7 @@ fn claims<'a>(claimants: &'a [Claimant<'a>]) -> impl Iterator<Item = (&'a Claima
 
 impl Owners {
     /// Updates `records`, and returns the owners.
-    pub fn decide(records: &mut Arc<Records>, demand: &Demand<'_>) -> Self {
+    pub(crate) fn decide(records: &mut Arc<Records>, demand: &Demand<'_>) -> Self {
         let mut owners = Self {
             default_share: demand.default_share.map(share_list),
             ..Self::default()
@@ -345,7 +345,7 @@ impl Owners {
     }
 
     /// Lets a namespace add paths to a host, or to the names that a wildcard holds.
-    pub fn invite(&mut self, host: &str, namespace: &str) {
+    pub(crate) fn invite(&mut self, host: &str, namespace: &str) {
         self.guests.entry(namespace.into()).or_default().insert(host.into());
     }
 
@@ -356,17 +356,17 @@ impl Owners {
     }
 
     /// Returns the hosts that a namespace was [invited](Self::invite) to.
-    pub fn invitations(&self, namespace: &str) -> impl Iterator<Item = &str> + use<'_> {
+    pub(crate) fn invitations(&self, namespace: &str) -> impl Iterator<Item = &str> + use<'_> {
         self.guests.get(namespace).into_iter().flatten().map(|host| &**host)
     }
 
     /// Returns whether a name has an owner only because a login uses it.
-    pub fn is_reserved(&self, host: &str) -> bool {
+    pub(crate) fn is_reserved(&self, host: &str) -> bool {
         self.by_host.get(host).is_some_and(|owner| owner.is_reserved)
     }
 
     /// Returns whether a name is held as itself, rather than by a wildcard.
-    pub fn has_own_owner(&self, host: &str) -> bool {
+    pub(crate) fn has_own_owner(&self, host: &str) -> bool {
         self.by_host.contains_key(host)
     }
 
@@ -384,22 +384,22 @@ impl Owners {
     }
 
     /// Returns the name itself, or the wildcard that holds it.
-    pub fn held_as(&self, host: &str) -> Option<&str> {
+    pub(crate) fn held_as(&self, host: &str) -> Option<&str> {
         self.holder(host).map(|(name, _)| &**name)
     }
 
     /// Returns whether a name is a wildcard that holds no names below it.
-    pub fn is_open(&self, host: &str) -> bool {
+    pub(crate) fn is_open(&self, host: &str) -> bool {
         self.by_host.get(host).is_some_and(|owner| owner.is_open)
     }
 
     /// Returns each host with a namespace to whose listeners its owner has attached it, in no order.
-    pub fn entrusted(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn entrusted(&self) -> impl Iterator<Item = (&str, &str)> {
         self.entrusted.iter().map(|(host, namespace)| (&**host, &**namespace))
     }
 
     /// Returns the namespaces that a host is shared with, or `None` if its owner has no list.
-    pub fn share_of(&self, host: &str) -> Option<&str> {
+    pub(crate) fn share_of(&self, host: &str) -> Option<&str> {
         self.list_of(self.owner(host)?)
     }
 
@@ -411,17 +411,17 @@ impl Owners {
         Some(items(self.list_of(owner)?).any(|listed| [namespace, "*"].contains(&listed)))
     }
 
-    pub fn namespace_of(&self, host: &str) -> Option<&str> {
+    pub(crate) fn namespace_of(&self, host: &str) -> Option<&str> {
         self.owner(host).map(|owner| &*owner.namespace)
     }
 
     /// Returns each name that has an owner of its own, with that namespace, in no order.
-    pub fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
         self.by_host.iter().map(|(host, owner)| (&**host, &*owner.namespace))
     }
 
     /// Write access to kube-system controls the cluster, so that namespace counts as an owner of every name.
-    pub fn access(&self, host: &str, namespace: &str) -> Access {
+    pub(crate) fn access(&self, host: &str, namespace: &str) -> Access {
         let is_foreign = |owner: &&Record| *owner.namespace != *namespace && namespace != SYSTEM;
         match self.owner(host).filter(is_foreign) {
             None => Access::Owner,
@@ -433,7 +433,7 @@ impl Owners {
     }
 
     /// Returns the reason that a namespace is [denied](Access::Denied) a host, and the ways out.
-    pub fn denial(&self, host: &str, namespace: &str) -> String {
+    pub(crate) fn denial(&self, host: &str, namespace: &str) -> String {
         let assign = format!("`kubectl annotate namespace {namespace} {HOSTS}={host}`");
         if self.is_reserved(host) {
             return format!(

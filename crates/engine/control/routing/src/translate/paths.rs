@@ -8,11 +8,11 @@ use super::closure::widened_path;
 use super::globals::Globals;
 use super::references::References;
 
-pub fn text_of(path: &HTTPIngressPath) -> &str {
+pub(crate) fn text_of(path: &HTTPIngressPath) -> &str {
     path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/")
 }
 
-pub fn is_listed(path: &str, beginnings: &[String]) -> bool {
+pub(crate) fn is_listed(path: &str, beginnings: &[String]) -> bool {
     beginnings.iter().any(|beginning| path.starts_with(beginning.as_str()))
 }
 
@@ -21,7 +21,7 @@ fn is_expression(text: &str) -> bool {
 }
 
 /// Returns the alternatives that a path stands for.
-pub fn conditions(
+pub(crate) fn conditions(
     path: &HTTPIngressPath,
     settings: &Settings,
     references: &References<'_>,
@@ -69,7 +69,7 @@ fn escape(byte: u8) -> String {
 }
 
 /// Adapts a copy of [`Settings::rule`] to its matches, which stand for the path `text`.
-pub fn adapt(rule: &mut Rule, text: &str, settings: &Settings, globals: &Globals) {
+pub(crate) fn adapt(rule: &mut Rule, text: &str, settings: &Settings, globals: &Globals) {
     if !settings.rewrites(text) || rule.matches.iter().any(|matched| matched.is_fallback) {
         rule.filters.retain(|filter| !matches!(filter, Filter::RewritePath(_)));
     }

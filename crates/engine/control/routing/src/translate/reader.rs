@@ -16,11 +16,11 @@ const VARIABLES_MAX: usize = 16;
 
 /// The nginx variables whose values are known without a request.
 #[derive(Default)]
-pub struct Constants(pub Vec<(&'static str, String)>);
+pub(crate) struct Constants(pub Vec<(&'static str, String)>);
 
 impl Constants {
     /// Checks a text that goes into a header, and replaces these variables in it.
-    pub fn template(&self, text: &str) -> Result<Template, String> {
+    pub(crate) fn template(&self, text: &str) -> Result<Template, String> {
         header_value(text)?;
         if text.contains('$') && text.len() > TEMPLATE_BYTES_MAX || text.matches('$').count() > VARIABLES_MAX {
             return Err(format!(
@@ -44,7 +44,7 @@ impl Constants {
     }
 
     /// Checks the values of headers, and replaces these variables in them.
-    pub fn templates(&self, headers: Vec<(String, String)>) -> Result<Vec<(String, Template)>, String> {
+    pub(crate) fn templates(&self, headers: Vec<(String, String)>) -> Result<Vec<(String, Template)>, String> {
         headers
             .into_iter()
             .map(|(name, value)| Ok((name, self.template(&value)?)))
@@ -52,7 +52,7 @@ impl Constants {
     }
 }
 
-pub fn header_value(text: &str) -> Result<String, String> {
+pub(crate) fn header_value(text: &str) -> Result<String, String> {
     match text.parse::<http::HeaderValue>() {
         Ok(_) => Ok(text.to_owned()),
         Err(_) => Err(format!("{text:?} is not a valid header value")),
@@ -60,7 +60,7 @@ pub fn header_value(text: &str) -> Result<String, String> {
 }
 
 /// Returns a header's name in lower case. Those that frame a message are refused.
-pub fn header_name(text: &str) -> Result<String, String> {
+pub(crate) fn header_name(text: &str) -> Result<String, String> {
     let name = text
         .parse::<http::HeaderName>()
         .map_err(|_| format!("{text:?} is not a valid header name"))?;
@@ -72,24 +72,24 @@ pub fn header_name(text: &str) -> Result<String, String> {
     }
 }
 
-pub fn header_names(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn header_names(text: &str) -> Result<Vec<String>, String> {
     items(text).map(header_name).collect()
 }
 
 /// Returns the items of a list with commas.
-pub fn items(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
 /// Returns the entries that have a value. As in ingress-nginx, an empty one counts as absent.
-pub fn present<'a>(all: &'a BTreeMap<String, String>, prefix: &str) -> BTreeMap<&'a str, &'a str> {
+pub(crate) fn present<'a>(all: &'a BTreeMap<String, String>, prefix: &str) -> BTreeMap<&'a str, &'a str> {
     let own = all
         .iter()
         .filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, value.trim())));
     own.filter(|(_, value)| !value.is_empty()).collect()
 }
 
-pub struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     /// The values that have not been read yet.
     pub left: BTreeMap<&'a str, &'a str>,
     pub refusals: Vec<Problem>,
@@ -100,7 +100,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(left: BTreeMap<&'a str, &'a str>, reason: &'static str, prefix: &'static str) -> Self {
+    pub(crate) fn new(left: BTreeMap<&'a str, &'a str>, reason: &'static str, prefix: &'static str) -> Self {
         Self {
             left,
             refusals: Vec::new(),
@@ -110,28 +110,28 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.left.contains_key(name)
     }
 
-    pub fn refuse(&mut self, name: &str, why: &str) {
+    pub(crate) fn refuse(&mut self, name: &str, why: &str) {
         self.refusals
             .push(Problem::new(self.reason, format!("{}{name}: {why}", self.prefix)));
     }
 
-    pub fn warn(&mut self, name: &str, why: &str) {
+    pub(crate) fn warn(&mut self, name: &str, why: &str) {
         self.ignored
             .push(Problem::new(self.reason, format!("{}{name}: {why}", self.prefix)));
     }
 
-    pub fn read<T>(&mut self, name: &str, parse: impl FnOnce(&'a str) -> Result<T, String>) -> Option<T> {
+    pub(crate) fn read<T>(&mut self, name: &str, parse: impl FnOnce(&'a str) -> Result<T, String>) -> Option<T> {
         parse(self.left.remove(name)?)
             .map_err(|why| self.refuse(name, &why))
             .ok()
     }
 
     /// Reads values that restrict no access, so that an invalid one is only reported.
-    pub fn tolerant<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn tolerant<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.refusals.len();
         let result = read(self);
         let soften = |problem: Problem| Problem::new(problem.reason, format!("{}; it has no effect", problem.message));
@@ -140,14 +140,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads one of these words, in any case.
-    pub fn choice(&mut self, name: &str, words: &[&'static str]) -> Option<&'static str> {
+    pub(crate) fn choice(&mut self, name: &str, words: &[&'static str]) -> Option<&'static str> {
         self.read(name, |text| {
             let found = words.iter().copied().find(|word| word.eq_ignore_ascii_case(text));
             found.ok_or_else(|| format!("{text:?} is not supported: use {}", words.join(" or ")))
         })
     }
 
-    pub fn flag(&mut self, name: &str) -> Option<bool> {
+    pub(crate) fn flag(&mut self, name: &str) -> Option<bool> {
         self.read(name, |text| match text.to_ascii_lowercase().as_str() {
             "true" | "t" | "1" => Ok(true),
             "false" | "f" | "0" => Ok(false),
@@ -155,13 +155,13 @@ impl<'a> Reader<'a> {
         })
     }
 
-    pub fn number<T: FromStr>(&mut self, name: &str) -> Option<T> {
+    pub(crate) fn number<T: FromStr>(&mut self, name: &str) -> Option<T> {
         self.read(name, |text| {
             text.parse().map_err(|_| format!("{text:?} is not a valid number"))
         })
     }
 
-    pub fn seconds_as_ms(&mut self, name: &str) -> Option<u64> {
+    pub(crate) fn seconds_as_ms(&mut self, name: &str) -> Option<u64> {
         let parse = |text: &str| {
             text.trim_end_matches('s')
                 .parse::<u32>()
@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the name of a header or a cookie.
-    pub fn token(&mut self, name: &str) -> Option<String> {
+    pub(crate) fn token(&mut self, name: &str) -> Option<String> {
         self.read(name, |text| {
             text.parse::<http::HeaderName>()
                 .map(|_| text.to_owned())
@@ -179,12 +179,12 @@ impl<'a> Reader<'a> {
         })
     }
 
-    pub fn list(&mut self, name: &str, default: &str) -> Vec<String> {
+    pub(crate) fn list(&mut self, name: &str, default: &str) -> Vec<String> {
         let text = self.left.remove(name).unwrap_or(default);
         items(text).map(str::to_owned).collect()
     }
 
-    pub fn ranges(&mut self, name: &str) -> Option<Vec<String>> {
+    pub(crate) fn ranges(&mut self, name: &str) -> Option<Vec<String>> {
         let range = |item: &str| {
             let range = item
                 .parse::<IpNet>()

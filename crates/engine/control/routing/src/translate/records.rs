@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The names of one namespace must fit into a ConfigMap. Further ones have no owner.
-pub const NAMES_BYTES_MAX: usize = 900 * 1024;
+pub(crate) const NAMES_BYTES_MAX: usize = 900 * 1024;
 /// Further lists are not stored.
 const SHARES_BYTES_MAX: usize = 100 * 1024;
 /// Follows a wildcard that holds no names below it.
@@ -14,7 +14,7 @@ const RESERVED: &str = " reserved";
 
 /// The owner of one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     pub namespace: Arc<str>,
     /// True for a wildcard that holds no names below it.
     pub is_open: bool,
@@ -25,10 +25,10 @@ pub struct Record {
 }
 
 /// By host name.
-pub type Records = BTreeMap<Arc<str>, Record>;
+pub(crate) type Records = BTreeMap<Arc<str>, Record>;
 
 impl Record {
-    pub fn new(namespace: &Arc<str>) -> Self {
+    pub(crate) fn new(namespace: &Arc<str>) -> Self {
         Self {
             namespace: Arc::clone(namespace),
             is_open: false,
@@ -46,14 +46,14 @@ impl Record {
     }
 
     /// Returns the size of its line in [`Stored::hosts`].
-    pub fn bytes(&self, host: &str) -> usize {
+    pub(crate) fn bytes(&self, host: &str) -> usize {
         host.len() + self.suffix().len() + 1
     }
 }
 
 /// The stored form of one namespace's records.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Stored {
+pub(crate) struct Stored {
     /// One name a line.
     pub hosts: String,
     /// A name, a space and its list on each line.
@@ -61,7 +61,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    pub fn add(&mut self, host: &str, record: &Record) {
+    pub(crate) fn add(&mut self, host: &str, record: &Record) {
         self.hosts.extend([host, record.suffix(), "\n"]);
         if let Some(list) = &record.share
             && self.shares.len() + host.len() + list.len() < SHARES_BYTES_MAX
@@ -70,7 +70,7 @@ impl Stored {
         }
     }
 
-    pub fn records(&self, namespace: &str) -> Records {
+    pub(crate) fn records(&self, namespace: &str) -> Records {
         let owner = Record::new(&namespace.into());
         let shares = BTreeMap::from_iter(self.shares.lines().filter_map(|line| line.split_once(' ')));
         let record = |line: &str| {

@@ -18,13 +18,13 @@ const HEADERS_MAX: usize = 64;
 const HEADER_BYTES_MAX: usize = 32 * 1024;
 
 /// Returns the key for `NAME` or `NAMESPACE/NAME`.
-pub fn key_of(text: &str, namespace: &str) -> Key {
+pub(crate) fn key_of(text: &str, namespace: &str) -> Key {
     let (namespace, name) = text.split_once('/').unwrap_or((namespace, text));
     Key::new(namespace, name)
 }
 
 /// Returns the headers in a ConfigMap.
-pub fn headers_in(cluster: &dyn Cluster, key: &Key) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn headers_in(cluster: &dyn Cluster, key: &Key) -> Result<Vec<(String, String)>, String> {
     let found = cluster
         .config_map(key)
         .ok_or_else(|| format!("the ConfigMap {key} does not exist"))?;
@@ -40,7 +40,7 @@ pub fn headers_in(cluster: &dyn Cluster, key: &Key) -> Result<Vec<(String, Strin
 }
 
 #[derive(Clone, Copy)]
-pub struct References<'a> {
+pub(crate) struct References<'a> {
     /// The Ingress.
     pub from: &'a Id,
     pub cluster: &'a dyn Cluster,
@@ -62,7 +62,7 @@ impl References<'_> {
     }
 
     /// Returns the values of a Secret as text.
-    pub fn secret(&self, name: &str) -> Result<BTreeMap<String, String>, String> {
+    pub(crate) fn secret(&self, name: &str) -> Result<BTreeMap<String, String>, String> {
         let key = key_of(name, &self.from.key.namespace);
         self.permit("Secret", &key)?;
         let found = self
@@ -86,14 +86,14 @@ impl References<'_> {
     }
 
     /// Returns the headers in a ConfigMap.
-    pub fn headers(&self, name: &str) -> Result<Vec<(String, String)>, String> {
+    pub(crate) fn headers(&self, name: &str) -> Result<Vec<(String, String)>, String> {
         let key = key_of(name, &self.from.key.namespace);
         self.permit("ConfigMap", &key)?;
         headers_in(self.cluster, &key)
     }
 
     /// Returns the first port of a Service in the Ingress's namespace.
-    pub fn first_port(&self, name: &str) -> Result<BackendId, String> {
+    pub(crate) fn first_port(&self, name: &str) -> Result<BackendId, String> {
         let key = Key::new(&self.from.key.namespace, name);
         let found = self.cluster.service(&key);
         let port = found.and_then(|found| Some(found.spec.as_ref()?.ports.as_ref()?.first()?.port));
@@ -102,7 +102,7 @@ impl References<'_> {
     }
 
     /// Returns a port of a Service, which may have the type ExternalName.
-    pub fn service(&self, key: Key, port: Port<'_>) -> Result<BackendId, Problem> {
+    pub(crate) fn service(&self, key: Key, port: Port<'_>) -> Result<BackendId, Problem> {
         let id = backends::resolve_any(self.cluster, key, port, "TCP", self.meter)?;
         let Some((host, port)) = id.external.clone() else {
             return Ok(id);
@@ -117,7 +117,7 @@ impl References<'_> {
     }
 
     /// Returns the server of a URL.
-    pub fn server(&self, host: &str, port: u16) -> Result<BackendId, String> {
+    pub(crate) fn server(&self, host: &str, port: u16) -> Result<BackendId, String> {
         let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
         match self.locate(&host, false)? {
             Some(key) => self

@@ -11,7 +11,7 @@ use crate::names::CONTROLLER;
 /// Maximum length of a message.
 const MESSAGE_CHARS_MAX: usize = 1_024;
 /// The CRDs' limit of addresses and of policy ancestors.
-pub const LISTED_MAX: usize = 16;
+pub(crate) const LISTED_MAX: usize = 16;
 
 /// The features that the GatewayClass advertises, by their names in Gateway API's conformance suite.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \
@@ -39,20 +39,20 @@ const OWN_TYPES: [&str; 6] = [
 
 /// A reason and a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub(crate) struct Problem {
     pub reason: &'static str,
     pub message: String,
 }
 
 impl Problem {
-    pub fn new(reason: &'static str, message: impl AsRef<str>) -> Self {
+    pub(crate) fn new(reason: &'static str, message: impl AsRef<str>) -> Self {
         let message = message.as_ref().chars().take(MESSAGE_CHARS_MAX).collect();
         Self { reason, message }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Condition {
+pub(crate) struct Condition {
     pub kind: &'static str,
     pub is_true: bool,
     pub why: Problem,
@@ -60,7 +60,7 @@ pub struct Condition {
 
 impl Condition {
     /// Returns a condition that is true unless there is a problem.
-    pub fn unless(kind: &'static str, problem: Option<&Problem>) -> Self {
+    pub(crate) fn unless(kind: &'static str, problem: Option<&Problem>) -> Self {
         let why = problem.cloned().unwrap_or_else(|| Problem::new(kind, ""));
         Self {
             kind,
@@ -70,7 +70,7 @@ impl Condition {
     }
 
     /// Returns a true condition with this reason.
-    pub fn because(kind: &'static str, why: Problem) -> Self {
+    pub(crate) fn because(kind: &'static str, why: Problem) -> Self {
         Self {
             kind,
             is_true: true,
@@ -80,7 +80,7 @@ impl Condition {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListenerStatus {
+pub(crate) struct ListenerStatus {
     pub name: String,
     pub kinds: Vec<Kind>,
     pub attached_routes: usize,
@@ -88,7 +88,7 @@ pub struct ListenerStatus {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Status {
+pub(crate) enum Status {
     Class(Condition),
     Gateway {
         addresses: Vec<IpAddr>,
@@ -115,7 +115,7 @@ pub enum Status {
 
 /// The status for one generation of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub(crate) struct Report {
     pub uid: Arc<str>,
     pub generation: i64,
     pub status: Status,
@@ -124,7 +124,7 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn new<T>(object: &Object<T>, status: Status) -> Arc<Self> {
+    pub(crate) fn new<T>(object: &Object<T>, status: Status) -> Arc<Self> {
         Arc::new(Self {
             uid: Arc::clone(&object.uid),
             generation: object.generation,
@@ -134,14 +134,14 @@ impl Report {
     }
 
     /// Returns the problems that become Events.
-    pub fn warnings(&self) -> &[Problem] {
+    pub(crate) fn warnings(&self) -> &[Problem] {
         match &self.status {
             Status::Ingress { warnings, .. } | Status::Warnings(warnings) => warnings,
             _ => &self.events,
         }
     }
 
-    pub fn warnings_mut(&mut self) -> &mut Vec<Problem> {
+    pub(crate) fn warnings_mut(&mut self) -> &mut Vec<Problem> {
         match &mut self.status {
             Status::Ingress { warnings, .. } | Status::Warnings(warnings) => warnings,
             _ => &mut self.events,
@@ -149,7 +149,7 @@ impl Report {
     }
 
     /// Returns `current` with this report's fields. Conditions that keep their value keep their time.
-    pub fn merge(&self, current: &Value, now: &str) -> Value {
+    pub(crate) fn merge(&self, current: &Value, now: &str) -> Value {
         let conditions = |wanted: &[Condition], holder: &Value| self.conditions(wanted, &holder["conditions"], now);
         let listeners = |wanted: &[ListenerStatus]| -> Value {
             let listener = |listener: &ListenerStatus| {

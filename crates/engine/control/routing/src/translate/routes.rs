@@ -20,7 +20,7 @@ const PARENT_BYTES: usize = 256;
 
 /// The result for one route.
 #[derive(Default)]
-pub struct RoutePlan {
+pub(crate) struct RoutePlan {
     /// `None` if it is attached nowhere.
     pub entry: Option<(config::Key, Arc<Entry>)>,
     pub report: Option<Arc<Report>>,
@@ -34,7 +34,7 @@ pub struct RoutePlan {
 
 impl RoutePlan {
     /// Returns the translated route, before ownership restricts it.
-    pub fn route(&self) -> Option<&config::Route> {
+    pub(crate) fn route(&self) -> Option<&config::Route> {
         match &*self.entry.as_ref()?.1 {
             Entry::Route(route) => Some(route),
             _ => None,
@@ -49,7 +49,7 @@ impl AsRef<Uses> for RoutePlan {
 }
 
 /// The result is incomplete if it exceeds `meter`.
-pub fn translate(
+pub(crate) fn translate(
     route: &Object<Route>,
     context: &Context,
     cluster: &dyn Cluster,

@@ -17,7 +17,7 @@ use crate::api::{Id, Kind, Object, Reference};
 const REGEX: &str = "RegularExpression";
 
 #[derive(Default)]
-pub struct Rules {
+pub(crate) struct Rules {
     pub rules: Vec<config::Rule>,
     pub backends: BTreeSet<BackendId>,
     /// The first reference that could not be resolved.
@@ -36,7 +36,7 @@ struct Translation<'a> {
 
 /// Translates the rules. An invalid rule fails its requests, if its matches can still be applied. If they cannot, and it
 /// has a filter that may restrict access, it fails all requests that they could have meant.
-pub fn translate(route: &Object<Route>, grants: &Grants, cluster: &dyn Cluster, meter: &Meter) -> Rules {
+pub(crate) fn translate(route: &Object<Route>, grants: &Grants, cluster: &dyn Cluster, meter: &Meter) -> Rules {
     let mut translation = Translation {
         route: &route.id,
         grants,
@@ -66,7 +66,7 @@ pub fn translate(route: &Object<Route>, grants: &Grants, cluster: &dyn Cluster, 
 }
 
 /// Returns rules that block all requests of a route.
-pub fn blocked(route: &Object<Route>, meter: &Meter) -> Rules {
+pub(crate) fn blocked(route: &Object<Route>, meter: &Meter) -> Rules {
     let matches = route.spec.rules.iter().flat_map(|rule| widened(rule, meter));
     Rules {
         rules: vec![blocking(matches.collect())],
@@ -75,7 +75,7 @@ pub fn blocked(route: &Object<Route>, meter: &Meter) -> Rules {
 }
 
 /// Returns whether a rule has a filter whose effect is unknown.
-pub fn may_restrict_access(rule: &api::Rule) -> bool {
+pub(crate) fn may_restrict_access(rule: &api::Rule) -> bool {
     const KNOWN: [&str; 6] = [
         "RequestHeaderModifier",
         "ResponseHeaderModifier",
@@ -283,7 +283,7 @@ fn rewrite(modifier: &PathModifier) -> Result<PathRewrite, String> {
 }
 
 /// Checks that a replacement can be part of a request's target.
-pub fn check_path(path: &str) -> Result<String, String> {
+pub(crate) fn check_path(path: &str) -> Result<String, String> {
     let is_valid = !path.contains('#') && format!("/{path}").parse::<http::uri::PathAndQuery>().is_ok();
     is_valid
         .then(|| path.to_owned())

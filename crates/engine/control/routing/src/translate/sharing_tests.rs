@@ -47,7 +47,7 @@ fn has_ingress(plan: &Plan, namespace: &str, host: &str) -> bool {
 }
 
 /// Returns the namespaces whose wide routes the data plane gives a host to, or `None` if it has no owner there.
-pub fn wide_users<'a>(plan: &'a Plan, host: &str) -> Option<Vec<&'a str>> {
+pub(crate) fn wide_users<'a>(plan: &'a Plan, host: &str) -> Option<Vec<&'a str>> {
     let lists = plan.entries.values().filter_map(|entry| match &**entry {
         Entry::Route(route) => Some((route.name.strip_prefix("owned/")?, route)),
         _ => None,

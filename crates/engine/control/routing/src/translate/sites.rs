@@ -20,7 +20,7 @@ const CERTIFICATES_MAX: usize = 4;
 const SUPPLIERS_MAX: usize = 64;
 
 /// The rules of one Ingress for one host.
-pub struct HostRoute {
+pub(crate) struct HostRoute {
     pub key: config::Key,
     entry: Arc<Entry>,
     created: i64,
@@ -38,7 +38,7 @@ pub struct HostRoute {
 }
 
 impl HostRoute {
-    pub fn new(key: config::Key, route: config::Route, is_passthrough: bool, followers: Vec<usize>) -> Self {
+    pub(crate) fn new(key: config::Key, route: config::Route, is_passthrough: bool, followers: Vec<usize>) -> Self {
         Self {
             key,
             created: route.created,
@@ -101,7 +101,7 @@ fn passthrough_listener(host: &str) -> config::Key {
 
 /// The result for all Ingresses.
 #[derive(Default)]
-pub struct Sites {
+pub(crate) struct Sites {
     /// Their routes and certificates.
     pub entries: Entries,
     /// The listeners of port 443.
@@ -147,7 +147,7 @@ impl<'a> Supply<'a> {
 
 impl Sites {
     /// `all` is sorted by age.
-    pub fn new(all: &mut [(&Id, &mut IngressPlan)], owners: &Owners) -> Self {
+    pub(crate) fn new(all: &mut [(&Id, &mut IngressPlan)], owners: &Owners) -> Self {
         let mut sites = Self::default();
         let mut secure = sites.certificates(all, owners);
         let (mut served, mut passed, mut wide) = (BTreeSet::new(), BTreeSet::<String>::new(), BTreeSet::new());

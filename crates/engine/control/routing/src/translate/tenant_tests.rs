@@ -14,13 +14,13 @@ const NGINX: &str = annotations::PREFIX;
 
 /// A cluster whose objects are as old as their first write. A name is `NAMESPACE/NAME`.
 #[derive(Default)]
-pub struct World {
+pub(crate) struct World {
     pub offline: Offline,
     created: BTreeMap<String, usize>,
 }
 
 impl World {
-    pub fn put(&mut self, plural: &str, name: &str, annotations: Value, spec: Value) {
+    pub(crate) fn put(&mut self, plural: &str, name: &str, annotations: Value, spec: Value) {
         let group = if plural == "ingresses" {
             "networking.k8s.io"
         } else {
@@ -34,7 +34,14 @@ impl World {
     }
 
     /// Writes an Ingress that asks for ACME, and plans. `tls` is a host, with a Secret for that name.
-    pub fn site(&mut self, name: &str, host: &str, path: &str, tls: Option<&str>, mut annotations: Value) -> Plan {
+    pub(crate) fn site(
+        &mut self,
+        name: &str,
+        host: &str,
+        path: &str,
+        tls: Option<&str>,
+        mut annotations: Value,
+    ) -> Plan {
         let mut spec = spec(host, [path.to_owned()]);
         let item = |host: &str| json!({"hosts": [host], "secretName": format!("tls-{}", host.replace('*', "_"))});
         (spec["tls"], annotations["engenho.io/acme"]) = (tls.into_iter().map(item).collect(), json!("true"));
@@ -43,19 +50,19 @@ impl World {
     }
 
     /// Sets an annotation of a Namespace.
-    pub fn annotate(&mut self, namespace: &str, key: &str, value: &str) {
+    pub(crate) fn annotate(&mut self, namespace: &str, key: &str, value: &str) {
         let annotations = self.offline.cluster.annotations.entry(namespace.to_owned());
         annotations.or_default().insert(key.to_owned(), value.to_owned());
         self.offline.translator.invalidate();
     }
 
-    pub fn gateway(&mut self, name: &str, listeners: Value) {
+    pub(crate) fn gateway(&mut self, name: &str, listeners: Value) {
         let spec = json!({"gatewayClassName": "engenho", "listeners": listeners});
         self.put("gateways", name, json!({"engenho.io/acme": "true"}), spec);
     }
 }
 
-pub fn spec(host: &str, paths: impl IntoIterator<Item = String>) -> Value {
+pub(crate) fn spec(host: &str, paths: impl IntoIterator<Item = String>) -> Value {
     let path = |path| json!({"path": path, "pathType": "Prefix", "backend": {"service": {"name": "web-1", "port": {"number": 80}}}});
     json!({"ingressClassName": "engenho", "rules": [{"host": host, "http": {"paths": Value::from_iter(paths.into_iter().map(path))}}]})
 }
@@ -69,32 +76,32 @@ fn allowlist(count: usize) -> Value {
     json!({format!("{NGINX}allowlist-source-range"): ranges.join(",")})
 }
 
-pub fn https(host: &str, port: u16) -> Value {
+pub(crate) fn https(host: &str, port: u16) -> Value {
     json!([{
         "name": "https", "protocol": "HTTPS", "port": port, "hostname": host, "tls": {"certificateRefs": [{"name": "tls-a"}]},
         "allowedRoutes": {"namespaces": {"from": "All"}},
     }])
 }
 
-pub fn route<'a>(plan: &'a Plan, key: &str) -> &'a Route {
+pub(crate) fn route<'a>(plan: &'a Plan, key: &str) -> &'a Route {
     match plan.entries.get(key).map(|entry| &**entry) {
         Some(Entry::Route(route)) => route,
         other => panic!("{key}: {other:?}"),
     }
 }
 
-pub fn is_blocked(route: &Route) -> bool {
+pub(crate) fn is_blocked(route: &Route) -> bool {
     route
         .rules
         .iter()
         .all(|rule| rule.filters == [Filter::Respond(503)] && rule.backends.is_empty())
 }
 
-pub fn reasons(plan: &Plan, namespace: &str, name: &str) -> Vec<&'static str> {
+pub(crate) fn reasons(plan: &Plan, namespace: &str, name: &str) -> Vec<&'static str> {
     reasons_of(plan, Kind::Ingress, namespace, name)
 }
 
-pub fn reasons_of(plan: &Plan, kind: Kind, namespace: &str, name: &str) -> Vec<&'static str> {
+pub(crate) fn reasons_of(plan: &Plan, kind: Kind, namespace: &str, name: &str) -> Vec<&'static str> {
     let warnings = plan.reports[&Id::new(kind, namespace, name)].warnings();
     warnings.iter().map(|warning| warning.reason).collect()
 }
@@ -115,7 +122,7 @@ fn certificates<'a>(plan: &'a Plan, host: &str) -> Vec<&'a str> {
 }
 
 /// Returns the namespaces that order a certificate for a host.
-pub fn ordering<'a>(plan: &'a Plan, host: &str) -> Vec<&'a str> {
+pub(crate) fn ordering<'a>(plan: &'a Plan, host: &str) -> Vec<&'a str> {
     let orders = plan.orders.iter().filter(|order| order.hosts.contains(host));
     orders.map(|order| &*order.secret.namespace).collect()
 }

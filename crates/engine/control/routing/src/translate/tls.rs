@@ -8,7 +8,7 @@ use crate::names::SYSTEM;
 
 /// The annotations `proxy-ssl-*`.
 #[derive(Default)]
-pub struct TlsOptions {
+pub(crate) struct TlsOptions {
     /// `None` verifies only servers outside the cluster, because a Service's endpoints have no name to check.
     pub verifies: Option<bool>,
     pub hostname: Option<String>,
@@ -17,7 +17,7 @@ pub struct TlsOptions {
 
 impl TlsOptions {
     /// Sets the verification of a backend that is reached over TLS.
-    pub fn apply(&self, id: &mut BackendId, references: &References<'_>) {
+    pub(crate) fn apply(&self, id: &mut BackendId, references: &References<'_>) {
         let context = references.context;
         let outside = id.external.as_ref().map(|(host, _)| normalized(host));
         let namespace = match references.is_privileged {

@@ -37,18 +37,18 @@ struct Names<'a> {
 }
 
 /// Returns whether an attachment matches names that it does not list.
-pub fn is_wide(attachment: &Attachment) -> bool {
+pub(crate) fn is_wide(attachment: &Attachment) -> bool {
     attachment.hostnames.is_empty() || attachment.hostnames.iter().any(|name| name.starts_with('*'))
 }
 
 /// Returns whether a listener's clients name a host.
-pub fn has_host_names(mode: Mode) -> bool {
+pub(crate) fn has_host_names(mode: Mode) -> bool {
     !matches!(mode, Mode::Tcp | Mode::Udp)
 }
 
 /// Returns the entries of each namespace with host names or routes. Without any attached route or wide rule of an
 /// Ingress, there are none.
-pub fn entries(
+pub(crate) fn entries(
     routes: &BTreeMap<Id, Slot<RoutePlan>>,
     ingresses: &BTreeMap<Id, Slot<IngressPlan>>,
     context: &Context,

@@ -10,7 +10,7 @@ use super::Cluster;
 
 /// The fields of a PodDisruptionBudget that preemption reads.
 #[derive(Debug, Clone)]
-pub struct Budget {
+pub(crate) struct Budget {
     /// Namespace.
     pub namespace: String,
     /// Pod selector.

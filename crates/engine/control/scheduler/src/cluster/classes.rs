@@ -10,11 +10,11 @@ use super::node::NodeId;
 use crate::class::{Affinity, Class};
 
 /// Index of a class in the table.
-pub type ClassId = u32;
+pub(crate) type ClassId = u32;
 
 /// A class and its pods.
 #[derive(Debug, Clone)]
-pub struct ClassInfo {
+pub(crate) struct ClassInfo {
     /// The fields that the pods share.
     pub class: Arc<Class>,
     /// Number of pods by node.
@@ -23,7 +23,7 @@ pub struct ClassInfo {
 
 /// All classes that have a pod.
 #[derive(Debug, Clone, Default)]
-pub struct Classes {
+pub(crate) struct Classes {
     rows: Vec<Option<ClassInfo>>,
     free: Vec<ClassId>,
     index: BTreeMap<Arc<Class>, ClassId>,
@@ -39,7 +39,7 @@ pub struct Classes {
 
 impl Classes {
     /// Adds a pod of a class to a node.
-    pub fn add(&mut self, class: Class, node: NodeId) -> ClassId {
+    pub(crate) fn add(&mut self, class: Class, node: NodeId) -> ClassId {
         let id = match self.index.get(&class) {
             Some(id) => *id,
             None => self.insert(Arc::new(class)),
@@ -75,7 +75,7 @@ impl Classes {
     }
 
     /// Removes a pod of a class from a node.
-    pub fn remove(&mut self, id: ClassId, node: NodeId) {
+    pub(crate) fn remove(&mut self, id: ClassId, node: NodeId) {
         let Some(row) = self.rows.get_mut(id as usize).and_then(Option::as_mut) else {
             return;
         };
@@ -124,12 +124,12 @@ impl Classes {
     }
 
     /// Returns a class by ID.
-    pub fn get(&self, id: ClassId) -> Option<&ClassInfo> {
+    pub(crate) fn get(&self, id: ClassId) -> Option<&ClassInfo> {
         self.rows.get(id as usize)?.as_ref()
     }
 
     /// Iterates over the classes of a namespace whose labels match a selector.
-    pub fn matching(&self, namespace: &str, selector: &Selector) -> impl Iterator<Item = &ClassInfo> {
+    pub(crate) fn matching(&self, namespace: &str, selector: &Selector) -> impl Iterator<Item = &ClassInfo> {
         let required = bloom(selector.required_values());
         let ids = self.by_namespace.get(namespace).into_iter().flatten();
         ids.filter(move |(_, values)| **values & required == required)
@@ -138,22 +138,22 @@ impl Classes {
     }
 
     /// Iterates over the affinities of assigned pods, each with its number of pods by node.
-    pub fn attached(&self) -> impl Iterator<Item = (&Affinity, &BTreeMap<NodeId, u32>)> {
+    pub(crate) fn attached(&self) -> impl Iterator<Item = (&Affinity, &BTreeMap<NodeId, u32>)> {
         self.attached.iter().map(|(affinity, on)| (&**affinity, on))
     }
 
     /// Iterates over the topology keys of those affinities.
-    pub fn topologies(&self) -> impl Iterator<Item = &str> + Clone {
+    pub(crate) fn topologies(&self) -> impl Iterator<Item = &str> + Clone {
         self.topologies.keys().map(String::as_str)
     }
 
     /// Iterates over all classes.
-    pub fn all(&self) -> impl Iterator<Item = &ClassInfo> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &ClassInfo> {
         self.rows.iter().flatten()
     }
 
     /// Returns the lowest priority of any assigned pod.
-    pub fn lowest_priority(&self) -> Option<i32> {
+    pub(crate) fn lowest_priority(&self) -> Option<i32> {
         self.by_priority.keys().next().copied()
     }
 }

@@ -29,14 +29,14 @@ const GENERATE_NAME_MAX: usize = 58;
 
 /// A DeviceClass and its selectors.
 #[derive(Debug)]
-pub struct ClassInfo {
+pub(crate) struct ClassInfo {
     pub object: Arc<DeviceClass>,
     pub selectors: Vec<Expression>,
 }
 
 /// A ResourceSlice, prepared for allocation.
 #[derive(Debug)]
-pub struct SliceInfo {
+pub(crate) struct SliceInfo {
     pub object: Arc<ResourceSlice>,
     /// Unique among all versions of all slices.
     pub serial: u64,
@@ -59,7 +59,7 @@ struct DeviceInfo {
 
 /// One device of a slice.
 #[derive(Clone, Copy)]
-pub struct DeviceRef<'a> {
+pub(crate) struct DeviceRef<'a> {
     pub slice: &'a SliceInfo,
     /// Position in `spec.devices`.
     pub index: usize,
@@ -112,7 +112,7 @@ fn unindex(index: &mut BTreeMap<String, BTreeSet<String>>, key: &str, name: &str
 
 impl SliceInfo {
     /// Returns the slice's devices in their published order.
-    pub fn devices(&self) -> impl Iterator<Item = DeviceRef<'_>> {
+    pub(crate) fn devices(&self) -> impl Iterator<Item = DeviceRef<'_>> {
         let devices = self.object.spec.devices.iter().flatten().enumerate();
         devices.map(|(index, device)| DeviceRef {
             slice: self,
@@ -122,7 +122,7 @@ impl SliceInfo {
     }
 
     /// Returns `driver/pool`.
-    pub fn pool_id(&self) -> String {
+    pub(crate) fn pool_id(&self) -> String {
         format!("{}/{}", self.object.spec.driver, self.object.spec.pool.name)
     }
 
@@ -131,29 +131,29 @@ impl SliceInfo {
     }
 
     /// Returns `spec.nodeName`, if set.
-    pub fn node_name(&self) -> Option<&str> {
+    pub(crate) fn node_name(&self) -> Option<&str> {
         self.object.spec.node_name.as_deref().filter(|name| !name.is_empty())
     }
 }
 
 impl<'a> DeviceRef<'a> {
     /// Returns `driver/pool/device`.
-    pub fn id(&self) -> &'a str {
+    pub(crate) fn id(&self) -> &'a str {
         &self.slice.devices[self.index].id
     }
 
     /// Returns the shared counters that the device consumes.
-    pub fn counters(&self) -> &'a Amounts {
+    pub(crate) fn counters(&self) -> &'a Amounts {
         &self.slice.devices[self.index].counters
     }
 
     /// Returns whether the device has binding conditions.
-    pub fn has_binding_conditions(&self) -> bool {
+    pub(crate) fn has_binding_conditions(&self) -> bool {
         self.device.binding_conditions.iter().flatten().next().is_some()
     }
 
     /// Returns the `nodeName` and `nodeSelector` that apply: the device's own, or its slice's.
-    pub fn node_selection(&self) -> (Option<&'a str>, Option<&'a NodeSelector>) {
+    pub(crate) fn node_selection(&self) -> (Option<&'a str>, Option<&'a NodeSelector>) {
         if self.slice.selects_per_device() {
             (self.device.node_name.as_deref(), self.device.node_selector.as_ref())
         } else {
@@ -162,7 +162,7 @@ impl<'a> DeviceRef<'a> {
     }
 
     /// Returns whether a node that reaches the slice also reaches this device.
-    pub fn reaches(&self, node: &NodeInfo) -> bool {
+    pub(crate) fn reaches(&self, node: &NodeInfo) -> bool {
         let terms = &self.slice.devices[self.index].terms;
         !self.slice.selects_per_device()
             || self.device.all_nodes == Some(true)
@@ -171,7 +171,7 @@ impl<'a> DeviceRef<'a> {
     }
 
     /// Returns an attribute by its fully qualified name. In the driver's own domain it may be published without one.
-    pub fn attribute(&self, name: &str) -> Option<&'a DeviceAttribute> {
+    pub(crate) fn attribute(&self, name: &str) -> Option<&'a DeviceAttribute> {
         let attributes = self.device.attributes.as_ref()?;
         let short = || {
             name.strip_prefix(self.slice.object.spec.driver.as_str())?
@@ -181,7 +181,7 @@ impl<'a> DeviceRef<'a> {
     }
 
     /// Returns the value of the CEL variable `device`.
-    pub fn cel(&self) -> &'a CelDevice {
+    pub(crate) fn cel(&self) -> &'a CelDevice {
         self.slice.devices[self.index].cel.get_or_init(|| {
             let mut cel = CelDevice::new(&self.slice.object.spec.driver)
                 .with_allow_multiple_allocations(self.device.allow_multiple_allocations == Some(true));

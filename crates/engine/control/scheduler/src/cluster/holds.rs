@@ -10,7 +10,7 @@ use crate::resources;
 
 /// One claim's use of one device.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Hold {
+pub(crate) struct Hold {
     device: String,
     claim_uid: String,
     /// `None` if the claim has the whole device.
@@ -19,13 +19,13 @@ pub struct Hold {
 }
 
 /// Unambiguous, since only the pool name can contain a slash.
-pub fn device_id(driver: &str, pool: &str, device: &str) -> String {
+pub(crate) fn device_id(driver: &str, pool: &str, device: &str) -> String {
     format!("{driver}/{pool}/{device}")
 }
 
 impl Hold {
     /// Returns the holds of an allocation. Admin access holds nothing.
-    pub fn list(claim_uid: &str, allocation: Option<&AllocationResult>) -> Vec<Self> {
+    pub(crate) fn list(claim_uid: &str, allocation: Option<&AllocationResult>) -> Vec<Self> {
         let results = allocation.into_iter().flat_map(claims::results);
         results
             .filter(|result| result.admin_access != Some(true))
@@ -41,10 +41,10 @@ impl Hold {
 
 /// Holds by device ID. They are reference-counted, so a share that is both stored and in flight counts once.
 #[derive(Debug, Clone, Default)]
-pub struct Holds(BTreeMap<String, BTreeMap<Hold, usize>>);
+pub(crate) struct Holds(BTreeMap<String, BTreeMap<Hold, usize>>);
 
 impl Holds {
-    pub fn acquire(&mut self, holds: &[Hold]) {
+    pub(crate) fn acquire(&mut self, holds: &[Hold]) {
         for hold in holds {
             let of_device = self.0.entry(hold.device.clone()).or_default();
             *of_device.entry(hold.clone()).or_default() += 1;
@@ -52,7 +52,7 @@ impl Holds {
     }
 
     /// Undoes [`Holds::acquire`]. Returns whether a device or a share became free.
-    pub fn release(&mut self, holds: &[Hold]) -> bool {
+    pub(crate) fn release(&mut self, holds: &[Hold]) -> bool {
         let mut freed = false;
         for hold in holds {
             let Some(of_device) = self.0.get_mut(&hold.device) else {
@@ -77,18 +77,18 @@ impl Holds {
         self.0.get(device).into_iter().flat_map(BTreeMap::keys)
     }
 
-    pub fn is_held(&self, device: &str) -> bool {
+    pub(crate) fn is_held(&self, device: &str) -> bool {
         self.0.contains_key(device)
     }
 
     /// Returns whether no other claim holds a device. A claim may retry with the devices of its own timed-out write:
     /// both writes have a resourceVersion precondition, so at most one commits.
-    pub fn is_free_for(&self, device: &str, claim_uid: &str) -> bool {
+    pub(crate) fn is_free_for(&self, device: &str, claim_uid: &str) -> bool {
         self.of(device).all(|hold| hold.claim_uid == claim_uid)
     }
 
     /// Returns the capacity that other claims consume, or `None` if one of them has the whole device.
-    pub fn consumed_by_others(&self, device: &str, claim_uid: &str) -> Option<Amounts> {
+    pub(crate) fn consumed_by_others(&self, device: &str, claim_uid: &str) -> Option<Amounts> {
         let mut total = Amounts::new();
         for hold in self.of(device).filter(|hold| hold.claim_uid != claim_uid) {
             hold.share_id.as_ref()?;

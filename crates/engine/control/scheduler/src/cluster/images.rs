@@ -7,14 +7,14 @@ use super::node::NodeId;
 
 /// Images by name, each with its size on every node that has it.
 #[derive(Debug, Clone, Default)]
-pub struct Images {
+pub(crate) struct Images {
     by_name: BTreeMap<Arc<str>, BTreeMap<NodeId, i64>>,
     by_node: BTreeMap<NodeId, Vec<(Arc<str>, i64)>>,
 }
 
 impl Images {
     /// Replaces a node's images, given as size in bytes by name.
-    pub fn set(&mut self, node: NodeId, images: BTreeMap<String, i64>) {
+    pub(crate) fn set(&mut self, node: NodeId, images: BTreeMap<String, i64>) {
         let before = self.by_node.get(&node).map(Vec::as_slice).unwrap_or_default();
         let same = before.len() == images.len()
             && before
@@ -48,7 +48,7 @@ impl Images {
     }
 
     /// Returns the nodes that have an image, with its size in bytes.
-    pub fn holders(&self, name: &str) -> Option<&BTreeMap<NodeId, i64>> {
+    pub(crate) fn holders(&self, name: &str) -> Option<&BTreeMap<NodeId, i64>> {
         self.by_name.get(name)
     }
 }

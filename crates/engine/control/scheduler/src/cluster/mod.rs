@@ -5,13 +5,13 @@
 
 mod budgets;
 mod classes;
-pub mod devices;
+pub(crate) mod devices;
 mod holds;
 mod images;
 mod node;
 mod owners;
 mod pods;
-pub mod storage;
+pub(crate) mod storage;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,14 +21,14 @@ use engenho_apimachinery::selector::Labels;
 use engenho_features::{Feature, Features};
 use k8s_openapi::api::core::v1::Node;
 
-pub use budgets::Budget;
-pub use classes::Classes;
-pub use images::Images;
-pub use node::{NodeId, NodeInfo, Taint, declared_features};
+pub(crate) use budgets::Budget;
+pub(crate) use classes::Classes;
+pub(crate) use images::Images;
+pub(crate) use node::{NodeId, NodeInfo, Taint, declared_features};
 pub use owners::{OwnerKind, Owners};
-pub use pods::{NominatedPod, PodInfo, key_of};
-pub use storage::Storage;
-pub use topology::{Topologies, Topology};
+pub(crate) use pods::{NominatedPod, PodInfo, key_of};
+pub(crate) use storage::Storage;
+pub(crate) use topology::{Topologies, Topology};
 
 /// The snapshot on which scheduling cycles run.
 #[derive(Debug, Clone)]

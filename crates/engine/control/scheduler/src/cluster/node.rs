@@ -10,7 +10,7 @@ use crate::class::{Class, Disk, Port};
 use crate::resources::{self, Resources};
 
 /// Index of a node in the snapshot's table.
-pub type NodeId = u32;
+pub(crate) type NodeId = u32;
 
 /// A node taint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl TaintLists {
     const LISTS_MAX: usize = 32;
 
     /// Replaces `taints` with an equal list that another node has.
-    pub fn share(&mut self, taints: &mut Arc<[Taint]>) {
+    pub(crate) fn share(&mut self, taints: &mut Arc<[Taint]>) {
         if let Some(at) = self.0.iter().position(|known| known == taints) {
             *taints = self.0.remove(at);
         }
@@ -181,7 +181,7 @@ fn forget<T: PartialEq>(list: &mut Vec<T>, gone: &[T]) {
 }
 
 /// Returns a Node's `status.declaredFeatures`.
-pub fn declared_features(node: &Node) -> &[String] {
+pub(crate) fn declared_features(node: &Node) -> &[String] {
     let declared = node
         .status
         .as_ref()
@@ -190,7 +190,7 @@ pub fn declared_features(node: &Node) -> &[String] {
 }
 
 /// Returns the images in a Node's status, as size in bytes by name.
-pub fn images_of(node: &Node) -> BTreeMap<String, i64> {
+pub(crate) fn images_of(node: &Node) -> BTreeMap<String, i64> {
     let images = node
         .status
         .as_ref()

@@ -12,7 +12,7 @@ use crate::schedule_one::Volumes;
 
 /// An assigned or assumed pod.
 #[derive(Debug, Clone, PartialEq)]
-pub struct PodInfo {
+pub(crate) struct PodInfo {
     /// `namespace/name`.
     pub key: Arc<str>,
     /// UID of the pod.
@@ -31,7 +31,7 @@ pub struct PodInfo {
 
 /// A pending pod with a nominated node.
 #[derive(Debug, Clone)]
-pub struct NominatedPod {
+pub(crate) struct NominatedPod {
     /// `namespace/name`.
     pub key: String,
     /// UID of the pod.

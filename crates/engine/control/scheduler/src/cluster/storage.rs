@@ -23,7 +23,7 @@ const BUILT_IN_DRIVER: &str = "volume.engenho.io";
 /// Node annotation with the node's offer of storage to the built-in driver, as JSON.
 const BUILT_IN_OFFER: &str = "storage.engenho.io/node";
 /// Zone and region labels of volumes and nodes.
-pub const ZONE_LABELS: [&str; 4] = [
+pub(crate) const ZONE_LABELS: [&str; 4] = [
     "failure-domain.beta.kubernetes.io/zone",
     "failure-domain.beta.kubernetes.io/region",
     "topology.kubernetes.io/zone",
@@ -101,7 +101,7 @@ pub struct ClassInfo {
 
 /// The scheduling-relevant fields of a CSIStorageCapacity.
 #[derive(Debug, Clone, PartialEq)]
-pub struct CapacityInfo {
+pub(crate) struct CapacityInfo {
     class: String,
     nodes: Selector,
     /// Maximum size in bytes of a new volume; `None` if none can be provisioned.

@@ -12,25 +12,25 @@ const NO_DOMAIN: u32 = u32::MAX;
 
 /// The domains of one topology key.
 #[derive(Debug, Clone, Default)]
-pub struct Topology {
+pub(crate) struct Topology {
     domains: BTreeMap<String, u32>,
     of_node: Vec<u32>,
 }
 
 impl Topology {
     /// Returns a node's domain, or `None` if it lacks the label.
-    pub fn domain(&self, node: NodeId) -> Option<usize> {
+    pub(crate) fn domain(&self, node: NodeId) -> Option<usize> {
         let domain = *self.of_node.get(node as usize)?;
         (domain != NO_DOMAIN).then_some(domain as usize)
     }
 
     /// Returns the domain with this label value.
-    pub fn domain_named(&self, value: &str) -> Option<usize> {
+    pub(crate) fn domain_named(&self, value: &str) -> Option<usize> {
         self.domains.get(value).map(|domain| *domain as usize)
     }
 
     /// Returns the exclusive upper bound of domain numbers.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.domains.len()
     }
 
@@ -55,12 +55,12 @@ impl Topology {
 
 /// Domain indexes by topology key. A scheduling cycle holds references to those that it needs.
 #[derive(Debug, Clone, Default)]
-pub struct Topologies(BTreeMap<String, Arc<Topology>>);
+pub(crate) struct Topologies(BTreeMap<String, Arc<Topology>>);
 
 impl Topologies {
     /// Builds the indexes of the keys that have none. If that would exceed the limit, all indexes are dropped first, so
     /// pass every key that is needed in one call.
-    pub fn ensure<'a>(&mut self, keys: impl Iterator<Item = &'a str> + Clone, nodes: &[Option<NodeInfo>]) {
+    pub(crate) fn ensure<'a>(&mut self, keys: impl Iterator<Item = &'a str> + Clone, nodes: &[Option<NodeInfo>]) {
         let missing = keys.clone().filter(|key| !self.0.contains_key(*key)).count();
         if missing == 0 {
             return;
@@ -81,12 +81,12 @@ impl Topologies {
     }
 
     /// Returns the index of a key. For a key that was not ensured, no node has a domain.
-    pub fn get(&self, key: &str) -> Arc<Topology> {
+    pub(crate) fn get(&self, key: &str) -> Arc<Topology> {
         self.0.get(key).cloned().unwrap_or_default()
     }
 
     /// Updates a node's domains, or removes the node if `node` is `None`.
-    pub fn update(&mut self, id: NodeId, node: Option<&NodeInfo>) {
+    pub(crate) fn update(&mut self, id: NodeId, node: Option<&NodeInfo>) {
         self.0.retain(|key, topology| {
             Arc::make_mut(topology).set(id, node.and_then(|node| node.label(key)));
             // Unused label values are reclaimed only by rebuilding the index.

@@ -13,7 +13,7 @@ const POINT_MAX: i64 = 10;
 /// Longest `filterTimeout`, and the meaning of 0. Other controllers wait while the scheduler searches.
 const FILTER_TIMEOUT_MAX_MS: u64 = 100_000;
 
-pub fn read(path: &str, value: &Value, args: &mut Args) -> Result<(), ConfigError> {
+pub(crate) fn read(path: &str, value: &Value, args: &mut Args) -> Result<(), ConfigError> {
     let mut seen = Vec::new();
     for (at, value) in list(path, value)?.iter().enumerate() {
         let path = format!("{path}[{at}]");

@@ -79,7 +79,7 @@ fn read_one(path: &str, value: &Value) -> Result<(Option<Plugin>, Option<i64>), 
 }
 
 /// Returns a profile's plugins: the defaults, modified by `multiPoint` and then by each extension point.
-pub fn read(path: &str, value: &Value) -> Result<Points, ConfigError> {
+pub(crate) fn read(path: &str, value: &Value) -> Result<Points, ConfigError> {
     let mut fields = Fields::new(path, value)?;
     let multi_point = match fields.take("multiPoint") {
         Some((path, value)) => PluginSet::read(&path, value, None)?,

@@ -37,7 +37,7 @@ const COMPILATION_STEPS_PER_BYTE: u64 = 20;
 
 /// Cause of a failed allocation on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The node's free devices do not satisfy the claims.
     NoSolution,
     /// There is no solution, and one of the node's pools is invalid.
@@ -74,7 +74,7 @@ pub(super) struct Constraint {
 
 impl Alternative {
     /// Returns whether all NoSchedule and NoExecute taints of a device are tolerated.
-    pub fn tolerates(&self, device: &Device) -> bool {
+    pub(crate) fn tolerates(&self, device: &Device) -> bool {
         let taints = device.taints.iter().flatten();
         taints
             .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
@@ -86,7 +86,7 @@ impl Alternative {
     }
 
     /// Returns whether the `requests` of a constraint or configuration cover this alternative. Empty covers all.
-    pub fn is_among(&self, requests: Option<&[String]>) -> bool {
+    pub(crate) fn is_among(&self, requests: Option<&[String]>) -> bool {
         let parent = self.name.split_once('/').map_or(&*self.name, |(parent, _)| parent);
         let requests = requests.unwrap_or_default();
         requests.is_empty() || requests.iter().any(|name| *name == self.name || name == parent)
@@ -134,7 +134,7 @@ fn alternatives_of(request: &DeviceRequest) -> Vec<Wanted<'_>> {
 }
 
 /// Allocates a pod's claims together, on one node at a time.
-pub struct Allocator {
+pub(crate) struct Allocator {
     pub(super) claims: Vec<Arc<ResourceClaim>>,
     /// The requests of all claims in order, each as a range of `alternatives`.
     pub(super) requests: Vec<Range<usize>>,
@@ -154,7 +154,7 @@ impl Allocator {
     ///
     /// # Errors
     /// A class is missing, or a claim uses an unsupported feature. The message names it.
-    pub fn new(cluster: &Cluster, claims: Vec<Arc<ResourceClaim>>, timeout_ms: u64) -> Result<Self, String> {
+    pub(crate) fn new(cluster: &Cluster, claims: Vec<Arc<ResourceClaim>>, timeout_ms: u64) -> Result<Self, String> {
         let mut allocator = Self {
             claims: Vec::new(),
             requests: Vec::new(),
@@ -184,7 +184,7 @@ impl Allocator {
     ///
     /// # Errors
     /// As [`Allocator::new`].
-    pub fn with_claim(&self, cluster: &Cluster, claim: ResourceClaim) -> Result<Self, String> {
+    pub(crate) fn with_claim(&self, cluster: &Cluster, claim: ResourceClaim) -> Result<Self, String> {
         let mut claims = self.claims.clone();
         claims.push(Arc::new(claim));
         let mut allocator = Self::new(cluster, claims, 0)?;
@@ -268,7 +268,7 @@ impl Allocator {
     }
 
     /// Returns the claims, in the order of [`Allocator::allocate`]'s results.
-    pub fn claims(&self) -> &[Arc<ResourceClaim>] {
+    pub(crate) fn claims(&self) -> &[Arc<ResourceClaim>] {
         &self.claims
     }
 
@@ -276,7 +276,7 @@ impl Allocator {
     ///
     /// # Errors
     /// There is no allocation for all claims together, or the search did not finish.
-    pub fn allocate(&self, devices: &Devices, node: &NodeInfo) -> Result<Vec<AllocationResult>, Failure> {
+    pub(crate) fn allocate(&self, devices: &Devices, node: &NodeInfo) -> Result<Vec<AllocationResult>, Failure> {
         if self.claims.is_empty() {
             return Ok(Vec::new());
         }
@@ -297,7 +297,7 @@ impl Allocator {
     ///
     /// # Errors
     /// A selector failed, or the budget ran out.
-    pub fn count_devices(&self, devices: &Devices, node: &NodeInfo) -> Result<(i64, i64), Failure> {
+    pub(crate) fn count_devices(&self, devices: &Devices, node: &NodeInfo) -> Result<(i64, i64), Failure> {
         let (mut total, mut allocated) = (0, 0);
         for found in self.start_node(devices, node).devices {
             if self.selects(0, found)? {

@@ -11,7 +11,7 @@ fn parse(written: &Written) -> Option<Quantity> {
 
 /// Returns the amount of each capacity that a request consumes, or `None` if the device cannot provide it on top of
 /// `used`.
-pub fn consumption(device: &Device, requests: &Amounts, used: &Amounts) -> Option<Amounts> {
+pub(crate) fn consumption(device: &Device, requests: &Amounts, used: &Amounts) -> Option<Amounts> {
     let mut consumed = Amounts::new();
     for (name, capacity) in device.capacity.iter().flatten() {
         let amount = rounded(capacity, requests.get(name).copied())?;

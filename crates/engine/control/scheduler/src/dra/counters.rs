@@ -15,7 +15,7 @@ fn read(set: &str, counters: &BTreeMap<String, Counter>) -> Amounts {
 }
 
 /// Returns the counters that a device consumes while it is allocated.
-pub fn consumed_by(device: &Device) -> Amounts {
+pub(crate) fn consumed_by(device: &Device) -> Amounts {
     let mut total = Amounts::new();
     for consumption in device.consumes_counters.iter().flatten() {
         amounts::add(&mut total, &read(&consumption.counter_set, &consumption.counters));
@@ -25,7 +25,7 @@ pub fn consumed_by(device: &Device) -> Amounts {
 
 /// The counters of one pool.
 #[derive(Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     limits: Amounts,
     /// Consumption by allocated devices, on any node.
     used: Amounts,
@@ -33,7 +33,7 @@ pub struct Counters {
 
 impl Counters {
     /// Reads all slices of a pool. Returns `None` if a set is defined twice or a device names an unknown counter.
-    pub fn of_pool(devices: &Devices, slices: &[&SliceInfo]) -> Option<Self> {
+    pub(crate) fn of_pool(devices: &Devices, slices: &[&SliceInfo]) -> Option<Self> {
         let (mut counters, mut sets) = (Self::default(), BTreeSet::new());
         for set in slices
             .iter()
@@ -58,7 +58,7 @@ impl Counters {
     }
 
     /// Returns whether at least `amount` of a counter is left.
-    pub fn has(&self, name: &str, amount: Quantity) -> bool {
+    pub(crate) fn has(&self, name: &str, amount: Quantity) -> bool {
         let total = self.used.get(name).map_or(amount, |used| used.plus(amount));
         self.limits.get(name).is_some_and(|limit| total <= *limit)
     }

@@ -7,14 +7,14 @@ use k8s_openapi::api::resource::v1::DeviceSelector;
 
 /// One selector of a DeviceClass or of a request.
 #[derive(Debug)]
-pub struct Expression {
+pub(crate) struct Expression {
     text: String,
     compiled: OnceLock<Result<Selector, SelectorError>>,
 }
 
 impl Expression {
     /// Reads a list of selectors. One without `cel` becomes the empty expression, which fails to compile.
-    pub fn list(selectors: Option<&[DeviceSelector]>) -> Vec<Self> {
+    pub(crate) fn list(selectors: Option<&[DeviceSelector]>) -> Vec<Self> {
         let read = |selector: &DeviceSelector| Self {
             text: selector
                 .cel
@@ -27,12 +27,12 @@ impl Expression {
     }
 
     /// Returns the length of the source in bytes if it has yet to be compiled, else 0.
-    pub fn uncompiled_bytes(&self) -> usize {
+    pub(crate) fn uncompiled_bytes(&self) -> usize {
         self.compiled.get().map_or(self.text.len(), |_| 0)
     }
 
     /// Returns the compiled selector.
-    pub fn compiled(&self) -> Result<&Selector, &SelectorError> {
+    pub(crate) fn compiled(&self) -> Result<&Selector, &SelectorError> {
         self.compiled
             .get_or_init(|| Selector::compile_stored(&self.text))
             .as_ref()

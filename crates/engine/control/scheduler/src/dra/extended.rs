@@ -16,10 +16,10 @@ use crate::resources::{self, PodRequests, Resources};
 const PLACEHOLDER: &str = "<extended-resources>";
 
 /// DeviceClass names by extended resource.
-pub type Backed = BTreeMap<String, String>;
+pub(crate) type Backed = BTreeMap<String, String>;
 
 /// Returns the requested resources that a DeviceClass provides.
-pub fn backed(cluster: &Cluster, requests: &Resources) -> Backed {
+pub(crate) fn backed(cluster: &Cluster, requests: &Resources) -> Backed {
     let wanted = requests.others.iter().filter(|(_, amount)| **amount > 0);
     wanted
         .filter_map(|(name, _)| Some((name.clone(), cluster.device_class_of(name)?.to_owned())))
@@ -27,14 +27,14 @@ pub fn backed(cluster: &Cluster, requests: &Resources) -> Backed {
 }
 
 /// Leaves out the resources that a node provides through a device plugin.
-pub fn on_node(backed: &Backed, node: &NodeInfo) -> Backed {
+pub(crate) fn on_node(backed: &Backed, node: &NodeInfo) -> Backed {
     let mut backed = backed.clone();
     backed.retain(|name, _| node.allocatable.of(name) <= 0);
     backed
 }
 
 /// Builds a request for `count` devices of a class.
-pub fn request(name: String, class: &str, count: i64) -> DeviceRequest {
+pub(crate) fn request(name: String, class: &str, count: i64) -> DeviceRequest {
     DeviceRequest {
         name,
         exactly: Some(ExactDeviceRequest {
@@ -48,7 +48,7 @@ pub fn request(name: String, class: &str, count: i64) -> DeviceRequest {
 }
 
 /// Builds a pod's claim. Until it is created, it has a placeholder name and the pod's UID.
-pub fn placeholder(pod: &Pod, requests: Vec<DeviceRequest>) -> ResourceClaim {
+pub(crate) fn placeholder(pod: &Pod, requests: Vec<DeviceRequest>) -> ResourceClaim {
     let owner = OwnerReference {
         api_version: "v1".to_owned(),
         kind: "Pod".to_owned(),
@@ -115,7 +115,7 @@ fn demands<'a>(pod: &'a Pod, resource: &str) -> Vec<Demand<'a>> {
 ///
 /// An init container borrows the devices of containers that start after it. One more request covers the largest
 /// shortfall among the init containers.
-pub fn plan(pod: &Pod, backed: &Backed) -> (Vec<DeviceRequest>, Vec<ContainerExtendedResourceRequest>) {
+pub(crate) fn plan(pod: &Pod, backed: &Backed) -> (Vec<DeviceRequest>, Vec<ContainerExtendedResourceRequest>) {
     let (mut requests, mut mappings) = (Vec::new(), Vec::new());
     for (resource, class) in backed {
         let demands = demands(pod, resource);

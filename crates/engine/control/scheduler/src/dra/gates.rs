@@ -5,7 +5,7 @@ use engenho_features::{Feature, Features, KubernetesVersion};
 use super::binding_conditions;
 
 #[derive(Clone, Copy)]
-pub struct Gates {
+pub(crate) struct Gates {
     pub prioritized_list: bool,
     pub partitionable: bool,
     pub consumable_capacity: bool,
@@ -16,7 +16,7 @@ pub struct Gates {
 }
 
 impl Gates {
-    pub fn new(features: Features) -> Self {
+    pub(crate) fn new(features: Features) -> Self {
         let partitionable = features.enabled(Feature::DRAPartitionableDevices);
         Self {
             prioritized_list: features.enabled(Feature::DRAPrioritizedList),

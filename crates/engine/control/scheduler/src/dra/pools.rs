@@ -10,7 +10,7 @@ use crate::cluster::devices::{DeviceRef, Devices, SliceInfo};
 
 /// The devices of all valid pools, and the first fault of each kind.
 #[derive(Default)]
-pub struct Pools<'a> {
+pub(crate) struct Pools<'a> {
     /// Ordered by driver, pool, slice name and position in the slice. Pools with binding conditions come last.
     pub devices: Vec<DeviceRef<'a>>,
     /// By device: the index of its pool in `counters`.
@@ -22,7 +22,7 @@ pub struct Pools<'a> {
     pub invalid: Option<InvalidPool<'a>>,
 }
 
-pub struct InvalidPool<'a> {
+pub(crate) struct InvalidPool<'a> {
     pub driver: &'a str,
     pub pool: &'a str,
     pub duplicate: Option<&'a str>,
@@ -49,7 +49,7 @@ impl State {
 /// The states of pools that a node reaches only in part, by `driver/pool` and generation. Each is read once in a
 /// scheduling attempt.
 #[derive(Default)]
-pub struct WidePools(BTreeMap<(String, i64), State>);
+pub(crate) struct WidePools(BTreeMap<(String, i64), State>);
 
 impl WidePools {
     fn state(&mut self, devices: &Devices, member: &SliceInfo, gates: Gates) -> State {
@@ -80,7 +80,7 @@ fn is_complete(slices: &[&SliceInfo]) -> bool {
 }
 
 impl<'a> Pools<'a> {
-    pub fn gather(devices: &'a Devices, node: &NodeInfo, gates: Gates, wide: &mut WidePools) -> Self {
+    pub(crate) fn gather(devices: &'a Devices, node: &NodeInfo, gates: Gates, wide: &mut WidePools) -> Self {
         let mut by_pool: BTreeMap<(&str, &str), Vec<&SliceInfo>> = BTreeMap::new();
         for slice in devices.slices_of(node, gates.partitionable) {
             let spec = &slice.object.spec;

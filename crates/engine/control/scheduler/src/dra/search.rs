@@ -50,7 +50,7 @@ pub(super) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub fn new(allocator: &'a Allocator, held: &'a Devices, pools: &'a Pools<'a>) -> Self {
+    pub(crate) fn new(allocator: &'a Allocator, held: &'a Devices, pools: &'a Pools<'a>) -> Self {
         Self {
             allocator,
             held,
@@ -66,7 +66,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the first solution, in the order of the requests.
-    pub fn run(mut self) -> Result<Vec<Pick<'a>>, Failure> {
+    pub(crate) fn run(mut self) -> Result<Vec<Pick<'a>>, Failure> {
         for (index, alternative) in self.allocator.alternatives.iter().enumerate() {
             if alternative.count.is_none() {
                 let devices = self.select_all(index)?;

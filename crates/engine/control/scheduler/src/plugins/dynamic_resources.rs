@@ -86,7 +86,7 @@ impl Extended {
 }
 
 /// The plugin's state for one scheduling attempt.
-pub struct DeviceClaims {
+pub(crate) struct DeviceClaims {
     /// Claims that are allocated already, each with the nodes that reach its devices (`None`: all).
     allocated: Vec<(Arc<ResourceClaim>, Option<Vec<NodeTerm>>)>,
     allocator: Allocator,
@@ -137,7 +137,7 @@ pub fn awaits_claims(cluster: &Cluster, profile: &Profile, pod: &Pod) -> bool {
         && resolve(cluster, pod).is_err()
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Result<PreFilterResult, Rejection> {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Result<PreFilterResult, Rejection> {
     let found = resolve(cluster, pod.pod).map_err(Rejection::unresolvable)?;
     let extended = Extended::of(cluster, pod);
     if found.is_empty() && extended.is_none() {
@@ -230,7 +230,7 @@ impl DeviceClaims {
     }
 
     /// Reserve: returns the bindings that PreBind must write for a node that passed the filter.
-    pub fn bindings(&self, node: NodeId) -> Vec<ClaimBinding> {
+    pub(crate) fn bindings(&self, node: NodeId) -> Vec<ClaimBinding> {
         let binding = |claim: &ResourceClaim, allocation: &AllocationResult, is_new: bool| ClaimBinding {
             key: claims::key_of(claim),
             uid: claims::uid_of(claim).to_owned(),
@@ -250,13 +250,13 @@ impl DeviceClaims {
 }
 
 /// Returns whether the plugin scores nodes in this cluster.
-pub fn is_scored(cluster: &Cluster) -> bool {
+pub(crate) fn is_scored(cluster: &Cluster) -> bool {
     let features = cluster.features();
     features.version() >= KubernetesVersion::V1_36 && features.enabled(Feature::DRAPrioritizedList)
 }
 
 /// Returns the scorer that prefers nodes on which earlier subrequests are satisfied.
-pub fn pre_score(cluster: &Cluster, state: &Rc<DeviceClaims>) -> Option<Box<dyn Score>> {
+pub(crate) fn pre_score(cluster: &Cluster, state: &Rc<DeviceClaims>) -> Option<Box<dyn Score>> {
     is_scored(cluster).then(|| Box::new(Rc::clone(state)) as Box<dyn Score>)
 }
 
@@ -293,7 +293,7 @@ impl Score for Rc<DeviceClaims> {
 
 /// PostFilter: returns the plugin's part of the message, and a claim to deallocate if one that no other pod uses ruled
 /// out a node.
-pub fn post_filter(state: Option<&DeviceClaims>, pod: &Pod) -> (&'static str, Option<Deallocation>) {
+pub(crate) fn post_filter(state: Option<&DeviceClaims>, pod: &Pod) -> (&'static str, Option<Deallocation>) {
     let Some(state) = state else {
         return ("no new claims to deallocate", None);
     };

@@ -16,7 +16,7 @@ const MOST_BYTES: i64 = 1000 << 20;
 /// Scores of the nodes that have any of the images. Other nodes score 0.
 struct Images(BTreeMap<NodeId, i64>);
 
-pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>) -> Box<dyn Score> {
+pub(crate) fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>) -> Box<dyn Score> {
     let mut bytes: BTreeMap<NodeId, i64> = BTreeMap::new();
     let containers: Vec<&Container> = pod.pod.spec.as_ref().map_or_else(Vec::new, |spec| {
         spec.containers

@@ -108,7 +108,7 @@ impl AffinityFilter {
     }
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> PreFilterResult {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> PreFilterResult {
     let own = pod
         .class
         .affinity
@@ -193,7 +193,7 @@ impl Filter for AffinityFilter {
 /// Sums of preferred term weights by domain.
 struct AffinityScore(DomainCounts);
 
-pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
+pub(crate) fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
     let mut domains = DomainCounts::default();
     let own = pod.class.affinity.as_ref().filter(|own| !own.preferred.is_empty());
     if let Some(own) = own {

@@ -15,7 +15,7 @@ use crate::profile::Args;
 const NUMBERED_MAX: usize = 4;
 
 /// Returns the node label keys that [`Selection`] needs indexed.
-pub fn topologies(pod: &Pod) -> impl Iterator<Item = &str> {
+pub(crate) fn topologies(pod: &Pod) -> impl Iterator<Item = &str> {
     let selector = pod.spec.as_ref().and_then(|spec| spec.node_selector.as_ref());
     selector
         .filter(|labels| labels.len() <= NUMBERED_MAX)
@@ -33,7 +33,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    pub fn new(cluster: &Cluster, pod: &Pod) -> Self {
+    pub(crate) fn new(cluster: &Cluster, pod: &Pod) -> Self {
         let mut rest = pod.spec.as_ref().map(|spec| required_nodes!(spec)).unwrap_or_default();
         let numbered = topologies(pod).next().map(|_| rest.take_labels());
         let domains = numbered.into_iter().flatten().map(|(key, value)| {
@@ -46,16 +46,16 @@ impl Selection {
         }
     }
 
-    pub fn is_any(&self) -> bool {
+    pub(crate) fn is_any(&self) -> bool {
         self.domains.is_empty() && self.rest.is_any()
     }
 
-    pub fn has(&self, node: &NodeInfo) -> bool {
+    pub(crate) fn has(&self, node: &NodeInfo) -> bool {
         self.has_domains(node.id) && self.rest.matches(&node.name, &node.labels)
     }
 
     /// Like [`Selection::has`], but reads the node only if the indexes do not suffice.
-    pub fn has_id(&self, cluster: &Cluster, id: NodeId) -> bool {
+    pub(crate) fn has_id(&self, cluster: &Cluster, id: NodeId) -> bool {
         self.has_domains(id) && (self.rest.is_any() || cluster.node(id).is_some_and(|node| self.has(node)))
     }
 
@@ -72,7 +72,7 @@ struct Required {
     added: RequiredNodes,
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Result<PreFilterResult, Rejection> {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Result<PreFilterResult, Rejection> {
     let own = Selection::new(cluster, pod.pod);
     if own.is_any() && args.added_affinity.is_any() {
         return Ok(PreFilterResult::skip());
@@ -121,7 +121,7 @@ struct Preferred {
     replicas: Vec<String>,
 }
 
-pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
+pub(crate) fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
     let affinity = pod.pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
     let own = affinity.and_then(|affinity| affinity.node_affinity.as_ref());
     let own = own.and_then(|own| own.preferred_during_scheduling_ignored_during_execution.as_ref());

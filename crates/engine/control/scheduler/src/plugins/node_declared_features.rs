@@ -16,7 +16,7 @@ fn may_require(spec: &PodSpec) -> bool {
     spec.host_users == Some(false) || containers.any(|container| container.restart_policy_rules.is_some())
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> PreFilterResult {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> PreFilterResult {
     let spec = pod.pod.spec.as_ref();
     spec.filter(|spec| may_require(spec) && cluster.features().enabled(Feature::NodeDeclaredFeatures))
         .and_then(|spec| serde_json::to_value(spec).ok())

@@ -6,7 +6,7 @@ use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 #[derive(Clone)]
 struct Named(String);
 
-pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
+pub(crate) fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
     let name = pod
         .pod
         .spec

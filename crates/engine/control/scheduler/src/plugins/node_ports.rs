@@ -7,7 +7,7 @@ use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 #[derive(Clone)]
 struct Ports(Vec<Port>);
 
-pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
+pub(crate) fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
     if pod.class.ports.is_empty() {
         return PreFilterResult::skip();
     }

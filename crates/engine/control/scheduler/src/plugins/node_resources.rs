@@ -19,7 +19,7 @@ struct Fit {
     backed: Backed,
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> PreFilterResult {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> PreFilterResult {
     let mut needs = pod.class.needs.requests.clone();
     let ignored = |name: &str| args.ignored_resources.contains(name) || is_of_group(name, &args.ignored_groups);
     needs
@@ -174,7 +174,7 @@ struct AllocationScore {
     strategy: Strategy,
 }
 
-pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], args: &Args) -> Box<dyn Score> {
+pub(crate) fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], args: &Args) -> Box<dyn Score> {
     let needs = &pod.class.needs;
     let counted = |(name, weight): &(String, i64)| {
         let needed = match name.as_str() {
@@ -235,7 +235,12 @@ impl Score for AllocationScore {
 /// Scores nodes by how evenly their resources would be allocated.
 struct Balance(Vec<ScoredResource>);
 
-pub fn balance(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], args: &Args) -> Option<Box<dyn Score>> {
+pub(crate) fn balance(
+    cluster: &Cluster,
+    pod: &IncomingPod<'_>,
+    nodes: &[NodeId],
+    args: &Args,
+) -> Option<Box<dyn Score>> {
     let counted = |(name, weight): &(String, i64)| {
         ScoredResource::new(name, *weight, pod.class.needs.requests.of(name)).with_devices(cluster, pod, nodes, args)
     };

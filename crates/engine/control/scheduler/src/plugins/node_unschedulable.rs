@@ -7,7 +7,7 @@ use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 #[derive(Clone)]
 struct Cordons;
 
-pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
+pub(crate) fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
     let cordon = Taint {
         key: "node.kubernetes.io/unschedulable".to_owned(),
         value: String::new(),

@@ -20,7 +20,7 @@ fn volume_of(cluster: &Cluster, claim: &str) -> Option<(String, String)> {
     Some((class.provisioner.clone(), format!("claim {claim}")))
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> PreFilterResult {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> PreFilterResult {
     let claims = pod.claims.iter().map(|claim| pod.claim_key(&claim.name));
     let volumes: BTreeSet<_> = claims.filter_map(|claim| volume_of(cluster, &claim)).collect();
     if volumes.is_empty() {

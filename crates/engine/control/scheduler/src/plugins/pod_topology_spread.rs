@@ -78,7 +78,7 @@ fn own_constraints(pod: &Pod) -> Option<&[TopologySpreadConstraint]> {
 }
 
 /// Returns the topology keys of a pod's constraints.
-pub fn topologies<'a>(pod: &'a Pod, args: &'a Args) -> impl Iterator<Item = &'a str> {
+pub(crate) fn topologies<'a>(pod: &'a Pod, args: &'a Args) -> impl Iterator<Item = &'a str> {
     let constraints = own_constraints(pod).unwrap_or(&args.spread_constraints);
     constraints.iter().map(|constraint| constraint.topology_key.as_str())
 }
@@ -153,7 +153,7 @@ struct Hard {
     namespace: String,
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> PreFilterResult {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> PreFilterResult {
     let constraints = constraints(cluster, pod, args, "DoNotSchedule");
     if constraints.is_empty() {
         return PreFilterResult::skip();
@@ -239,7 +239,12 @@ struct Soft {
     left_out: Vec<bool>,
 }
 
-pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], args: &Args) -> Option<Box<dyn Score>> {
+pub(crate) fn pre_score(
+    cluster: &Cluster,
+    pod: &IncomingPod<'_>,
+    nodes: &[NodeId],
+    args: &Args,
+) -> Option<Box<dyn Score>> {
     let constraints = constraints(cluster, pod, args, "ScheduleAnyway");
     if constraints.is_empty() {
         return None;

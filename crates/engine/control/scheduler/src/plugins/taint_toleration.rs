@@ -8,11 +8,11 @@ use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection, Score, s
 
 /// A pod's tolerations.
 #[derive(Debug, Clone)]
-pub struct Tolerations(Vec<Toleration>);
+pub(crate) struct Tolerations(Vec<Toleration>);
 
 impl Tolerations {
     /// Extracts a pod's tolerations.
-    pub fn new(pod: &Pod) -> Self {
+    pub(crate) fn new(pod: &Pod) -> Self {
         Self(
             pod.spec
                 .as_ref()
@@ -22,12 +22,12 @@ impl Tolerations {
     }
 
     /// Returns whether a taint is tolerated.
-    pub fn tolerate(&self, taint: &Taint) -> bool {
+    pub(crate) fn tolerate(&self, taint: &Taint) -> bool {
         self.0.iter().any(|toleration| tolerates(toleration, taint))
     }
 
     /// Returns a node's first untolerated NoSchedule or NoExecute taint.
-    pub fn kept_off<'a>(&self, node: &'a NodeInfo) -> Option<&'a Taint> {
+    pub(crate) fn kept_off<'a>(&self, node: &'a NodeInfo) -> Option<&'a Taint> {
         let keeps_off = |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
         node.taints.iter().filter(keeps_off).find(|taint| !self.tolerate(taint))
     }
@@ -47,12 +47,12 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 }
 
 /// Returns whether a pod tolerates all NoSchedule and NoExecute taints of a node.
-pub fn tolerates_node(pod: &Pod, node: &NodeInfo) -> bool {
+pub(crate) fn tolerates_node(pod: &Pod, node: &NodeInfo) -> bool {
     Tolerations::new(pod).kept_off(node).is_none()
 }
 
 /// Returns a reason that names the first untolerated taint. From 1.36, the reason in a pod's status hides it.
-pub fn untolerated_taint(pod: &Pod, node: &NodeInfo) -> Option<String> {
+pub(crate) fn untolerated_taint(pod: &Pod, node: &NodeInfo) -> Option<String> {
     Tolerations::new(pod).kept_off(node).map(named_reason)
 }
 
@@ -63,7 +63,7 @@ fn named_reason(taint: &Taint) -> String {
 #[derive(Clone)]
 struct Taints(Tolerations);
 
-pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
+pub(crate) fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
     PreFilterResult::filter(Taints(Tolerations::new(pod.pod)))
 }
 
@@ -92,7 +92,7 @@ impl Filter for Taints {
 /// Scores nodes by their number of untolerated PreferNoSchedule taints.
 struct TaintScore(Tolerations);
 
-pub fn pre_score(pod: &IncomingPod<'_>) -> Box<dyn Score> {
+pub(crate) fn pre_score(pod: &IncomingPod<'_>) -> Box<dyn Score> {
     let mut tolerations = Tolerations::new(pod.pod);
     let soft = |toleration: &Toleration| {
         matches!(

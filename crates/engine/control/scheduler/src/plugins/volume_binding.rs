@@ -27,7 +27,7 @@ struct Waiting {
 
 /// The PersistentVolumeClaims of one pod.
 #[derive(Clone, Default)]
-pub struct Claims {
+pub(crate) struct Claims {
     /// Names of the volumes of bound claims.
     bound: Vec<String>,
     waiting: Vec<Waiting>,
@@ -69,7 +69,7 @@ impl Claims {
     ///
     /// # Errors
     /// A claim makes the pod unschedulable on every node.
-    pub fn new(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<Self, Rejection> {
+    pub(crate) fn new(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<Self, Rejection> {
         let storage = &cluster.storage;
         if let Some(claim_error) = claim_error(storage, pod) {
             return Err(Rejection::unresolvable(claim_error));
@@ -101,7 +101,7 @@ impl Claims {
     ///
     /// # Errors
     /// The node cannot reach a bound volume, or a claim cannot be satisfied there.
-    pub fn plan(&self, storage: &Storage, node: &NodeInfo) -> Result<Volumes, Rejection> {
+    pub(crate) fn plan(&self, storage: &Storage, node: &NodeInfo) -> Result<Volumes, Rejection> {
         let (mut missing, mut unreached, mut unbound, mut no_room) = (false, false, false, false);
         for name in &self.bound {
             match storage.volumes.get(name) {
@@ -237,7 +237,7 @@ fn suits(volume: &PvInfo, claim: &PvcInfo) -> bool {
             .is_none_or(|selector| selector.matches(&volume.labels))
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
     if pod.claims.is_empty() {
         return Ok(PreFilterResult::skip());
     }

@@ -17,7 +17,7 @@ pub(super) struct Colocation {
 
 impl Colocation {
     /// Returns `None` if the pod has no claim of the built-in driver.
-    pub fn new(cluster: &Cluster, pod: &IncomingPod<'_>) -> Option<Self> {
+    pub(crate) fn new(cluster: &Cluster, pod: &IncomingPod<'_>) -> Option<Self> {
         let mut found = None;
         for claim in &pod.claims {
             let key = pod.claim_key(&claim.name);
@@ -38,7 +38,7 @@ impl Colocation {
     }
 
     /// Checks a node. Preemption cannot help, because it removes pods only from the node that is checked.
-    pub fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
+    pub(crate) fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         if let Some((_, reason)) = self.pins.iter().find(|(name, _)| *name != node.name) {
             return Err(Rejection::unresolvable(reason.clone()));
         }

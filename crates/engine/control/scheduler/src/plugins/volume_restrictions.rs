@@ -18,7 +18,7 @@ struct Restrictions {
     colocation: Option<Colocation>,
 }
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
     let mut alone: Vec<Arc<str>> = Vec::new();
     for claim in pod.claims.iter().filter(|claim| !claim.ephemeral) {
         let key = pod.claim_key(&claim.name);

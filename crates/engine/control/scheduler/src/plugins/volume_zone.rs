@@ -10,7 +10,7 @@ use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 #[derive(Clone)]
 struct Zones(Vec<(&'static str, BTreeSet<String>)>);
 
-pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
+pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
     let (mut zones, storage) = (Vec::new(), &cluster.storage);
     for claim in pod.claims.iter().filter(|claim| !claim.ephemeral) {
         let Some(row) = storage.claims.get(&pod.claim_key(&claim.name)) else {

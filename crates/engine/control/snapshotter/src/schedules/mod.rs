@@ -19,7 +19,7 @@ use crate::api::{Class, Failure, Schedule, Snapshot, text};
 use crate::source;
 
 /// Label of a VolumeSnapshot with the name of its schedule. A snapshot without it is not deleted.
-pub const LABEL: &str = "storage.engenho.io/schedule";
+pub(crate) const LABEL: &str = "storage.engenho.io/schedule";
 /// Annotation of a VolumeSnapshot with its number in the schedule. It orders the snapshots, whatever the clock did.
 const SEQUENCE: &str = "storage.engenho.io/schedule-sequence";
 /// Annotation of a VolumeSnapshot with the UID of its claim.
@@ -29,7 +29,7 @@ const RESYNC: Duration = Duration::from_secs(60);
 /// Time after which a snapshot that is pending without an error counts as failed, in milliseconds.
 const PENDING_MS_MAX: u64 = 120_000;
 
-pub struct Schedules {
+pub(crate) struct Schedules {
     context: ControllerContext,
     client: TypedClient,
     events: EventRecorder,
@@ -84,7 +84,7 @@ fn failed(reason: &'static str, message: String) -> Readiness {
 }
 
 impl Schedules {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME),

@@ -19,7 +19,7 @@ pub(crate) struct Policies {
 }
 
 impl Policies {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
         }

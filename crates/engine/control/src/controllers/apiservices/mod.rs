@@ -36,7 +36,7 @@ pub(crate) struct ApiServices {
 }
 
 impl ApiServices {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::control(deps.api.clone(), deps.term, "kube-apiserver"),
             clock: deps.clock.clone(),

@@ -92,7 +92,7 @@ impl Availability {
     }
 
     /// Returns the condition of an API that this server serves itself.
-    pub fn local() -> Self {
+    pub(crate) fn local() -> Self {
         Self {
             status: "True",
             reason: "Local",
@@ -101,7 +101,7 @@ impl Availability {
     }
 
     /// Converts the result of a discovery check.
-    pub fn probed(answer: Result<(), String>) -> Self {
+    pub(crate) fn probed(answer: Result<(), String>) -> Self {
         match answer {
             Ok(()) => Self {
                 status: "True",

@@ -34,7 +34,7 @@ pub(super) struct DeviceTaintEviction {
 }
 
 impl DeviceTaintEviction {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),

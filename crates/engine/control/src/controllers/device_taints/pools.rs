@@ -38,14 +38,14 @@ pub(super) struct Pools(BTreeMap<PoolId, Pool>);
 
 impl Pools {
     /// Returns the NoExecute taints of an allocated device.
-    pub fn taints(&self, device: &DeviceRequestAllocationResult) -> &[DeviceTaint] {
+    pub(crate) fn taints(&self, device: &DeviceRequestAllocationResult) -> &[DeviceTaint] {
         let pool = self.0.get(&pool_of_device(device));
         let taints = pool.and_then(|pool| pool.taints.get(&device.device));
         taints.map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Applies a change of a ResourceSlice. Returns the claims of the pools whose taints changed.
-    pub fn slice_changed(&mut self, change: &Change<ResourceSlice>) -> Vec<Key> {
+    pub(crate) fn slice_changed(&mut self, change: &Change<ResourceSlice>) -> Vec<Key> {
         if let Some(slice) = &change.before {
             self.pool(pool_of_slice(slice)).slices.remove(&change.key);
         }
@@ -67,7 +67,7 @@ impl Pools {
     }
 
     /// Applies a change of a claim. Returns whether it had or has a tainted device.
-    pub fn claim_changed(&mut self, change: &Change<ResourceClaim>) -> bool {
+    pub(crate) fn claim_changed(&mut self, change: &Change<ResourceClaim>) -> bool {
         for device in change.before.as_deref().into_iter().flat_map(allocated) {
             self.pool(pool_of_device(device)).claims.remove(&change.key);
             self.remove_if_unused(&pool_of_device(device));

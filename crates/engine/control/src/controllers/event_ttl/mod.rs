@@ -39,7 +39,7 @@ struct Expiry {
 }
 
 impl EventTtl {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             store: deps.store.clone(),
             clock: deps.clock.clone(),

@@ -34,7 +34,7 @@ pub(crate) struct FlowControl {
 }
 
 impl FlowControl {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         let client = |agent| Client::control(deps.api.clone(), deps.term, agent);
         Self {
             consumer: client("api-priority-and-fairness-config-consumer-v1"),

@@ -19,7 +19,7 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             server: deps.api.loopback(),
             api: deps.api.clone(),

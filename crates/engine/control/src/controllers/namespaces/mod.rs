@@ -51,7 +51,7 @@ pub(crate) struct Namespaces {
 }
 
 impl Namespaces {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             client: context.client(Self::NAME),
             clock: context.deps.clock.clone(),

@@ -23,7 +23,7 @@ pub(super) struct Remaining {
 
 impl Remaining {
     /// Counts a remaining object.
-    pub fn note(&mut self, resource: &str, object: &Value) {
+    pub(crate) fn note(&mut self, resource: &str, object: &Value) {
         *self.resources.entry(resource.to_owned()).or_default() += 1;
         let finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
         for finalizer in finalizers.filter_map(Value::as_str) {
@@ -32,7 +32,7 @@ impl Remaining {
     }
 
     /// Returns `true` if no objects remain and all APIs responded.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.resources.is_empty() && self.unknown.is_empty()
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Faults {
 
 impl Faults {
     /// Returns the faults of `member`. `members` are all that have a Node, and `nodes` are the stored Nodes.
-    pub fn of(member: &MemberInfo, members: &[&MemberInfo], nodes: &[Value], health: &ClusterHealth) -> Self {
+    pub(crate) fn of(member: &MemberInfo, members: &[&MemberInfo], nodes: &[Value], health: &ClusterHealth) -> Self {
         let finding = |is_meant: fn(Cause) -> bool| {
             let mut verdicts = health.verdicts.of(&member.member_id).iter();
             verdicts.find(|it| is_meant(it.cause())).map(|it| it.finding.clone())

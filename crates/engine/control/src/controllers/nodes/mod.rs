@@ -51,7 +51,7 @@ struct State {
 }
 
 impl Nodes {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::account(deps.api.clone(), deps.term, MANAGER, roles::NODE_CONTROLLER),
             members: deps.members.clone(),

@@ -20,7 +20,7 @@ pub(super) struct StartupGrace(BTreeMap<MemberId, Instant>);
 
 impl StartupGrace {
     /// Clears `is_starting` where the grace period has ended. Returns the time until the next one ends.
-    pub fn expire(&mut self, members: &mut [MemberInfo], now: Instant) -> Option<Duration> {
+    pub(crate) fn expire(&mut self, members: &mut [MemberInfo], now: Instant) -> Option<Duration> {
         let known = std::mem::take(&mut self.0);
         for member in members {
             let kubelet = member.report.as_mut().and_then(|report| report.agent.as_mut());

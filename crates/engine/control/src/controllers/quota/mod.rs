@@ -62,7 +62,7 @@ impl ObjectUsage {
 }
 
 impl Quotas {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
             clock: deps.clock.clone(),

@@ -22,7 +22,7 @@ pub(super) struct CountedResource {
 
 impl CountedResource {
     /// Returns the storage key prefix within a Namespace.
-    pub fn prefix_in(&self, namespace: &str) -> String {
+    pub(crate) fn prefix_in(&self, namespace: &str) -> String {
         format!("{}{namespace}/", self.prefix)
     }
 }

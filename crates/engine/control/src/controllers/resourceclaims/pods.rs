@@ -36,7 +36,7 @@ fn references(pod: &Pod) -> impl Iterator<Item = Key> {
 }
 
 impl PodClaims {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(ACCOUNT),

@@ -19,7 +19,7 @@ pub(super) struct ClaimRelease {
 }
 
 impl ClaimRelease {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client_as(Self::NAME, ACCOUNT),

@@ -23,7 +23,7 @@ pub(crate) struct RootCa {
 }
 
 impl RootCa {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             client: context.client(Self::NAME),
             root_ca_pem: context.deps.root_ca_pem.clone(),

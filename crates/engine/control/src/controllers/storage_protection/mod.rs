@@ -27,7 +27,7 @@ pub(crate) struct Protection {
 }
 
 impl Protection {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             clients: ACCOUNTS.map(|account| context.client_as(Self::NAME, account)),
             pods: Followed::default(),

@@ -48,7 +48,7 @@ impl TokenSecret {
 }
 
 impl Tokens {
-    pub fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::account(
                 deps.api.clone(),

@@ -92,7 +92,7 @@ fn is_shared(volume: &PersistentVolume) -> bool {
 }
 
 impl AttachDetach {
-    pub fn new(context: &ControllerContext, users: &Arc<ClaimUsers>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, users: &Arc<ClaimUsers>) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),

@@ -106,7 +106,7 @@ pub(super) fn is_out_of_service(node: &Node) -> bool {
 
 impl View<'_> {
     /// Computes the node's attach and detach operations.
-    pub fn plan(&self, now: u64) -> Plan {
+    pub(crate) fn plan(&self, now: u64) -> Plan {
         let mut plan = Plan::default();
         let there: BTreeMap<&str, &VolumeAttachment> = self
             .attachments

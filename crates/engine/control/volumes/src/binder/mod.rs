@@ -45,7 +45,7 @@ pub(crate) struct Binder {
 }
 
 impl Binder {
-    pub fn new(context: &ControllerContext, users: &Arc<ClaimUsers>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, users: &Arc<ClaimUsers>) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),

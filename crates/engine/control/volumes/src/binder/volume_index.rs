@@ -39,7 +39,7 @@ pub(super) fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
 
 impl VolumeIndex {
     /// Creates the indexes and adds their event handlers. Call this before adding handlers that read them.
-    pub fn follow(cache: &Cache) -> Arc<Self> {
+    pub(crate) fn follow(cache: &Cache) -> Arc<Self> {
         let volume_index = Arc::new(Self::default());
         let index = volume_index.clone();
         cache.subscribe::<PersistentVolume>(move |change, _| {
@@ -74,22 +74,22 @@ impl VolumeIndex {
     }
 
     /// Returns the volumes whose `claimRef` names a claim.
-    pub fn kept_for(&self, claim: &Key) -> Vec<Key> {
+    pub(crate) fn kept_for(&self, claim: &Key) -> Vec<Key> {
         self.kept.at(claim)
     }
 
     /// Returns the claims whose `volumeName` is `volume`.
-    pub fn naming(&self, volume: &str) -> Vec<Key> {
+    pub(crate) fn naming(&self, volume: &str) -> Vec<Key> {
         self.naming.at(&volume.to_owned())
     }
 
     /// Returns the waiting claims of a class, or those without a class name for `None`.
-    pub fn waiting(&self, class: Option<&str>) -> Vec<Key> {
+    pub(crate) fn waiting(&self, class: Option<&str>) -> Vec<Key> {
         self.waiting.at(&class.map(str::to_owned))
     }
 
     /// Picks a claim's volume with `best`, and reserves it against concurrent reconciles until the guard is dropped.
-    pub fn reserve<'a>(
+    pub(crate) fn reserve<'a>(
         &'a self,
         claim: &PersistentVolumeClaim,
         cache: &Cache,

@@ -22,7 +22,7 @@ pub(crate) struct Ephemeral {
 }
 
 impl Ephemeral {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),

@@ -17,7 +17,7 @@ pub(crate) struct Expand {
 }
 
 impl Expand {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             recorder: DedupRecorder::new(context.recorder(Self::NAME)),

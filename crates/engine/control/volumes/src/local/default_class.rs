@@ -21,7 +21,7 @@ pub(crate) struct DefaultClass {
 }
 
 impl DefaultClass {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             objects: context.client_as(Self::NAME, engenho_controller_runtime::roles::STORAGE_CLASS_CONTROLLER),

@@ -46,7 +46,7 @@ pub(crate) struct LocalPath {
 }
 
 impl LocalPath {
-    pub fn new(context: &ControllerContext, users: &Arc<ClaimUsers>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, users: &Arc<ClaimUsers>) -> Self {
         Self {
             context: context.clone(),
             // Use the binder's role, which may create volumes because upstream's binder runs in-tree provisioners.

@@ -22,7 +22,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Permits a replacement and doubles the next delay, or returns the remaining milliseconds as the error.
-    pub fn try_acquire(&mut self, what: &str, now_unix_ms: u64) -> Result<(), u64> {
+    pub(crate) fn try_acquire(&mut self, what: &str, now_unix_ms: u64) -> Result<(), u64> {
         // An entry expires after twice the maximum delay without a failure.
         self.waits
             .retain(|_, wait| now_unix_ms.saturating_sub(wait.since_unix_ms) < 2 * LONGEST_MS);

@@ -39,7 +39,7 @@ pub(super) struct NodeRequirements<'s> {
 }
 
 impl<'s> NodeRequirements<'s> {
-    pub fn new(set: &'s DaemonSet) -> Self {
+    pub(crate) fn new(set: &'s DaemonSet) -> Self {
         let spec = set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
         Self {
             spec,
@@ -49,7 +49,7 @@ impl<'s> NodeRequirements<'s> {
     }
 
     /// Returns a node's eligibility.
-    pub fn fit(&self, node: &Node) -> Fit {
+    pub(crate) fn fit(&self, node: &Node) -> Fit {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let none = Labels::new();
         let labels = node.metadata.labels.as_ref().unwrap_or(&none);

@@ -31,7 +31,7 @@ pub(crate) struct DaemonSets {
 }
 
 impl DaemonSets {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             control: PodControl::new(context, Self::NAME, "daemonset-controller"),

@@ -22,26 +22,26 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    pub fn new(list: Vec<DeploymentCondition>, now_unix_ms: u64) -> Self {
+    pub(crate) fn new(list: Vec<DeploymentCondition>, now_unix_ms: u64) -> Self {
         Self { list, now_unix_ms }
     }
 
-    pub fn into_list(self) -> Vec<DeploymentCondition> {
+    pub(crate) fn into_list(self) -> Vec<DeploymentCondition> {
         self.list
     }
 
-    pub fn get(&self, name: &str) -> Option<&DeploymentCondition> {
+    pub(crate) fn get(&self, name: &str) -> Option<&DeploymentCondition> {
         self.list.iter().find(|condition| condition.type_ == name)
     }
 
     /// Returns a condition's reason, or "" if there is none.
-    pub fn reason(&self, name: &str) -> &str {
+    pub(crate) fn reason(&self, name: &str) -> &str {
         let reason = self.get(name).and_then(|condition| condition.reason.as_deref());
         reason.unwrap_or_default()
     }
 
     /// Sets a condition, unless it already has this status and reason.
-    pub fn set(&mut self, name: &str, status: &str, reason: &str, message: String) {
+    pub(crate) fn set(&mut self, name: &str, status: &str, reason: &str, message: String) {
         if self.get(name).is_some_and(|had| had.status == status) && self.reason(name) == reason {
             return;
         }
@@ -49,7 +49,7 @@ impl Conditions {
     }
 
     /// Sets a condition and its `lastUpdateTime`, even if nothing else changes.
-    pub fn renew(&mut self, name: &str, status: &str, reason: &str, message: String) {
+    pub(crate) fn renew(&mut self, name: &str, status: &str, reason: &str, message: String) {
         let now = times::typed(self.now_unix_ms);
         let had = self.get(name).filter(|had| had.status == status);
         let since = had.and_then(|had| had.last_transition_time.clone());
@@ -64,7 +64,7 @@ impl Conditions {
     }
 
     /// Copies a ReplicaSet's `ReplicaFailure` condition, or removes the condition if `failure` is `None`.
-    pub fn copy_replica_failure(&mut self, failure: Option<&ReplicaSetCondition>) {
+    pub(crate) fn copy_replica_failure(&mut self, failure: Option<&ReplicaSetCondition>) {
         let Some(failure) = failure else {
             return self.remove(REPLICA_FAILURE);
         };
@@ -83,7 +83,7 @@ impl Conditions {
         });
     }
 
-    pub fn remove(&mut self, name: &str) {
+    pub(crate) fn remove(&mut self, name: &str) {
         self.list.retain(|condition| condition.type_ != name);
     }
 
@@ -93,7 +93,7 @@ impl Conditions {
     }
 
     /// Returns the time at which the progress deadline expires, in Unix milliseconds.
-    pub fn overdue_at(&self, deadline_s: i32) -> Option<u64> {
+    pub(crate) fn overdue_at(&self, deadline_s: i32) -> Option<u64> {
         let last = self.get(PROGRESSING)?.last_update_time.as_ref()?;
         let deadline_ms = u64::try_from(deadline_s).unwrap_or(0).saturating_mul(1000);
         Some(times::unix_ms(last).saturating_add(deadline_ms))

@@ -28,7 +28,7 @@ pub(crate) struct Deployments {
 }
 
 impl Deployments {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             control: PodControl::new(context, Self::NAME, Self::NAME),

@@ -104,11 +104,11 @@ pub(super) struct ReplicaSetState {
 }
 
 impl ReplicaSetState {
-    pub fn size(&self) -> i32 {
+    pub(crate) fn size(&self) -> i32 {
         replicas(&self.set)
     }
 
-    pub fn seen(&self, count: impl Fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> i32) -> i32 {
+    pub(crate) fn seen(&self, count: impl Fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> i32) -> i32 {
         self.set.status.as_ref().map_or(0, count)
     }
 
@@ -167,17 +167,17 @@ impl<'v> Rollout<'v> {
     }
 
     /// Returns `progressDeadlineSeconds`, or `None` if there is no deadline.
-    pub fn deadline_s(&self) -> Option<i32> {
+    pub(crate) fn deadline_s(&self) -> Option<i32> {
         self.spec
             .progress_deadline_seconds
             .filter(|deadline| *deadline != i32::MAX)
     }
 
-    pub fn sum(&self, of: impl Fn(&ReplicaSetState) -> i32) -> i32 {
+    pub(crate) fn sum(&self, of: impl Fn(&ReplicaSetState) -> i32) -> i32 {
         self.rows.iter().map(of).sum()
     }
 
-    pub fn old(&self) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn old(&self) -> impl Iterator<Item = usize> + use<> {
         let newest = self.newest;
         (0..self.rows.len()).filter(move |row| Some(*row) != newest)
     }

@@ -17,7 +17,7 @@ pub(super) struct Sizes {
 
 impl Sizes {
     /// Resolves a Deployment's limits. Both are 0 for the Recreate strategy.
-    pub fn new(deployment: &Deployment) -> Self {
+    pub(crate) fn new(deployment: &Deployment) -> Self {
         let spec = deployment.spec.as_ref();
         let wanted = spec.and_then(|spec| spec.replicas).unwrap_or(1);
         let none = Self {
@@ -48,12 +48,12 @@ impl Sizes {
     }
 
     /// Returns the maximum number of Pods.
-    pub fn max(self) -> i32 {
+    pub(crate) fn max(self) -> i32 {
         self.wanted.saturating_add(self.surge)
     }
 
     /// Returns the minimum number of available Pods.
-    pub fn min_available(self) -> i32 {
+    pub(crate) fn min_available(self) -> i32 {
         self.wanted - self.unavailable
     }
 }

@@ -11,7 +11,7 @@ use super::plan::{Plan, ReplicaSetState, Rollout, Write};
 use crate::replicas::replicas;
 
 impl Rollout<'_> {
-    pub fn is_complete(&self, status: &DeploymentStatus) -> bool {
+    pub(crate) fn is_complete(&self, status: &DeploymentStatus) -> bool {
         let all = Some(self.sizes.wanted).filter(|wanted| *wanted != 0);
         [status.updated_replicas, status.replicas, status.available_replicas] == [all; 3]
             && status.observed_generation.unwrap_or(0) >= self.deployment.metadata.generation.unwrap_or(0)
@@ -80,7 +80,7 @@ impl Rollout<'_> {
         }
     }
 
-    pub fn finish(mut self, is_rollout: bool) -> Plan {
+    pub(crate) fn finish(mut self, is_rollout: bool) -> Plan {
         let mut status = self.counted();
         let (state, reason, message) = match status.available_replicas.unwrap_or(0) >= self.sizes.min_available() {
             true => (

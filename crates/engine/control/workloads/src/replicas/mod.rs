@@ -42,7 +42,7 @@ pub(crate) struct Replicas<T> {
 }
 
 impl<T: Replicated> Replicas<T> {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         let control = PodControl::new(context, T::CONTROLLER, T::CONTROLLER);
         let features = control.objects.features();
         let reports_terminating =

@@ -23,12 +23,12 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         Self::sharing(pod, std::iter::empty())
     }
 
     /// Counts the Pods whose labels match. Shared labels are tested once.
-    pub fn count_matching(pods: &[Self], matches: impl Fn(&Labels) -> bool) -> usize {
+    pub(crate) fn count_matching(pods: &[Self], matches: impl Fn(&Labels) -> bool) -> usize {
         let mut tested: Vec<(&Arc<Labels>, bool)> = Vec::new();
         let results = pods.iter().map(|pod| {
             let known = tested.iter().find(|(labels, _)| Arc::ptr_eq(labels, &pod.labels));
@@ -59,7 +59,7 @@ pub(super) struct Summaries(Mutex<BTreeMap<String, BTreeMap<Key, Summary>>>);
 
 impl Summaries {
     /// Applies a change. Only Pods that satisfy `is_kept` and have an owner of this kind are kept.
-    pub fn apply(&self, kind: &str, is_kept: fn(&Pod) -> bool, change: &Change<Pod>) {
+    pub(crate) fn apply(&self, kind: &str, is_kept: fn(&Pod) -> bool, change: &Change<Pod>) {
         let mut owners = self.0.lock();
         if let Some(owner) = change.before.as_ref().and_then(|pod| controller_of(&pod.metadata))
             && let Some(owned) = owners.get_mut(&owner.uid)
@@ -78,7 +78,7 @@ impl Summaries {
         }
     }
 
-    pub fn of(&self, uid: &str) -> Vec<Summary> {
+    pub(crate) fn of(&self, uid: &str) -> Vec<Summary> {
         let owners = self.0.lock();
         owners
             .get(uid)

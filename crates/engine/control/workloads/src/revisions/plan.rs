@@ -29,7 +29,7 @@ pub(crate) struct Owner<'o> {
 
 impl Owner<'_> {
     /// Builds a revision of the current template.
-    pub fn revision(&self, number: i64, owner: OwnerReference) -> ControllerRevision {
+    pub(crate) fn revision(&self, number: i64, owner: OwnerReference) -> ControllerRevision {
         let hash = hash::of(self.template, self.collisions);
         let labels = self
             .template

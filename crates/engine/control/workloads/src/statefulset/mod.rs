@@ -26,7 +26,7 @@ pub(crate) struct StatefulSets {
 }
 
 impl StatefulSets {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             control: PodControl::new(context, Self::NAME, Self::NAME),

@@ -63,7 +63,7 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    pub fn new(spec: &StatefulSetSpec) -> Self {
+    pub(crate) fn new(spec: &StatefulSetSpec) -> Self {
         let policy = spec.persistent_volume_claim_retention_policy.as_ref();
         Self {
             with_set: policy.is_some_and(|policy| policy.when_deleted.as_deref() == Some("Delete")),

@@ -85,7 +85,7 @@ pub(super) struct HeaderEncoder {
 }
 
 impl HeaderEncoder {
-    pub fn pack(&mut self, headers: &[(&str, &str)]) -> Vec<u8> {
+    pub(crate) fn pack(&mut self, headers: &[(&str, &str)]) -> Vec<u8> {
         let mut block = Vec::new();
         block.put_u32(u32::try_from(headers.len()).unwrap_or(u32::MAX));
         for text in headers.iter().flat_map(|(name, value)| [name, value]) {
@@ -123,7 +123,7 @@ impl Default for HeaderDecoder {
 }
 
 impl HeaderDecoder {
-    pub fn unpack(&mut self, mut packed: &[u8]) -> Result<Headers, Malformed> {
+    pub(crate) fn unpack(&mut self, mut packed: &[u8]) -> Result<Headers, Malformed> {
         let mut block = Vec::new();
         loop {
             if block.len() >= HEADERS_BYTES_MAX {

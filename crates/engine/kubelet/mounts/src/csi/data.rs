@@ -35,22 +35,22 @@ pub(crate) struct VolumeData {
 }
 
 impl VolumeData {
-    pub fn lifecycle(is_ephemeral: bool) -> &'static str {
+    pub(crate) fn lifecycle(is_ephemeral: bool) -> &'static str {
         if is_ephemeral { EPHEMERAL } else { PERSISTENT }
     }
 
-    pub fn is_ephemeral(&self) -> bool {
+    pub(crate) fn is_ephemeral(&self) -> bool {
         self.volume_lifecycle_mode == EPHEMERAL
     }
 
     /// Returns the volume's name in the Node's status.
-    pub fn unique_name(&self) -> String {
+    pub(crate) fn unique_name(&self) -> String {
         names::unique(&self.driver_name, &self.volume_handle)
     }
 
     /// Writes `vol_data.json` into `dir` so that it survives a power failure, after which the driver needs it to release
     /// the volume.
-    pub async fn persist(&self, dir: &Path) -> Result<(), VolumeError> {
+    pub(crate) async fn persist(&self, dir: &Path) -> Result<(), VolumeError> {
         // Not on the blocking pool: the write of a cancelled setup must not continue while the volume is torn down.
         self.save(dir)?;
         let dir = dir.to_owned();
@@ -70,7 +70,7 @@ impl VolumeData {
 
     /// Reads `vol_data.json` from `dir`. Returns `None` if the file does not exist, or lost its content in a power
     /// failure. No retry brings that back, so an error would keep the pod terminating forever.
-    pub fn load(dir: &Path) -> Result<Option<Self>, VolumeError> {
+    pub(crate) fn load(dir: &Path) -> Result<Option<Self>, VolumeError> {
         let path = dir.join(VOLUME_DATA);
         let text = match input::read(&path, BYTES_MAX) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),

@@ -77,7 +77,7 @@ pub(super) async fn call_with_timeout<T>(
 
 impl Driver {
     /// Connects to a driver and calls NodeGetCapabilities.
-    pub async fn new(socket: PathBuf) -> Result<Self, VolumeError> {
+    pub(crate) async fn new(socket: PathBuf) -> Result<Self, VolumeError> {
         let mut client = NodeClient::new(connect(socket));
         let asked = client.node_get_capabilities(NodeGetCapabilitiesRequest {});
         let abilities = call_with_timeout(QUICK_CALL_MAX, asked).await?.capabilities;
@@ -91,45 +91,45 @@ impl Driver {
     }
 
     /// Returns whether the driver has a node capability.
-    pub fn can(&self, ability: NodeCapability) -> bool {
+    pub(crate) fn can(&self, ability: NodeCapability) -> bool {
         self.abilities.contains(&(ability as i32))
     }
 
-    pub async fn info(&self) -> Result<NodeGetInfoResponse, VolumeError> {
+    pub(crate) async fn info(&self) -> Result<NodeGetInfoResponse, VolumeError> {
         call_with_timeout(QUICK_CALL_MAX, self.client.clone().node_get_info(NodeGetInfoRequest {})).await
     }
 
-    pub async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), VolumeError> {
+    pub(crate) async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), VolumeError> {
         call_with_timeout(CALL_MAX, self.client.clone().node_stage_volume(request))
             .await
             .map(drop)
     }
 
-    pub async fn unstage(&self, request: NodeUnstageVolumeRequest) -> Result<(), VolumeError> {
+    pub(crate) async fn unstage(&self, request: NodeUnstageVolumeRequest) -> Result<(), VolumeError> {
         call_with_timeout(CALL_MAX, self.client.clone().node_unstage_volume(request))
             .await
             .map(drop)
     }
 
-    pub async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), VolumeError> {
+    pub(crate) async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), VolumeError> {
         call_with_timeout(CALL_MAX, self.client.clone().node_publish_volume(request))
             .await
             .map(drop)
     }
 
-    pub async fn unpublish(&self, request: NodeUnpublishVolumeRequest) -> Result<(), VolumeError> {
+    pub(crate) async fn unpublish(&self, request: NodeUnpublishVolumeRequest) -> Result<(), VolumeError> {
         call_with_timeout(CALL_MAX, self.client.clone().node_unpublish_volume(request))
             .await
             .map(drop)
     }
 
-    pub async fn expand(&self, request: NodeExpandVolumeRequest) -> Result<(), VolumeError> {
+    pub(crate) async fn expand(&self, request: NodeExpandVolumeRequest) -> Result<(), VolumeError> {
         call_with_timeout(CALL_MAX, self.client.clone().node_expand_volume(request))
             .await
             .map(drop)
     }
 
-    pub async fn stats(&self, request: NodeGetVolumeStatsRequest) -> Result<Vec<VolumeUsage>, VolumeError> {
+    pub(crate) async fn stats(&self, request: NodeGetVolumeStatsRequest) -> Result<Vec<VolumeUsage>, VolumeError> {
         let answered = call_with_timeout(QUICK_CALL_MAX, self.client.clone().node_get_volume_stats(request)).await?;
         Ok(answered.usage)
     }

@@ -35,7 +35,7 @@ impl Drop for InUseGuard<'_> {
 
 impl InUse {
     /// Creates the tracker from the volumes that are staged on disk.
-    pub fn new(staged: impl Iterator<Item = String>) -> Self {
+    pub(crate) fn new(staged: impl Iterator<Item = String>) -> Self {
         let in_use = Self {
             uses: Mutex::default(),
             names: watch::Sender::new(Vec::new()),
@@ -48,7 +48,7 @@ impl InUse {
     }
 
     /// Subscribes to the sorted volume names.
-    pub fn names(&self) -> watch::Receiver<Vec<String>> {
+    pub(crate) fn names(&self) -> watch::Receiver<Vec<String>> {
         self.names.subscribe()
     }
 
@@ -70,7 +70,7 @@ impl InUse {
     }
 
     /// Marks a volume as in use until the guard is dropped. It stays in use if it is staged by then.
-    pub fn want(&self, name: &str) -> InUseGuard<'_> {
+    pub(crate) fn want(&self, name: &str) -> InUseGuard<'_> {
         self.change(name, |uses| uses.wanted_by += 1);
         InUseGuard {
             of: self,
@@ -78,17 +78,17 @@ impl InUse {
         }
     }
 
-    pub fn set_staged(&self, name: &str, is_staged: bool) {
+    pub(crate) fn set_staged(&self, name: &str, is_staged: bool) {
         self.change(name, |uses| uses.is_staged = is_staged);
     }
 
     /// Records the volumes that the Node's status lists.
-    pub fn set_reported(&self, names: &[String]) {
+    pub(crate) fn set_reported(&self, names: &[String]) {
         self.reported.send_replace(names.iter().cloned().collect());
     }
 
     /// Waits until the Node's status lists a volume.
-    pub async fn is_reported(&self, name: &str) {
+    pub(crate) async fn is_reported(&self, name: &str) {
         let mut reported = self.reported.subscribe();
         // The sender lives as long as `self`.
         drop(reported.wait_for(|names| names.contains(name)).await);

@@ -38,7 +38,7 @@ pub(super) struct AttachLimits<'a> {
 
 impl AttachLimits<'_> {
     /// Updates each driver's limit at its own interval. Never returns.
-    pub async fn run(&self, infos: &WatchManager<CSIDriver>) {
+    pub(crate) async fn run(&self, infos: &WatchManager<CSIDriver>) {
         let mut known: BTreeMap<String, (Arc<ObjectWatch<CSIDriver>>, Instant)> = BTreeMap::new();
         loop {
             let registered = self.drivers.names();
@@ -59,7 +59,7 @@ impl AttachLimits<'_> {
 
     /// Returns true if attaching a volume keeps failing because of the limit. The limit is then updated, so that the
     /// scheduler places the pod's replacement elsewhere.
-    pub async fn is_exceeded_by(&self, volume: &CsiVolume) -> bool {
+    pub(crate) async fn is_exceeded_by(&self, volume: &CsiVolume) -> bool {
         let attachments = self.publisher.client.all::<VolumeAttachment>();
         let name = names::attachment(&volume.driver, &volume.handle, &self.publisher.node_name);
         let began = Instant::now();

@@ -80,7 +80,7 @@ fn failed(step: &'static str) -> impl Fn(VolumeError) -> StepError {
 }
 
 impl Csi {
-    pub fn new(
+    pub(crate) fn new(
         layout: Layout,
         client: Client,
         node_name: String,
@@ -110,14 +110,14 @@ impl Csi {
     }
 
     /// Returns whether the driver sets `requiresRepublish`, typically to receive fresh tokens.
-    pub async fn requires_republish(&self, driver: &str) -> bool {
+    pub(crate) async fn requires_republish(&self, driver: &str) -> bool {
         self.driver_spec(driver)
             .await
             .is_ok_and(|driver_spec| driver_spec.requires_republish == Some(true))
     }
 
     /// Stages and publishes a volume for a pod, and returns its host path. Idempotent.
-    pub async fn set_up(&self, request: &Request<'_>) -> Result<PathBuf, StepError> {
+    pub(crate) async fn set_up(&self, request: &Request<'_>) -> Result<PathBuf, StepError> {
         let volume = request.volume;
         let steps = StepNames::of(volume);
         let driver = self.drivers.get(&volume.driver).map_err(failed(steps.set_up))?;
@@ -162,7 +162,7 @@ impl Csi {
     }
 
     /// Keeps the attach limits in the CSINode current. Never returns.
-    pub async fn update_attach_limits(&self) {
+    pub(crate) async fn update_attach_limits(&self) {
         self.attach_limits().run(&self.infos).await;
     }
 
@@ -371,7 +371,7 @@ impl Csi {
     }
 
     /// Returns a volume's NodePublishVolume target path for a pod.
-    pub fn target(&self, pod_uid: &str, spec_name: &str, is_device: bool) -> PathBuf {
+    pub(crate) fn target(&self, pod_uid: &str, spec_name: &str, is_device: bool) -> PathBuf {
         match is_device {
             true => self.layout.device_publish(spec_name, pod_uid),
             false => self.layout.pod(pod_uid).volume(CSI, spec_name).join(MOUNT),
@@ -398,7 +398,7 @@ impl Csi {
     }
 
     /// Calls NodeExpandVolume. Returns `false` if the driver does not support expansion.
-    pub async fn expand(&self, request: &Request<'_>, bytes: i64) -> Result<bool, VolumeError> {
+    pub(crate) async fn expand(&self, request: &Request<'_>, bytes: i64) -> Result<bool, VolumeError> {
         let volume = request.volume;
         let driver = self.drivers.get(&volume.driver)?;
         if !driver.can(NodeCapability::ExpandVolume) {
@@ -425,7 +425,7 @@ impl Csi {
     }
 
     /// Calls NodeGetVolumeStats, if the driver supports it.
-    pub async fn usage(
+    pub(crate) async fn usage(
         &self,
         pod_uid: &str,
         spec_name: &str,

@@ -26,12 +26,12 @@ pub(super) struct CsiNodePublisher {
 
 impl CsiNodePublisher {
     /// Creates the CSINode object, so that the scheduler can see that this node has no drivers yet.
-    pub async fn begin(&self) -> Result<(), VolumeError> {
+    pub(crate) async fn begin(&self) -> Result<(), VolumeError> {
         self.change(|_| false).await
     }
 
     /// Publishes a driver.
-    pub async fn add(&self, driver: &str, info: &NodeGetInfoResponse) -> Result<(), VolumeError> {
+    pub(crate) async fn add(&self, driver: &str, info: &NodeGetInfoResponse) -> Result<(), VolumeError> {
         if info.node_id.is_empty() {
             let why = "error adding CSI driver node info: driverNodeID must not be empty";
             return Err(VolumeError::Driver(why.into()));
@@ -54,7 +54,7 @@ impl CsiNodePublisher {
 
     /// Updates the attach limit of a driver, if it is still published. As upstream, a changed node ID or changed topology
     /// keys are an error.
-    pub async fn set_limit(&self, driver: &str, info: &NodeGetInfoResponse) -> Result<(), VolumeError> {
+    pub(crate) async fn set_limit(&self, driver: &str, info: &NodeGetInfoResponse) -> Result<(), VolumeError> {
         let entry = entry(driver, info);
         let mut is_outdated = false;
         self.change(|drivers| {
@@ -74,7 +74,7 @@ impl CsiNodePublisher {
     }
 
     /// Removes a driver from the CSINode and the Node's annotation.
-    pub async fn remove(&self, driver: &str) -> Result<(), VolumeError> {
+    pub(crate) async fn remove(&self, driver: &str) -> Result<(), VolumeError> {
         self.remove_entries(|other| other.name == driver).await?;
         self.change_node(driver, None).await
     }

@@ -38,7 +38,7 @@ pub(crate) struct Drivers {
 }
 
 impl Drivers {
-    pub fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.by_name.read().keys().cloned().collect()
     }
 
@@ -46,7 +46,7 @@ impl Drivers {
     ///
     /// # Errors
     /// No driver of that name is registered. The message is upstream's.
-    pub fn get(&self, name: &str) -> Result<Driver, VolumeError> {
+    pub(crate) fn get(&self, name: &str) -> Result<Driver, VolumeError> {
         let found = self.by_name.read().get(name).cloned();
         found.ok_or_else(|| {
             VolumeError::Driver(format!(

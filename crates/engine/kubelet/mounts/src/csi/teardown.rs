@@ -24,7 +24,7 @@ impl Csi {
     ///
     /// # Errors
     /// The driver is not registered or returns an error. The state on disk is kept for a retry.
-    pub async fn tear_down(&self, pod_uid: &str, dir: &Path, is_device: bool) -> Result<(), VolumeError> {
+    pub(crate) async fn tear_down(&self, pod_uid: &str, dir: &Path, is_device: bool) -> Result<(), VolumeError> {
         let spec_name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let data_dir = if is_device {
             self.layout.device_data(&spec_name)
@@ -106,7 +106,7 @@ impl Csi {
     }
 
     /// Unstages the volumes that no pod uses, such as those left over from before a kubelet restart.
-    pub async fn sweep(&self) {
+    pub(crate) async fn sweep(&self) {
         let layout = self.layout.clone();
         let Ok(staged) = blocking(move || Ok(staged(&layout))).await else {
             return;

@@ -65,7 +65,13 @@ enum SourceWatch {
 
 impl WatchedVolume {
     /// Starts watching the sources of a pod's volume.
-    pub fn new(name: &str, volume: FilesVolume, pod: &Pod, origins: &SourceCaches, shared: Arc<PodFiles>) -> Self {
+    pub(crate) fn new(
+        name: &str,
+        volume: FilesVolume,
+        pod: &Pod,
+        origins: &SourceCaches,
+        shared: Arc<PodFiles>,
+    ) -> Self {
         let namespace = pods::namespace(pod);
         let sources = volume.sources.iter().map(|source| match source {
             Source::ConfigMap(selected) => SourceWatch::ConfigMap(origins.config_maps.hold(namespace, &selected.name)),
@@ -83,7 +89,7 @@ impl WatchedVolume {
     }
 
     /// Waits briefly for required ConfigMaps and Secrets that do not exist yet.
-    pub async fn wait_for_sources(&self) {
+    pub(crate) async fn wait_for_sources(&self) {
         let all = async {
             for pair in self.volume.sources.iter().zip(&self.sources) {
                 match pair {
@@ -103,7 +109,7 @@ impl WatchedVolume {
     ///
     /// # Errors
     /// A source is missing, or a write failed. The existing files are unchanged.
-    pub async fn write(
+    pub(crate) async fn write(
         &self,
         dir: &PodLayout,
         pod: &Pod,
@@ -146,7 +152,7 @@ impl WatchedVolume {
     }
 
     /// Returns one future per source, which resolves at the source's first change after this call.
-    pub fn changes(&self, origins: &SourceCaches) -> impl Iterator<Item = Change> {
+    pub(crate) fn changes(&self, origins: &SourceCaches) -> impl Iterator<Item = Change> {
         self.sources.iter().filter_map(|source| match source {
             SourceWatch::ConfigMap(held) => Some(change(held.changes())),
             SourceWatch::Secret(held) => Some(change(held.changes())),

@@ -74,7 +74,7 @@ impl FilesVolume {
     ///
     /// # Errors
     /// The volume has an unsupported projection.
-    pub fn of(volume: &Volume) -> Result<Option<Self>, String> {
+    pub(crate) fn of(volume: &Volume) -> Result<Option<Self>, String> {
         let new = |plugin, mode: Option<i32>, sources| Self {
             plugin,
             mode: bits(mode).unwrap_or(DEFAULT_MODE),
@@ -101,7 +101,7 @@ impl FilesVolume {
     ///
     /// # Errors
     /// Lists every missing object and key, with upstream's messages, or says that the files exceed the size limit.
-    pub fn fill(
+    pub(crate) fn fill(
         &self,
         payload: &mut Files,
         pod: &Pod,

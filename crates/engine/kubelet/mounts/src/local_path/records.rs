@@ -46,7 +46,7 @@ pub(crate) struct Record {
 
 impl Record {
     /// Returns the volume's mount point if nothing is mounted there now.
-    pub fn unmounted(&self, mounts: &[Mount]) -> Option<&Path> {
+    pub(crate) fn unmounted(&self, mounts: &[Mount]) -> Option<&Path> {
         let mount = self.mount.as_deref();
         mount.filter(|point| mountinfo::at(mounts, point).is_none())
     }
@@ -59,46 +59,46 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    pub fn new(layout: &Layout) -> Self {
+    pub(crate) fn new(layout: &Layout) -> Self {
         Self {
             dir: layout.local_paths(),
         }
     }
 
-    pub fn file(&self, name: &str) -> PathBuf {
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.{EXTENSION}"))
     }
 
-    pub fn lock_file(&self, name: &str) -> PathBuf {
+    pub(crate) fn lock_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.lock"))
     }
 
     /// Returns the file that holds a PV while it is moved to this node.
-    pub fn journal_file(&self, name: &str) -> PathBuf {
+    pub(crate) fn journal_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.moving"))
     }
 
     /// Returns the file of [`crate::bindings`].
-    pub fn history_file(&self) -> PathBuf {
+    pub(crate) fn history_file(&self) -> PathBuf {
         self.dir.join("bindings.history")
     }
 
-    pub fn hold_file(&self, name: &str) -> PathBuf {
+    pub(crate) fn hold_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.hold"))
     }
 
     /// Returns the file that exists while a volume's pods may not write.
-    pub fn full_file(&self, name: &str) -> PathBuf {
+    pub(crate) fn full_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.full"))
     }
 
     /// Returns the file that exists while the cluster keeps a volume for a deleted claim.
-    pub fn kept_file(&self, name: &str) -> PathBuf {
+    pub(crate) fn kept_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}{KEPT_SUFFIX}"))
     }
 
     /// Makes exactly these volumes have their [`Self::kept_file`].
-    pub fn set_kept(&self, names: &BTreeSet<&str>) -> Result<(), VolumeError> {
+    pub(crate) fn set_kept(&self, names: &BTreeSet<&str>) -> Result<(), VolumeError> {
         let mut missing = names.clone();
         for file in names_in(&self.dir) {
             if let Some(name) = file.strip_suffix(KEPT_SUFFIX).filter(|name| !missing.remove(*name)) {
@@ -117,19 +117,19 @@ impl Records {
     }
 
     /// Keeps the kubelet from creating an empty directory for a new volume, even after its restore has crashed.
-    pub fn hold(&self, name: &str) -> Result<(), VolumeError> {
+    pub(crate) fn hold(&self, name: &str) -> Result<(), VolumeError> {
         let file = self.hold_file(name);
         foundation::file::replace(&file, "", foundation::file::PUBLIC).map_err(VolumeError::io("write", &file))
     }
 
     /// Removes the hold and the journal, if they exist.
-    pub fn end_restore(&self, name: &str) {
+    pub(crate) fn end_restore(&self, name: &str) {
         let _ = fs::remove_file(self.hold_file(name));
         let _ = fs::remove_file(self.journal_file(name));
     }
 
     /// Removes all files of a volume whose data was deleted.
-    pub fn purge(&self, name: &str) -> Result<(), VolumeError> {
+    pub(crate) fn purge(&self, name: &str) -> Result<(), VolumeError> {
         self.end_restore(name);
         let _ = fs::remove_file(self.lock_file(name));
         let _ = fs::remove_file(self.full_file(name));
@@ -137,7 +137,7 @@ impl Records {
     }
 
     /// Returns a volume's record, or `None` if it is missing or damaged.
-    pub fn get(&self, name: &str) -> Option<Record> {
+    pub(crate) fn get(&self, name: &str) -> Option<Record> {
         let file = self.file(name);
         let record = serde_json::from_slice(&input::read(&file, input::FILE_BYTES_MAX).ok()?).inspect_err(
             |error| tracing::warn!(path = %file.display(), %error, "failed to parse local-path volume record"),
@@ -145,7 +145,7 @@ impl Records {
         record.ok()
     }
 
-    pub fn all(&self) -> BTreeMap<String, Record> {
+    pub(crate) fn all(&self) -> BTreeMap<String, Record> {
         let read = names_in(&self.dir).filter_map(|file| {
             let name = file.strip_suffix(EXTENSION)?.strip_suffix('.')?;
             Some((name.to_owned(), self.get(name)?))
@@ -153,13 +153,13 @@ impl Records {
         read.collect()
     }
 
-    pub fn save(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
+    pub(crate) fn save(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
         let _writing = WRITING.lock();
         self.write(name, record)
     }
 
     /// Saves a record that was derived from `read`, unless a pod's volume setup has saved another since.
-    pub fn replace(&self, name: &str, read: Option<&Record>, record: &Record) -> Result<(), VolumeError> {
+    pub(crate) fn replace(&self, name: &str, read: Option<&Record>, record: &Record) -> Result<(), VolumeError> {
         let _writing = WRITING.lock();
         match self.get(name).as_ref() == read {
             true => self.write(name, record),
@@ -174,7 +174,7 @@ impl Records {
         write().map_err(VolumeError::io("write", &file))
     }
 
-    pub fn remove(&self, name: &str) -> Result<(), VolumeError> {
+    pub(crate) fn remove(&self, name: &str) -> Result<(), VolumeError> {
         // No later write of this record removes what an interrupted one left.
         foundation::file::remove_leftovers(&self.dir).map_err(VolumeError::io("read", &self.dir))?;
         let file = self.file(name);

@@ -44,7 +44,7 @@ pub(crate) struct LocalPath {
 }
 
 impl LocalPath {
-    pub fn new(path: PathBuf, volume: &PersistentVolume, pod: &Pod) -> Self {
+    pub(crate) fn new(path: PathBuf, volume: &PersistentVolume, pod: &Pod) -> Self {
         let is_local = volume.spec.as_ref().is_some_and(|spec| spec.local.is_some());
         let annotations = volume.metadata.annotations.as_ref();
         Self {
@@ -60,7 +60,7 @@ impl LocalPath {
     }
 
     /// Sets the volume up and marks it as used by a pod, unless it is being restored.
-    pub fn acquire(&self, name: &str, records: &Records, pod: &PodLayout) -> Result<(), VolumeError> {
+    pub(crate) fn acquire(&self, name: &str, records: &Records, pod: &PodLayout) -> Result<(), VolumeError> {
         require_no_restore(records, name)?;
         self.set_up(name, records)?;
         // A full disk must not keep a pod from its data. A restore still finds the containers' mounts.
@@ -71,7 +71,7 @@ impl LocalPath {
     }
 
     /// Checks that the directory exists, or creates that of a new volume, and records it.
-    pub fn set_up(&self, name: &str, records: &Records) -> Result<(), VolumeError> {
+    pub(crate) fn set_up(&self, name: &str, records: &Records) -> Result<(), VolumeError> {
         let mounts = mountinfo::read()?;
         if is_absent(&self.path) {
             require_no_restore(records, NEW_CLAIM)
@@ -118,7 +118,7 @@ impl LocalPath {
     /// has since been replaced is renewed.
     ///
     /// Containers mount the volume's own path, so that they can never get an empty mount point or a replaced directory.
-    pub fn publish(&self, name: &str, pod: &PodLayout) -> Result<(), VolumeError> {
+    pub(crate) fn publish(&self, name: &str, pod: &PodLayout) -> Result<(), VolumeError> {
         let target = pod.volume(LOCAL, name);
         let inode = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
         if !self.is_local || inode(&target) == inode(&self.path) {
@@ -130,7 +130,7 @@ impl LocalPath {
     }
 
     /// Checks that the directory still exists.
-    pub fn check(&self, name: &str) -> Result<(), VolumeError> {
+    pub(crate) fn check(&self, name: &str) -> Result<(), VolumeError> {
         if is_absent(&self.path) {
             return Err(self.lost(name));
         }

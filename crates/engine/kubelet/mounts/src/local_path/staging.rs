@@ -55,7 +55,7 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    pub fn create(
+    pub(crate) fn create(
         inventory: Inventory,
         name: String,
         path: PathBuf,
@@ -102,7 +102,7 @@ impl Staging {
     }
 
     /// Syncs the staged data and makes it the volume's directory. Returns the new place of the data that it replaces.
-    pub fn swap(&self) -> Result<Option<PathBuf>, VolumeError> {
+    pub(crate) fn swap(&self) -> Result<Option<PathBuf>, VolumeError> {
         let data = File::open(&self.data).map_err(VolumeError::io("open", &self.data))?;
         syncfs(&data).map_err(VolumeError::os("sync", &self.data))?;
         self.check()?;

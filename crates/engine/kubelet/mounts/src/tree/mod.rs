@@ -33,7 +33,7 @@ pub(crate) struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    pub fn is_dir(&self) -> bool {
+    pub(crate) fn is_dir(&self) -> bool {
         FileType::from_raw_mode(self.stat.st_mode).is_dir()
     }
 }

@@ -41,12 +41,12 @@ impl<'a> ContainerRun<'a> {
         }
     }
 
-    pub fn state(&self) -> State {
+    pub(crate) fn state(&self) -> State {
         self.status.state()
     }
 
     /// Returns whether the instance may still have processes.
-    pub fn may_run(&self) -> bool {
+    pub(crate) fn may_run(&self) -> bool {
         matches!(self.state(), State::ContainerRunning | State::ContainerUnknown)
     }
 }

@@ -14,12 +14,12 @@ impl Baselines {
         self.by_writer.as_ref()?.get(writer).copied().unwrap_or(Some(0))
     }
 
-    pub fn growth(&self, writer: &str, used: u64) -> u64 {
+    pub(crate) fn growth(&self, writer: &str, used: u64) -> u64 {
         self.of(writer).map_or(0, |baseline| used.saturating_sub(baseline))
     }
 
     /// Records the use of all writers. Growth counts from it if `is_settled`, and otherwise from the lowest use.
-    pub fn record(&mut self, mut used: BTreeMap<String, Option<u64>>, is_settled: bool) {
+    pub(crate) fn record(&mut self, mut used: BTreeMap<String, Option<u64>>, is_settled: bool) {
         for (writer, used) in &mut used {
             if let Some(baseline) = self.of(writer).filter(|_| !is_settled) {
                 *used = used.map(|used| used.min(baseline));

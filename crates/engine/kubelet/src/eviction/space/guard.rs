@@ -37,7 +37,7 @@ pub(super) struct GuardHandle {
 
 impl GuardHandle {
     /// Returns true once the use of all directories has been known.
-    pub fn has_measured(&self) -> bool {
+    pub(crate) fn has_measured(&self) -> bool {
         self.has_measured.load(Ordering::Acquire)
     }
 }

@@ -40,12 +40,12 @@ impl Inodes {
     }
 
     /// Returns the smallest change that is worth a measurement.
-    pub fn step(self) -> u64 {
+    pub(crate) fn step(self) -> u64 {
         (self.lead() / 16).max(1)
     }
 
     /// Returns the number of files that can be created before a writer may have to be stopped.
-    pub fn room(self) -> u64 {
+    pub(crate) fn room(self) -> u64 {
         match self.total {
             0 => u64::MAX,
             _ => self.free.saturating_sub(self.line()),
@@ -53,7 +53,7 @@ impl Inodes {
     }
 
     /// Returns whether the line is far enough for a slow walk to show a writer's growth before it is reached.
-    pub fn has_plenty(self) -> bool {
+    pub(crate) fn has_plenty(self) -> bool {
         self.room() > 2 * self.lead()
     }
 
@@ -62,14 +62,14 @@ impl Inodes {
     }
 
     /// Returns the indexes of the writers to stop.
-    pub fn choose(self, writers: &[Files]) -> Vec<usize> {
+    pub(crate) fn choose(self, writers: &[Files]) -> Vec<usize> {
         let barred = writers.iter().enumerate().filter(|(_, files)| self.is_barred(files, 0));
         let growths = barred.map(|(index, files)| (index, files.growth));
         main_writers(Vec::from_iter(growths), GROWTH_MIN)
     }
 
     /// Returns whether a stopped claim may write again.
-    pub fn may_resume(self, files: &Files) -> bool {
+    pub(crate) fn may_resume(self, files: &Files) -> bool {
         !self.is_barred(files, self.lead() / 2)
     }
 }

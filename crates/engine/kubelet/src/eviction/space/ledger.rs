@@ -165,7 +165,7 @@ impl Entry {
 }
 
 impl Ledger {
-    pub fn usage(&self, path: &Path) -> Usage {
+    pub(crate) fn usage(&self, path: &Path) -> Usage {
         let with_growth = |entry: &Entry| Usage {
             bytes: entry.usage.bytes + entry.large.as_ref().map_or(0, |large| large.growth_bytes),
             ..entry.usage
@@ -173,21 +173,21 @@ impl Ledger {
         self.entries.get(path).map(with_growth).unwrap_or_default()
     }
 
-    pub fn is_large(&self, path: &Path) -> bool {
+    pub(crate) fn is_large(&self, path: &Path) -> bool {
         self.entries.get(path).is_some_and(|entry| entry.large.is_some())
     }
 
     /// Returns false while the use of a directory is not known.
-    pub fn is_current(&self, path: &Path) -> bool {
+    pub(crate) fn is_current(&self, path: &Path) -> bool {
         self.entries.get(path).is_none_or(|entry| entry.is_current)
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.entries.values().all(|entry| entry.is_current)
     }
 
     /// Makes the use of a directory unknown until it has been walked anew.
-    pub fn invalidate(&mut self, path: &Path) {
+    pub(crate) fn invalidate(&mut self, path: &Path) {
         let Some(entry) = self.entries.get_mut(path) else {
             return;
         };
@@ -204,22 +204,22 @@ impl Ledger {
     }
 
     /// Returns true if a large directory may differ from its last walk by more than `bytes`.
-    pub fn is_behind(&self, bytes: u64) -> bool {
+    pub(crate) fn is_behind(&self, bytes: u64) -> bool {
         self.is_walking() || self.doubt_bytes > bytes
     }
 
-    pub fn is_walking(&self) -> bool {
+    pub(crate) fn is_walking(&self) -> bool {
         self.walks().next().is_some()
     }
 
     /// Returns true if a walk has ended, whose result the next measurement takes.
-    pub fn has_result(&self) -> bool {
+    pub(crate) fn has_result(&self) -> bool {
         self.walks().any(|walk| walk.thread.is_finished())
     }
 
     /// Measures the small directories, starts the walks of large ones that are due, and forgets all others. It calls
     /// `proceed` for each entry that it visits.
-    pub fn measure(&mut self, directories: &[Directory], reading: Reading, proceed: &mut dyn FnMut() -> bool) {
+    pub(crate) fn measure(&mut self, directories: &[Directory], reading: Reading, proceed: &mut dyn FnMut() -> bool) {
         let paths = BTreeSet::from_iter(directories.iter().map(|directory| &directory.path));
         self.entries.retain(|path, _| paths.contains(path));
         for directory in directories {

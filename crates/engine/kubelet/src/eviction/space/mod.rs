@@ -65,7 +65,7 @@ impl SpaceGuard {
     }
 
     /// Guards the disks until the future is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let images_dir = self.eviction.stats.images_dir().await;
         let started = Instant::now();
         let mut guards: BTreeMap<PathBuf, GuardHandle> = BTreeMap::new();

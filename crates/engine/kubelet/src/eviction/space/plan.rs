@@ -29,20 +29,20 @@ pub(super) struct Disk {
 
 impl Disk {
     /// Returns the free space below which pods are evicted, or snapshots and kept data are given up.
-    pub fn floor_bytes(self) -> u64 {
+    pub(crate) fn floor_bytes(self) -> u64 {
         let share = if self.has_copies { 2 } else { 1 };
         let own_bytes = share * (self.total_bytes / 20).min(2 * GIB);
         own_bytes.max(self.threshold_bytes)
     }
 
     /// Returns the space that a writer may take between crossing its limit and being stopped.
-    pub fn lead_bytes(self) -> u64 {
+    pub(crate) fn lead_bytes(self) -> u64 {
         let small_bytes = (self.total_bytes / 8).min(128 * MIB);
         small_bytes.max((self.total_bytes / 32).min(GIB))
     }
 
     /// Returns the smallest change of the free space that is worth a measurement.
-    pub fn step_bytes(self) -> u64 {
+    pub(crate) fn step_bytes(self) -> u64 {
         self.lead_bytes() / 16
     }
 
@@ -53,13 +53,13 @@ impl Disk {
     }
 
     /// Returns the ephemeral storage for which no pod is stopped.
-    pub fn allowance_bytes(self) -> u64 {
+    pub(crate) fn allowance_bytes(self) -> u64 {
         (self.total_bytes / 64).min(256 * MIB)
     }
 
     /// Returns the space to preallocate, so that some is left after a writer has taken all that it saw in one call.
     /// It never brings the visible free space close to the floor.
-    pub fn preallocation_bytes(self, free_bytes: u64, reserved_bytes: u64) -> u64 {
+    pub(crate) fn preallocation_bytes(self, free_bytes: u64, reserved_bytes: u64) -> u64 {
         let floor_bytes = self.floor_bytes();
         let bytes_max = if self.has_copies { 5 * GIB } else { GIB };
         let spare_bytes = free_bytes.saturating_sub(floor_bytes + self.lead_bytes());
@@ -137,7 +137,7 @@ fn level(accounts: &[Account], mut capacity_bytes: u64) -> u64 {
 }
 
 impl Division {
-    pub fn new(disk: Disk, free_bytes: u64, accounts: &[Account]) -> Self {
+    pub(crate) fn new(disk: Disk, free_bytes: u64, accounts: &[Account]) -> Self {
         // A writer cannot change this sum, so it cannot write its way out of the promises to others.
         let used_bytes = sum(accounts.iter().map(|account| account.used_bytes));
         let capacity_bytes = free_bytes.saturating_add(used_bytes).saturating_sub(disk.floor_bytes());
@@ -168,17 +168,17 @@ impl Division {
     }
 
     /// Returns the free space below which writers over their request are stopped.
-    pub fn line_bytes(&self) -> u64 {
+    pub(crate) fn line_bytes(&self) -> u64 {
         let bytes = self.disk.floor_bytes() + self.disk.lead_bytes();
         bytes.saturating_add(self.reserved_bytes)
     }
 
-    pub fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         self.free_bytes < self.line_bytes()
     }
 
     /// Returns the space by which an account exceeds its share.
-    pub fn excess_bytes(&self, account: &Account) -> u64 {
+    pub(crate) fn excess_bytes(&self, account: &Account) -> u64 {
         let share_bytes = account.request_bytes.min(self.level_bytes);
         account.used_bytes.saturating_sub(match account.kind {
             Kind::Claim => share_bytes,
@@ -200,14 +200,14 @@ impl Division {
     }
 
     /// Returns the indexes of the accounts to stop: of those that may not grow, the ones that grew most.
-    pub fn choose(&self, accounts: &[Account]) -> Vec<usize> {
+    pub(crate) fn choose(&self, accounts: &[Account]) -> Vec<usize> {
         let barred = (0..accounts.len()).filter(|index| self.is_barred(&accounts[*index], 0));
         let growths = barred.map(|index| (index, accounts[index].growth_bytes));
         main_writers(Vec::from_iter(growths), GROWTH_BYTES_MIN)
     }
 
     /// Returns whether a stopped claim may write again.
-    pub fn may_resume(&self, account: &Account) -> bool {
+    pub(crate) fn may_resume(&self, account: &Account) -> bool {
         !self.is_barred(account, self.disk.lead_bytes() / 2)
     }
 }

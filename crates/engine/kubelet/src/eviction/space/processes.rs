@@ -46,12 +46,12 @@ impl Processes {
         self.0.iter().flatten().copied()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all().next().is_none()
     }
 
     /// Returns the directories of the containers' writable layers.
-    pub fn layers(&self) -> Vec<PathBuf> {
+    pub(crate) fn layers(&self) -> Vec<PathBuf> {
         let layer_of = |pid: &i32| layer_in(&fs::read(format!("/proc/{pid}/mountinfo")).ok()?);
         Vec::from_iter(
             self.0
@@ -61,7 +61,7 @@ impl Processes {
     }
 
     /// Returns the deleted files that are open on the file system of `directory`.
-    pub fn deleted_files(&self, directory: &Path) -> Vec<DeletedFile> {
+    pub(crate) fn deleted_files(&self, directory: &Path) -> Vec<DeletedFile> {
         let Ok(own) = disk::space(directory) else {
             return Vec::new();
         };
@@ -84,7 +84,7 @@ impl Processes {
     }
 
     /// Returns the bytes of the open files below a path in the containers, by inode. Deleted files are left out.
-    pub fn open_files(&self, mount: &Path) -> BTreeMap<u64, u64> {
+    pub(crate) fn open_files(&self, mount: &Path) -> BTreeMap<u64, u64> {
         let inspect = |link: PathBuf| {
             fs::read_link(&link).ok().filter(|path| path.starts_with(mount))?;
             let file = fs::metadata(&link).ok().filter(|file| file.nlink() > 0)?;
@@ -100,7 +100,7 @@ impl Processes {
         lists.flatten().flatten().map(|link| link.path())
     }
 
-    pub fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         for pid in self.all().filter_map(Pid::from_raw) {
             // The process may have exited.
             let _ = kill_process(pid, signal);
@@ -111,7 +111,7 @@ impl Processes {
     ///
     /// # Errors
     /// A process has another user, and the kubelet lacks `CAP_SYS_RESOURCE`.
-    pub fn allow_writes(&self) -> io::Result<()> {
+    pub(crate) fn allow_writes(&self) -> io::Result<()> {
         for pid in self.all() {
             let Ok(limits) = Process::new(pid).and_then(|process| process.limits()) else {
                 continue;

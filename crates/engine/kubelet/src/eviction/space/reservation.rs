@@ -19,16 +19,16 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.length_bytes
     }
 
-    pub fn retry(&mut self) {
+    pub(crate) fn retry(&mut self) {
         self.has_failed = false;
     }
 
     /// Changes the size on the disk of `directory`. After a failure, nothing is held.
-    pub fn resize(&mut self, directory: &Path, bytes: u64) {
+    pub(crate) fn resize(&mut self, directory: &Path, bytes: u64) {
         if bytes == 0 || self.has_failed {
             // An open file would keep the disk from being unmounted.
             self.file = None;

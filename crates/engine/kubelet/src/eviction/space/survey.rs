@@ -24,24 +24,24 @@ pub(super) struct PodWriter {
 }
 
 impl PodWriter {
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         self.view.pod.metadata.namespace.as_deref().unwrap_or_default()
     }
 
-    pub fn request_bytes(&self) -> u64 {
+    pub(crate) fn request_bytes(&self) -> u64 {
         let request = requests(&self.view.allocated).get("ephemeral-storage").copied();
         request.map_or(0, |amount| u64::try_from(amount.value()).unwrap_or(0))
     }
 
     /// Returns the paths at which the pod can write to a claim.
-    pub fn mounts_of<'a>(&'a self, directory: &'a ClaimDirectory) -> impl Iterator<Item = &'a Path> {
+    pub(crate) fn mounts_of<'a>(&'a self, directory: &'a ClaimDirectory) -> impl Iterator<Item = &'a Path> {
         let is_visible = self.namespace() == directory.namespace;
         let own = self.claims.iter();
         let own = own.filter(move |(claim, _)| is_visible && *claim == directory.claim);
         own.map(|(_, path)| path.as_path())
     }
 
-    pub fn writes_to(&self, directory: &ClaimDirectory) -> bool {
+    pub(crate) fn writes_to(&self, directory: &ClaimDirectory) -> bool {
         self.mounts_of(directory).next().is_some()
     }
 }

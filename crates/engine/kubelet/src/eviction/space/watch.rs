@@ -34,7 +34,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub fn new(directory: PathBuf, state: Arc<DiskState>) -> Self {
+    pub(crate) fn new(directory: PathBuf, state: Arc<DiskState>) -> Self {
         Self {
             directory,
             disk: Disk::default(),
@@ -49,16 +49,16 @@ impl Watch {
         }
     }
 
-    pub fn reservation_bytes(&self) -> u64 {
+    pub(crate) fn reservation_bytes(&self) -> u64 {
         self.reservation.bytes()
     }
 
-    pub fn retry_reservation(&mut self) {
+    pub(crate) fn retry_reservation(&mut self) {
         self.reservation.retry();
     }
 
     /// Reads the free space, and gives back or takes preallocated space.
-    pub fn read(&mut self) {
+    pub(crate) fn read(&mut self) {
         let Ok(space) = disk::space(&self.directory) else {
             return;
         };
@@ -86,7 +86,7 @@ impl Watch {
     }
 
     /// Records the start of a measurement.
-    pub fn begin_measurement(&mut self) -> Reading {
+    pub(crate) fn begin_measurement(&mut self) -> Reading {
         self.read();
         self.moved_bytes = 0;
         self.moved_inodes = 0;
@@ -102,12 +102,12 @@ impl Watch {
         }
     }
 
-    pub fn request_measurement(&mut self) {
+    pub(crate) fn request_measurement(&mut self) {
         self.moved_bytes = u64::MAX;
     }
 
     /// Records the result of a measurement: `None` if no pod can write to the disk.
-    pub fn set_division(&mut self, division: Option<Division>) {
+    pub(crate) fn set_division(&mut self, division: Option<Division>) {
         self.division = division;
         self.read();
     }
@@ -120,13 +120,13 @@ impl Watch {
 
     /// Returns true if the last measurement may no longer show who must be stopped. Measurements get more frequent as
     /// the room shrinks, so that the growth of each writer is known when it is gone.
-    pub fn needs_measurement(&self) -> bool {
+    pub(crate) fn needs_measurement(&self) -> bool {
         self.moved_bytes > self.room_bytes().max(self.disk.step_bytes())
             || self.moved_inodes > self.inodes.room().max(self.inodes.step())
     }
 
     /// Returns the time until the next reading, if a pod can write to the disk.
-    pub fn interval(&self) -> Option<Duration> {
+    pub(crate) fn interval(&self) -> Option<Duration> {
         let visible_bytes = self.free_bytes.saturating_sub(self.reservation.bytes());
         let spare_bytes = visible_bytes.saturating_sub(self.disk.floor_bytes() + self.disk.lead_bytes());
         let file_bytes = self.inodes.room().saturating_mul(BYTES_PER_FILE);

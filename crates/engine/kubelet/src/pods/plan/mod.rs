@@ -24,7 +24,7 @@ use crate::prober::{Health, ProbeResult};
 
 /// Identifies a container by its list in the pod spec and its index in that list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ContainerIndex {
+pub(crate) enum ContainerIndex {
     /// Index into `spec.initContainers`.
     Init(usize),
     /// Index into `spec.containers`.
@@ -35,7 +35,7 @@ pub enum ContainerIndex {
 
 impl ContainerIndex {
     /// Returns the value of the `container_type` metric label.
-    pub fn metric_label(self) -> &'static str {
+    pub(crate) fn metric_label(self) -> &'static str {
         match self {
             Self::Init(_) => "init_container",
             Self::Main(_) => "container",
@@ -46,7 +46,7 @@ impl ContainerIndex {
 
 /// The reason for killing a container, which selects the grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KillReason {
+pub(crate) enum KillReason {
     /// The liveness probe failed. The probe may set its own grace period.
     Liveness,
     /// The startup probe failed. The probe may set its own grace period.
@@ -57,7 +57,7 @@ pub enum KillReason {
 
 /// Parameters of a pod's termination.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Termination {
+pub(crate) struct Termination {
     /// Overrides the pod's own grace period, in seconds.
     pub grace_s: Option<u32>,
     /// Fails the pod with this reason, regardless of its containers' exit codes.
@@ -80,7 +80,7 @@ impl Termination {
 
 /// One step of a pod sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Set up the volumes.
     Mount,
     /// Create a sandbox, after stopping the remains of the previous one.
@@ -138,7 +138,7 @@ pub enum Action {
 
 /// The inputs of [`plan`].
 #[derive(Debug, Clone, Copy)]
-pub struct SyncInput<'a> {
+pub(crate) struct SyncInput<'a> {
     /// The pod with its allocated resources.
     pub pod: &'a Pod,
     /// The feature gates.
@@ -174,17 +174,17 @@ pub struct SyncInput<'a> {
 }
 
 /// Key in [`SyncInput::retry_at_ms`]. The slash keeps it distinct from container names.
-pub const MOUNT: &str = "/volumes";
+pub(crate) const MOUNT: &str = "/volumes";
 /// See [`MOUNT`].
-pub const SANDBOX: &str = "/sandbox";
+pub(crate) const SANDBOX: &str = "/sandbox";
 /// See [`MOUNT`].
-pub const RESIZE: &str = "/resize";
+pub(crate) const RESIZE: &str = "/resize";
 /// See [`MOUNT`].
-pub const RESTART_ALL: &str = "/restart-all";
+pub(crate) const RESTART_ALL: &str = "/restart-all";
 
 /// Returns the next actions in execution order; none if the pod is in sync. [`Action::Wait`] and [`Action::BackOff`]
 /// carry the time at which to plan again.
-pub fn plan(view: &SyncInput<'_>) -> Vec<Action> {
+pub(crate) fn plan(view: &SyncInput<'_>) -> Vec<Action> {
     if view.termination.is_some() {
         return termination(view);
     }
@@ -255,7 +255,7 @@ fn deadline(view: &SyncInput<'_>, spec: &PodSpec) -> Option<Vec<Action>> {
 }
 
 /// Returns the time at which `activeDeadlineSeconds` expires. [`plan`] must run then even if nothing has changed.
-pub fn deadline_ms(pod: &Pod, started_ms: Option<u64>) -> Option<u64> {
+pub(crate) fn deadline_ms(pod: &Pod, started_ms: Option<u64>) -> Option<u64> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
     Some(started_ms?.saturating_add(u64::try_from(seconds).ok()?.saturating_mul(1000)))
 }

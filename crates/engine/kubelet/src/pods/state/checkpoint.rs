@@ -44,7 +44,7 @@ struct Fingerprint {
 }
 
 impl CheckpointState {
-    pub fn new(deps: Arc<CheckpointDeps>, restored: Option<&PodCheckpoint>) -> Self {
+    pub(crate) fn new(deps: Arc<CheckpointDeps>, restored: Option<&PodCheckpoint>) -> Self {
         let saved = restored.map(|checkpoint| {
             let status = checkpoint.pod.status.clone().unwrap_or_default();
             Fingerprint {
@@ -63,12 +63,12 @@ impl CheckpointState {
     }
 
     /// Returns true if the saved status has the condition `AllContainersRestarting`.
-    pub fn is_restarting_all(&self) -> bool {
+    pub(crate) fn is_restarting_all(&self) -> bool {
         self.saved.as_ref().is_some_and(|saved| saved.is_restarting_all)
     }
 
     /// Writes the checkpoint unless it is up to date. A failure is logged, and the next call tries again.
-    pub async fn save(&mut self, uid: &str, desired: &Pod, status: &PodStatus, resize: &ResizeState) {
+    pub(crate) async fn save(&mut self, uid: &str, desired: &Pod, status: &PodStatus, resize: &ResizeState) {
         let current = Fingerprint {
             generation: desired.metadata.generation,
             is_deleted: desired.metadata.deletion_timestamp.is_some(),

@@ -39,46 +39,46 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    pub fn new(updates: watch::Receiver<PodUpdate>, wakeup: Arc<Wakeup>, stop: CancellationToken) -> Self {
+    pub(crate) fn new(updates: watch::Receiver<PodUpdate>, wakeup: Arc<Wakeup>, stop: CancellationToken) -> Self {
         Self { updates, wakeup, stop }
     }
 
-    pub fn wakeup(&self) -> &Wakeup {
+    pub(crate) fn wakeup(&self) -> &Wakeup {
         &self.wakeup
     }
 
     /// Returns true if there is an unread update.
-    pub fn has_update(&self) -> bool {
+    pub(crate) fn has_update(&self) -> bool {
         self.updates.has_changed().unwrap_or(false)
     }
 
     /// Returns the latest update and marks it as read.
-    pub fn take_update(&mut self) -> PodUpdate {
+    pub(crate) fn take_update(&mut self) -> PodUpdate {
         self.updates.borrow_and_update().clone()
     }
 
     /// Returns the latest update without marking it as read.
-    pub fn peek_update(&self) -> PodUpdate {
+    pub(crate) fn peek_update(&self) -> PodUpdate {
         self.updates.borrow().clone()
     }
 
     /// Makes the next sync apply the latest update.
-    pub fn mark_unread(&mut self) {
+    pub(crate) fn mark_unread(&mut self) {
         self.updates.mark_changed();
     }
 
     /// Returns true if the pod has been removed from its source, even if that update is unread.
-    pub fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.updates.borrow().is_removed
     }
 
     /// Returns the grace period of the pod's suspension, if that is requested.
-    pub fn suspend_grace_s(&self) -> Option<u32> {
+    pub(crate) fn suspend_grace_s(&self) -> Option<u32> {
         self.updates.borrow().suspend_grace_s
     }
 
     /// Returns true if the latest update interrupts an operation. `desired` is the pod that the worker has adopted.
-    pub fn interrupts(&self, on: InterruptOn, desired: &Pod, termination: &TerminationState) -> bool {
+    pub(crate) fn interrupts(&self, on: InterruptOn, desired: &Pod, termination: &TerminationState) -> bool {
         let update = self.updates.borrow();
         let must_stop = update.requires_termination() || update.suspend_grace_s.is_some();
         let begins_termination = must_stop && !termination.is_terminating();
@@ -92,7 +92,7 @@ impl Inbox {
     }
 
     /// Waits for the next event. Cancel-safe.
-    pub async fn receive(&mut self) -> Received {
+    pub(crate) async fn receive(&mut self) -> Received {
         tokio::select! {
             biased;
             () = self.stop.cancelled() => Received::Stop,
@@ -102,7 +102,7 @@ impl Inbox {
     }
 
     /// Waits for an event or until `until_ms`, and leaves updates unread. Returns true if the time was reached.
-    pub async fn wait(&mut self, until_ms: u64) -> bool {
+    pub(crate) async fn wait(&mut self, until_ms: u64) -> bool {
         tokio::select! {
             () = self.stop.cancelled() => false,
             changed = self.updates.changed() => {

@@ -23,7 +23,7 @@ pub(crate) struct ProbeState {
 
 impl ProbeState {
     /// Restores the results from the pod's last `status`. `wake` is notified when a result changes.
-    pub fn new(context: Arc<Context>, wake: Arc<Notify>, status: &PodStatus) -> Self {
+    pub(crate) fn new(context: Arc<Context>, wake: Arc<Notify>, status: &PodStatus) -> Self {
         Self {
             prober: Prober::new(context, wake),
             restored: health_from_status(status),
@@ -32,27 +32,27 @@ impl ProbeState {
     }
 
     /// Returns the probe results by container ID.
-    pub fn health(&self) -> BTreeMap<String, Health> {
+    pub(crate) fn health(&self) -> BTreeMap<String, Health> {
         self.prober.health()
     }
 
     /// Returns true if the pod already had running containers when the worker started.
-    pub fn was_running(&self) -> bool {
+    pub(crate) fn was_running(&self) -> bool {
         !self.restored.is_empty()
     }
 
     /// Sets or clears the ID of the container whose postStart hook is running.
-    pub fn set_in_post_start(&mut self, id: Option<String>) {
+    pub(crate) fn set_in_post_start(&mut self, id: Option<String>) {
         self.in_post_start = id;
     }
 
     /// Returns true while the container's postStart hook is running.
-    pub fn is_in_post_start(&self, instance: &ContainerInstance) -> bool {
+    pub(crate) fn is_in_post_start(&self, instance: &ContainerInstance) -> bool {
         self.in_post_start.as_ref() == Some(&instance.status.id)
     }
 
     /// Starts probing the running containers, and stops probing all others.
-    pub fn sync(&mut self, pod: &Arc<Pod>, status: &RuntimeStatus, settings: &NodeSettings) {
+    pub(crate) fn sync(&mut self, pod: &Arc<Pod>, status: &RuntimeStatus, settings: &NodeSettings) {
         let running = status.containers.iter().filter(|instance| {
             instance.state() == ContainerState::ContainerRunning && !self.is_in_post_start(instance)
         });
@@ -78,7 +78,7 @@ impl ProbeState {
     }
 
     /// Stops the startup and liveness probes of a terminating pod.
-    pub fn stop_startup_and_liveness(&mut self) {
+    pub(crate) fn stop_startup_and_liveness(&mut self) {
         self.prober.stop_startup_and_liveness();
     }
 }

@@ -60,7 +60,7 @@ impl ResizeDeps {
     }
 
     /// Returns the UIDs of the pods with a pending resize, in upstream's retry order.
-    pub fn pending_pods(&self) -> Vec<String> {
+    pub(crate) fn pending_pods(&self) -> Vec<String> {
         let pending = |view: &Arc<PodView>| {
             let status = view.pod.status.as_ref();
             let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
@@ -96,7 +96,7 @@ pub(crate) struct ResizeState {
 
 impl ResizeState {
     /// Restores the state from a checkpoint. Without one, the desired resources count as allocated and actuated.
-    pub fn new(deps: Arc<ResizeDeps>, desired: &Pod, checkpoint: Option<&PodCheckpoint>) -> Self {
+    pub(crate) fn new(deps: Arc<ResizeDeps>, desired: &Pod, checkpoint: Option<&PodCheckpoint>) -> Self {
         let [allocated, actuated] = match checkpoint {
             Some(saved) => [&saved.granted, &saved.given]
                 .map(|resources| resize::complete(resources.clone(), &saved.pod, deps.node.features())),
@@ -119,43 +119,43 @@ impl ResizeState {
         }
     }
 
-    pub fn allocated(&self) -> &ResourceAllocation {
+    pub(crate) fn allocated(&self) -> &ResourceAllocation {
         &self.allocated
     }
 
-    pub fn actuated(&self) -> &ResourceAllocation {
+    pub(crate) fn actuated(&self) -> &ResourceAllocation {
         &self.actuated
     }
 
-    pub fn conditions(&self) -> &[PodCondition] {
+    pub(crate) fn conditions(&self) -> &[PodCondition] {
         &self.conditions
     }
 
-    pub fn retry_at_ms(&self) -> Option<u64> {
+    pub(crate) fn retry_at_ms(&self) -> Option<u64> {
         self.retry_at_ms
     }
 
-    pub fn is_cgroup_stale(&self) -> bool {
+    pub(crate) fn is_cgroup_stale(&self) -> bool {
         self.is_cgroup_stale
     }
 
     /// Makes the next sync evaluate a pending resize again.
-    pub fn retry_now(&mut self) {
+    pub(crate) fn retry_now(&mut self) {
         self.retry_at_ms = None;
     }
 
     /// Returns `desired` with the allocated resources in place of its own.
-    pub fn allocated_pod(&self, desired: &Arc<Pod>) -> Arc<Pod> {
+    pub(crate) fn allocated_pod(&self, desired: &Arc<Pod>) -> Arc<Pod> {
         resize::allocated(desired, &self.allocated).map_or_else(|| desired.clone(), Arc::new)
     }
 
     /// Records that the runtime has applied a container's resources.
-    pub fn set_actuated(&mut self, pod: &Pod, container: &Container) {
+    pub(crate) fn set_actuated(&mut self, pod: &Pod, container: &Container) {
         resize::set_actuated(&mut self.actuated, pod, container);
     }
 
     /// Allocates the desired resources if they fit on the node. Returns true if the allocation changed.
-    pub fn allocate(&mut self, desired: &Pod, is_terminating: bool) -> bool {
+    pub(crate) fn allocate(&mut self, desired: &Pod, is_terminating: bool) -> bool {
         if is_terminating || resize::allocated(desired, &self.allocated).is_none() {
             (self.retry_at_ms, self.pending) = (None, None);
             return false;
@@ -188,7 +188,7 @@ impl ResizeState {
 
     /// Recomputes the resize conditions. `pod` has the allocated resources, and `is_newly_allocated` is the result of
     /// [`ResizeState::allocate`] in this sync.
-    pub fn update_conditions(
+    pub(crate) fn update_conditions(
         &mut self,
         desired: &Pod,
         pod: &Pod,
@@ -223,7 +223,7 @@ impl ResizeState {
 
     /// Returns the running containers whose allocated resources are not actuated yet. The others get theirs when they
     /// start.
-    pub fn changes<'p>(&self, pod: &'p Pod, runtime: &RuntimeStatus) -> Vec<(&'p Container, Change)> {
+    pub(crate) fn changes<'p>(&self, pod: &'p Pod, runtime: &RuntimeStatus) -> Vec<(&'p Container, Change)> {
         let mut changes = resize::changes(pod, &self.actuated);
         changes.retain(|(container, _)| {
             let instance = runtime.last(&container.name);
@@ -233,7 +233,7 @@ impl ResizeState {
     }
 
     /// Actuates the allocated resources. Returns false after a failure, which `PodResizeInProgress` then reports.
-    pub async fn actuate(&mut self, pod: &Pod, runtime: &mut RuntimeState) -> bool {
+    pub(crate) async fn actuate(&mut self, pod: &Pod, runtime: &mut RuntimeState) -> bool {
         runtime.invalidate();
         match self.try_actuate(pod, runtime).await {
             Ok(()) => {

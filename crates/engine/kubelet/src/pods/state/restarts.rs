@@ -29,7 +29,7 @@ pub(crate) struct RestartState {
 
 impl RestartState {
     /// Creates the state of a new pod worker. `delay_max` lowers the maximum CrashLoopBackOff delay.
-    pub fn new(delay_max: Option<Duration>) -> Self {
+    pub(crate) fn new(delay_max: Option<Duration>) -> Self {
         Self {
             backoff: Backoff::with_max(delay_max),
             ..Self::default()
@@ -37,28 +37,28 @@ impl RestartState {
     }
 
     /// Clears all waiting reasons, when the pod starts anew.
-    pub fn clear_waiting(&mut self) {
+    pub(crate) fn clear_waiting(&mut self) {
         self.waiting.clear();
         self.reported_until_ms.clear();
     }
 
     /// Returns the crash back-off, for the plan.
-    pub fn backoff(&self) -> &Backoff {
+    pub(crate) fn backoff(&self) -> &Backoff {
         &self.backoff
     }
 
     /// Returns the waiting reasons, for the pod status.
-    pub fn waiting(&self) -> &BTreeMap<String, Waiting> {
+    pub(crate) fn waiting(&self) -> &BTreeMap<String, Waiting> {
         &self.waiting
     }
 
     /// Advances the back-off of a container that exited at `exited_ms` and is restarted now.
-    pub fn advance_backoff(&mut self, name: &str, exited_ms: u64) {
+    pub(crate) fn advance_backoff(&mut self, name: &str, exited_ms: u64) {
         self.backoff.next(name, exited_ms, clock::now_ms());
     }
 
     /// Resets the back-off of each container whose image or resources differ between two versions of the pod.
-    pub fn reset_changed(&mut self, old: &Pod, new: &Pod) {
+    pub(crate) fn reset_changed(&mut self, old: &Pod, new: &Pod) {
         for (old, new) in containers::specified(old).zip(containers::specified(new)) {
             if (&old.image, &old.resources) != (&new.image, &new.resources) {
                 self.backoff.forget(&new.name);
@@ -67,13 +67,13 @@ impl RestartState {
     }
 
     /// Clears the waiting reason of a container that has started.
-    pub fn started(&mut self, name: &str) {
+    pub(crate) fn started(&mut self, name: &str) {
         self.waiting.remove(name);
         self.reported_until_ms.remove(name);
     }
 
     /// Sets the waiting reason of a container that failed to start. A restart in progress ends with that.
-    pub fn start_failed(&mut self, name: &str, reason: &str, message: String) {
+    pub(crate) fn start_failed(&mut self, name: &str, reason: &str, message: String) {
         self.restarting.retain(|instance| instance.name() != name);
         let reason = reason.to_owned();
         self.waiting.insert(name.to_owned(), Waiting { reason, message });
@@ -81,7 +81,13 @@ impl RestartState {
 
     /// Records the `BackOff` Event and the CrashLoopBackOff reason. Returns false if this back-off was already
     /// reported.
-    pub fn report_back_off(&mut self, recorder: &Recorder, pod: &Pod, spec: &PodContainer, until_ms: u64) -> bool {
+    pub(crate) fn report_back_off(
+        &mut self,
+        recorder: &Recorder,
+        pod: &Pod,
+        spec: &PodContainer,
+        until_ms: u64,
+    ) -> bool {
         let name = &spec.container.name;
         if self.reported_until_ms.insert(name.clone(), until_ms) == Some(until_ms) {
             return false;
@@ -100,18 +106,18 @@ impl RestartState {
     }
 
     /// Remembers a container that is about to be killed and started again within this sync.
-    pub fn begin_restart(&mut self, instance: ContainerInstance) {
+    pub(crate) fn begin_restart(&mut self, instance: ContainerInstance) {
         self.restarting.push(instance);
     }
 
     /// Forgets the restarts of the previous sync.
-    pub fn end_restarts(&mut self) {
+    pub(crate) fn end_restarts(&mut self) {
         self.restarting.clear();
     }
 
     /// Replaces each killed container that has no successor yet with its state before the kill. `instances` is sorted
     /// newest first.
-    pub fn mask_restarts<'a>(&'a self, instances: &mut [&'a ContainerInstance]) {
+    pub(crate) fn mask_restarts<'a>(&'a self, instances: &mut [&'a ContainerInstance]) {
         for old in &self.restarting {
             let newest = instances.iter_mut().find(|instance| instance.name() == old.name());
             if let Some(newest) = newest.filter(|newest| newest.status.id == old.status.id) {

@@ -26,43 +26,43 @@ pub(crate) struct Retries {
 
 impl Retries {
     /// Returns the earliest retry times, for the plan.
-    pub fn retry_at_ms(&self) -> &BTreeMap<String, u64> {
+    pub(crate) fn retry_at_ms(&self) -> &BTreeMap<String, u64> {
         &self.retry_at_ms
     }
 
     /// Counts a failure of a step and returns its next retry time, for a caller that waits by itself.
-    pub fn next_retry_ms(&mut self, step: &'static str) -> u64 {
+    pub(crate) fn next_retry_ms(&mut self, step: &'static str) -> u64 {
         let failures = self.failures.entry(step).or_default();
         *failures += 1;
         clock::now_ms() + clock::millis(STEP_BACKOFF.delay(*failures))
     }
 
     /// Delays a failed step, with exponential back-off.
-    pub fn failed(&mut self, step: &'static str) {
+    pub(crate) fn failed(&mut self, step: &'static str) {
         let retry_at_ms = self.next_retry_ms(step);
         self.retry_at_ms.insert(step.to_owned(), retry_at_ms);
     }
 
     /// Resets the back-off of a step or the delay of a container.
-    pub fn reset(&mut self, key: &str) {
+    pub(crate) fn reset(&mut self, key: &str) {
         self.failures.remove(key);
         self.retry_at_ms.remove(key);
     }
 
     /// Resets the back-off of a step, which must not run again before `not_before_ms`.
-    pub fn succeeded(&mut self, step: &'static str, not_before_ms: u64) {
+    pub(crate) fn succeeded(&mut self, step: &'static str, not_before_ms: u64) {
         self.failures.remove(step);
         self.retry_at_ms.insert(step.to_owned(), not_before_ms);
     }
 
     /// Delays a container that failed to start, until `until_ms` or by the default delay.
-    pub fn container_failed(&mut self, name: &str, until_ms: Option<u64>) {
+    pub(crate) fn container_failed(&mut self, name: &str, until_ms: Option<u64>) {
         let until_ms = until_ms.unwrap_or_else(|| clock::now_ms() + CONTAINER_RETRY_MS);
         self.retry_at_ms.insert(name.to_owned(), until_ms);
     }
 
     /// Makes everything due now. The failure counts are kept.
-    pub fn retry_now(&mut self) {
+    pub(crate) fn retry_now(&mut self) {
         self.retry_at_ms.clear();
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct RuntimeState {
 }
 
 impl RuntimeState {
-    pub fn new(runtime: Arc<dyn Runtime>) -> Self {
+    pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
         Self {
             runtime,
             status: RuntimeStatus::default(),
@@ -41,37 +41,37 @@ impl RuntimeState {
     }
 
     /// Returns the cached status.
-    pub fn status(&self) -> &RuntimeStatus {
+    pub(crate) fn status(&self) -> &RuntimeStatus {
         &self.status
     }
 
     /// Returns the termination messages of the exited containers, by container ID.
-    pub fn termination_messages(&self) -> &BTreeMap<String, String> {
+    pub(crate) fn termination_messages(&self) -> &BTreeMap<String, String> {
         &self.termination_messages
     }
 
     /// Returns the container with this ID.
-    pub fn instance(&self, id: &str) -> Option<&ContainerInstance> {
+    pub(crate) fn instance(&self, id: &str) -> Option<&ContainerInstance> {
         self.status.containers.iter().find(|instance| instance.status.id == id)
     }
 
     /// Returns true once the runtime has been read successfully.
-    pub fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.is_known
     }
 
     /// Returns true if the cache needs a refresh.
-    pub fn is_stale(&self) -> bool {
+    pub(crate) fn is_stale(&self) -> bool {
         self.is_stale
     }
 
     /// Marks the cache for a refresh at the start of the next sync.
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.is_stale = true;
     }
 
     /// Returns the IDs of the running containers that were created from a different spec than the one in `pod`.
-    pub fn changed_containers(&self, pod: &Pod) -> BTreeSet<String> {
+    pub(crate) fn changed_containers(&self, pod: &Pod) -> BTreeSet<String> {
         let mut changed = BTreeSet::new();
         for instance in &self.status.containers {
             if instance.state() != ContainerState::ContainerRunning {
@@ -87,7 +87,7 @@ impl RuntimeState {
     }
 
     /// Reads the pod's sandboxes and containers, and the termination messages of newly exited containers.
-    pub async fn refresh(&mut self, uid: &str) -> Result<(), RuntimeError> {
+    pub(crate) async fn refresh(&mut self, uid: &str) -> Result<(), RuntimeError> {
         self.status = read_status(&*self.runtime, uid, &self.status).await?;
         (self.is_known, self.is_stale) = (true, false);
         for instance in &self.status.containers {
@@ -109,7 +109,7 @@ impl RuntimeState {
     }
 
     /// Reads one container's status again. [`RuntimeState::refresh`] skips containers whose state is unchanged.
-    pub async fn refresh_container(&mut self, id: &str) -> Result<(), RuntimeError> {
+    pub(crate) async fn refresh_container(&mut self, id: &str) -> Result<(), RuntimeError> {
         let status = self.runtime.container_status(id).await?;
         let mut instances = self.status.containers.iter_mut();
         if let Some(instance) = instances.find(|instance| instance.status.id == id) {
@@ -122,7 +122,7 @@ impl RuntimeState {
     ///
     /// As with upstream's kubelet, an evicted pod keeps no containers: their writable layers and logs may be what fills
     /// the disk.
-    pub async fn collect_garbage(&mut self, is_evicted: bool) {
+    pub(crate) async fn collect_garbage(&mut self, is_evicted: bool) {
         let (dead, unused) = garbage(&self.status, if is_evicted { 0 } else { INSTANCES_MAX });
         for instance in &dead {
             if let Err(error) = remove_container(&*self.runtime, instance).await {
@@ -140,7 +140,7 @@ impl RuntimeState {
     }
 
     /// Removes stopped containers in order. The last log of each name stays, for log collectors and the restart count.
-    pub async fn remove_for_restart(&self, ids: &[String]) -> Result<(), RuntimeError> {
+    pub(crate) async fn remove_for_restart(&self, ids: &[String]) -> Result<(), RuntimeError> {
         for id in ids {
             let Some(instance) = self.instance(id) else { continue };
             match self.runtime.remove_container(id).await {
@@ -157,7 +157,7 @@ impl RuntimeState {
     }
 
     /// Removes all containers and sandboxes of a stopped pod.
-    pub async fn remove_all(&self) -> Result<(), RuntimeError> {
+    pub(crate) async fn remove_all(&self) -> Result<(), RuntimeError> {
         for instance in &self.status.containers {
             remove_container(&*self.runtime, instance).await?;
         }

@@ -18,7 +18,7 @@ pub(crate) struct StartSpan(Option<Span>);
 
 impl StartSpan {
     /// Opens the span. A pod that is past Pending or already removed has no start to trace.
-    pub fn new(pod: &Pod, is_removed: bool) -> Self {
+    pub(crate) fn new(pod: &Pod, is_removed: bool) -> Self {
         if is_removed || phase(pod).is_some_and(|phase| phase != "Pending") {
             return Self(None);
         }
@@ -35,7 +35,7 @@ impl StartSpan {
     }
 
     /// Closes the span if the pod's latest status decides the outcome.
-    pub fn update(&mut self, status: &PodStatus, is_terminating: bool) {
+    pub(crate) fn update(&mut self, status: &PodStatus, is_terminating: bool) {
         let outcome = match status.phase.as_deref() {
             Some("Running") => "running",
             Some("Succeeded") => "succeeded",

@@ -68,7 +68,7 @@ pub(crate) struct StatusState {
 
 impl StatusState {
     /// Starts from the status that the pod already has.
-    pub fn new(deps: Arc<StatusDeps>, pod: &Pod) -> Self {
+    pub(crate) fn new(deps: Arc<StatusDeps>, pod: &Pod) -> Self {
         Self {
             deps,
             current: pod.status.clone().unwrap_or_default(),
@@ -80,22 +80,22 @@ impl StatusState {
     }
 
     /// Returns the status that was generated last.
-    pub fn current(&self) -> &PodStatus {
+    pub(crate) fn current(&self) -> &PodStatus {
         &self.current
     }
 
     /// Returns `status.startTime`, in milliseconds since the Unix epoch.
-    pub fn start_time_ms(&self) -> Option<u64> {
+    pub(crate) fn start_time_ms(&self) -> Option<u64> {
         self.current.start_time.as_ref().map(clock::unix_ms)
     }
 
     /// Returns true while the containers have to be removed for `RestartAllContainers`.
-    pub fn is_restarting_all(&self) -> bool {
+    pub(crate) fn is_restarting_all(&self) -> bool {
         !self.is_final && status::is_restarting_all(&self.current)
     }
 
     /// Returns the restart count of a container that `RestartAllContainers` has removed, and 0 for any other.
-    pub fn removed_restart_count(&self, name: &str) -> u32 {
+    pub(crate) fn removed_restart_count(&self, name: &str) -> u32 {
         let lists = [&self.current.container_statuses, &self.current.init_container_statuses];
         let mut all = lists.into_iter().flatten().flatten();
         let found = all.find(|one| one.name == name && status::was_removed_for_restart(one));
@@ -105,12 +105,12 @@ impl StatusState {
     }
 
     /// Returns true if the final status is that of an evicted pod.
-    pub fn is_evicted(&self) -> bool {
+    pub(crate) fn is_evicted(&self) -> bool {
         self.is_final && self.current.reason.as_deref() == Some("Evicted")
     }
 
     /// Regenerates the status, queues it for the API server if it changed, and updates the pod cache.
-    pub fn publish(&mut self, input: &StatusInput<'_>) {
+    pub(crate) fn publish(&mut self, input: &StatusInput<'_>) {
         // After a kubelet restart, keep the old status until the runtime has been read: its containers are not gone.
         let is_unobserved = !input.runtime.is_known() && self.current.container_statuses.is_some();
         let status = if self.is_final || is_unobserved {
@@ -240,7 +240,7 @@ impl StatusState {
     }
 
     /// Sets and queues the final status of a pod that failed admission.
-    pub fn reject(&mut self, desired: &Arc<Pod>, pod: &Pod, rejection: &AdmissionError) {
+    pub(crate) fn reject(&mut self, desired: &Arc<Pod>, pod: &Pod, rejection: &AdmissionError) {
         let status = status::refused(pod, rejection, Timestamp::now());
         self.deps.manager.set(desired, status.clone());
         self.current = status;
@@ -248,22 +248,22 @@ impl StatusState {
     }
 
     /// Queues the current status again if another writer has changed it in `desired`.
-    pub fn reconcile(&self, desired: &Arc<Pod>) {
+    pub(crate) fn reconcile(&self, desired: &Arc<Pod>) {
         self.deps.manager.compare(desired, desired, &self.current);
     }
 
     /// Delays the next status writes, after the kubelet has restarted a container.
-    pub fn coalesce_after_restart(&mut self) {
+    pub(crate) fn coalesce_after_restart(&mut self) {
         self.coalesce_until_ms = clock::now_ms() + RESTART_COALESCE_MS;
     }
 
     /// Makes the current status the final one.
-    pub fn finalize(&mut self) {
+    pub(crate) fn finalize(&mut self) {
         self.is_final = true;
     }
 
     /// Queues the deletion of the terminated pod from the API server, once.
-    pub fn delete_pod(&mut self, desired: &Arc<Pod>) {
+    pub(crate) fn delete_pod(&mut self, desired: &Arc<Pod>) {
         if !self.is_deletion_queued {
             self.is_deletion_queued = true;
             self.deps.manager.delete(desired);
@@ -271,7 +271,7 @@ impl StatusState {
     }
 
     /// Removes the pod from the status manager and the pod cache.
-    pub fn forget(&self, uid: &str) {
+    pub(crate) fn forget(&self, uid: &str) {
         self.deps.manager.forget(uid);
         self.deps.pod_cache.remove(uid);
     }

@@ -25,17 +25,17 @@ pub(crate) struct TerminationState {
 
 impl TerminationState {
     /// Returns the parameters of the termination, once it has begun.
-    pub fn get(&self) -> Option<&Termination> {
+    pub(crate) fn get(&self) -> Option<&Termination> {
         self.termination.as_ref()
     }
 
     /// Returns true once termination has begun.
-    pub fn is_terminating(&self) -> bool {
+    pub(crate) fn is_terminating(&self) -> bool {
         self.termination.is_some()
     }
 
     /// Begins termination, or merges another request: the shortest grace period and the first failure reason win.
-    pub fn begin(&mut self, pod: &Pod, new: Termination) {
+    pub(crate) fn begin(&mut self, pod: &Pod, new: Termination) {
         let requested_s = requested_grace_s(pod, Some(&new));
         let Some(current) = &mut self.termination else {
             self.grace_s = requested_s.unwrap_or_else(|| pod_grace_s(pod).max(GRACE_S_MIN));
@@ -50,7 +50,7 @@ impl TerminationState {
     }
 
     /// Returns true if a newer version of the pod, or a newer termination request, has a shorter grace period.
-    pub fn is_shortened_by(&self, new_pod: &Pod, new: Option<&Termination>) -> bool {
+    pub(crate) fn is_shortened_by(&self, new_pod: &Pod, new: Option<&Termination>) -> bool {
         requested_grace_s(new_pod, new).is_some_and(|seconds| !self.is_terminating() || seconds < self.grace_s)
     }
 
@@ -61,19 +61,19 @@ impl TerminationState {
             .clone()
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped
     }
 
-    pub fn mark_stopped(&mut self) {
+    pub(crate) fn mark_stopped(&mut self) {
         self.is_stopped = true;
     }
 
-    pub fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         self.is_released
     }
 
-    pub fn mark_released(&mut self) {
+    pub(crate) fn mark_released(&mut self) {
         self.is_released = true;
     }
 }

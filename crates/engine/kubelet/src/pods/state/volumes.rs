@@ -21,7 +21,7 @@ pub(crate) struct VolumeState {
 }
 
 impl VolumeState {
-    pub fn new(manager: Volumes, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(manager: Volumes, metrics: Arc<Metrics>) -> Self {
         Self {
             manager,
             metrics,
@@ -31,12 +31,12 @@ impl VolumeState {
     }
 
     /// Returns the volumes, if they are mounted.
-    pub fn mounted(&self) -> Option<&PodVolumes> {
+    pub(crate) fn mounted(&self) -> Option<&PodVolumes> {
         self.mounted.as_ref().map(|(volumes, _)| &**volumes)
     }
 
     /// Returns the supplemental groups that the volumes require.
-    pub fn supplemental_groups(&self) -> &[i64] {
+    pub(crate) fn supplemental_groups(&self) -> &[i64] {
         match self.mounted() {
             Some(volumes) => &volumes.supplemental_groups,
             None => &[],
@@ -44,7 +44,7 @@ impl VolumeState {
     }
 
     /// Returns one attempt to set up the pod's volumes. Pass its result to [`VolumeState::set_mounted`]. Cancel-safe.
-    pub fn set_up(&self, pod: Arc<Pod>) -> BoxFuture<'static, Result<Arc<PodVolumes>, SetUpError>> {
+    pub(crate) fn set_up(&self, pod: Arc<Pod>) -> BoxFuture<'static, Result<Arc<PodVolumes>, SetUpError>> {
         let (manager, metrics) = (self.manager.clone(), self.metrics.clone());
         Box::pin(async move {
             let began = Instant::now();
@@ -55,18 +55,18 @@ impl VolumeState {
     }
 
     /// Records the volumes that were set up for this version of the pod.
-    pub fn set_mounted(&mut self, volumes: Arc<PodVolumes>, pod: Arc<Pod>) {
+    pub(crate) fn set_mounted(&mut self, volumes: Arc<PodVolumes>, pod: Arc<Pod>) {
         self.mounted = Some((volumes, pod));
     }
 
     /// Records that the volumes were torn down.
-    pub fn set_unmounted(&mut self) {
+    pub(crate) fn set_unmounted(&mut self) {
         self.mounted = None;
     }
 
     /// Returns true if the mounted volumes must be set up again for this version of the pod: downward API files show
     /// its labels and annotations, and new ephemeral containers may use further volumes.
-    pub fn needs_refresh(&self, pod: &Arc<Pod>) -> bool {
+    pub(crate) fn needs_refresh(&self, pod: &Arc<Pod>) -> bool {
         let Some((_, mounted_for)) = &self.mounted else {
             return false;
         };
@@ -77,7 +77,7 @@ impl VolumeState {
     }
 
     /// Postpones the next refresh after a failed one.
-    pub fn delay_refresh(&mut self, delay_ms: u64) {
+    pub(crate) fn delay_refresh(&mut self, delay_ms: u64) {
         self.refresh_at_ms = clock::now_ms() + delay_ms;
     }
 }

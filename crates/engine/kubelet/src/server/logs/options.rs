@@ -30,7 +30,7 @@ impl LogOptions {
     ///
     /// # Errors
     /// 400 for a malformed parameter, and 422 for an invalid value or combination. The messages are upstream's.
-    pub fn read(query: &str, now: Timestamp) -> Result<Self, RequestError> {
+    pub(crate) fn read(query: &str, now: Timestamp) -> Result<Self, RequestError> {
         let unreadable = || RequestError::bad_request("{\"message\": \"Unable to decode query.\"}");
         let invalid = || {
             let message = "{\"message\": \"Invalid request.\"}";

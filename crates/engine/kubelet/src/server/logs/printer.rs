@@ -87,7 +87,7 @@ impl<'l> Line<'l> {
 }
 
 impl Printer {
-    pub fn new(options: &LogOptions) -> Self {
+    pub(crate) fn new(options: &LogOptions) -> Self {
         Self {
             timestamps: options.timestamps,
             output: options.output,
@@ -99,13 +99,13 @@ impl Printer {
     }
 
     /// Returns true once `limitBytes` is reached.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.left_bytes == 0
     }
 
     /// Prints the complete lines in `data`, and returns the number of bytes consumed. With `is_last`, an incomplete
     /// final line is printed too.
-    pub fn print(&mut self, data: &[u8], is_last: bool, out: &mut Vec<u8>) -> usize {
+    pub(crate) fn print(&mut self, data: &[u8], is_last: bool, out: &mut Vec<u8>) -> usize {
         let mut used = 0;
         while !self.is_done() {
             let left = &data[used..];

@@ -27,7 +27,7 @@ pub(super) struct LogReader {
 
 impl LogReader {
     /// Opens a log at its start, or `tail_lines` lines before its end.
-    pub fn open(log: PathBuf, tail_lines: Option<u64>, is_followed: bool) -> io::Result<Self> {
+    pub(crate) fn open(log: PathBuf, tail_lines: Option<u64>, is_followed: bool) -> io::Result<Self> {
         let current = File::open(&log)?;
         let tail = Tail::find(&current, tail_lines.unwrap_or(u64::MAX))?;
         // An incomplete last line does not count towards `tail_lines`, so it is not shown either.
@@ -59,7 +59,7 @@ impl LogReader {
     }
 
     /// Appends the next bytes to `buffer` and returns their number; 0 at the current end of the log.
-    pub fn read(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+    pub(crate) fn read(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         while let Some(first) = self.before.front_mut() {
             match first.take(READ_BYTES as u64).read_to_end(buffer) {
                 Ok(0) => drop(self.before.pop_front()),

@@ -22,7 +22,7 @@ pub(super) struct LogWatcher(Option<(AsyncFd<OwnedFd>, OwnedSemaphorePermit)>);
 
 impl LogWatcher {
     /// Watches a directory with inotify if a permit is available, and by polling otherwise.
-    pub fn of(folder: &Path, permits: &Arc<Semaphore>) -> Self {
+    pub(crate) fn of(folder: &Path, permits: &Arc<Semaphore>) -> Self {
         let watched = permits.clone().try_acquire_owned().ok().and_then(|permit| {
             let watch = watch(folder);
             if let Err(error) = &watch {
@@ -34,7 +34,7 @@ impl LogWatcher {
     }
 
     /// Returns when the log may have changed.
-    pub async fn next(&self) {
+    pub(crate) async fn next(&self) {
         self.next_within(PERIOD_WATCHED).await;
     }
 

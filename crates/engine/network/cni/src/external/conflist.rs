@@ -23,7 +23,7 @@ pub(super) struct ConfList {
 
 impl ConfList {
     /// Parses a `.conflist`, or the configuration of a single plugin.
-    pub fn parse(text: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
         let mut all: Map<String, Value> = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let name = all.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
         if name.is_empty() || name.contains('/') {
@@ -57,7 +57,7 @@ impl ConfList {
     }
 
     /// Appends a plugin to the chain.
-    pub fn add(&mut self, plugin: Value) -> Result<(), String> {
+    pub(crate) fn add(&mut self, plugin: Value) -> Result<(), String> {
         let Value::Object(plugin) = plugin else {
             return Err("a plugin is not a JSON object".to_owned());
         };
@@ -72,13 +72,13 @@ impl ConfList {
     }
 
     /// Returns whether the negotiated version is at least `since`.
-    pub fn supports(&self, since: &str) -> bool {
+    pub(crate) fn supports(&self, since: &str) -> bool {
         let position = |version: &str| VERSIONS.iter().position(|known| *known == version);
         position(&self.version) >= position(since)
     }
 
     /// Builds a plugin's request, with the previous plugin's result and those `capabilities` that the plugin declares.
-    pub fn request(&self, plugin: &Map<String, Value>, capabilities: &Value, previous: Option<&Value>) -> Value {
+    pub(crate) fn request(&self, plugin: &Map<String, Value>, capabilities: &Value, previous: Option<&Value>) -> Value {
         let mut request = plugin.clone();
         let asked = request.remove("capabilities");
         let asked = asked.as_ref().and_then(Value::as_object).into_iter().flatten();

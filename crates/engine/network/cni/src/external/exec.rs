@@ -53,7 +53,7 @@ pub(super) fn find(kind: &str, bin_dirs: &[PathBuf]) -> Result<PathBuf, Error> {
 
 impl Invocation<'_> {
     /// Runs the plugin `kind`. Returns `None` if it succeeds without a result.
-    pub async fn run(&self, kind: &str, request: &Value) -> Result<Option<Value>, Error> {
+    pub(crate) async fn run(&self, kind: &str, request: &Value) -> Result<Option<Value>, Error> {
         let failed = |code: u32, message: String| Error::Plugin {
             plugin: kind.to_owned(),
             code,

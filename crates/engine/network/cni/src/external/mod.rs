@@ -55,7 +55,7 @@ struct CachedAttachment {
 
 impl ExternalPlugins {
     /// Uses the directories in `foreign`. Reads nothing yet.
-    pub fn new(foreign: &ExternalCni, state_dir: &Path) -> Self {
+    pub(crate) fn new(foreign: &ExternalCni, state_dir: &Path) -> Self {
         Self {
             conf_dir: foreign.conf_dir.clone(),
             bin_dirs: foreign.bin_dirs.clone(),
@@ -64,7 +64,7 @@ impl ExternalPlugins {
     }
 
     /// Uses the directories that engenho's own plugin is installed in, if it is.
-    pub fn installed(options: &Options) -> Option<Self> {
+    pub(crate) fn installed(options: &Options) -> Option<Self> {
         let install = options.install.as_ref().filter(|_| options.foreign.is_none())?;
         let dirs = ExternalCni {
             conf_dir: install.conf_dir.clone(),
@@ -74,12 +74,12 @@ impl ExternalPlugins {
     }
 
     /// Returns true if `ADD` has started for the sandbox, and `DEL` has not completed.
-    pub fn has_attached(&self, id: &str) -> bool {
+    pub(crate) fn has_attached(&self, id: &str) -> bool {
         self.path(id).exists()
     }
 
     /// Checks that the configuration and the plugin binaries exist, and calls `STATUS` if the version has it.
-    pub async fn ready(&self) -> Result<(), Error> {
+    pub(crate) async fn ready(&self) -> Result<(), Error> {
         let list = self.configuration().await?;
         for plugin in &list.plugins {
             find(kind(plugin), &self.bin_dirs)?;
@@ -96,7 +96,7 @@ impl ExternalPlugins {
     }
 
     /// Attaches a pod (`ADD`). Rolls back on failure.
-    pub async fn attach(&self, pod: &Attachment) -> Result<AttachResult, Error> {
+    pub(crate) async fn attach(&self, pod: &Attachment) -> Result<AttachResult, Error> {
         pod.validate()?;
         let list = self.configuration().await?;
         let inside = Namespace::open(&pod.netns)?.kernel().await?;
@@ -142,7 +142,7 @@ impl ExternalPlugins {
     }
 
     /// Detaches a pod (`DEL`). Succeeds if it is not attached.
-    pub async fn detach(&self, id: &str, netns: Option<&Path>) -> Result<(), Error> {
+    pub(crate) async fn detach(&self, id: &str, netns: Option<&Path>) -> Result<(), Error> {
         check_id(id)?;
         let record = match self.load_attachment(id).await? {
             Some(record) => record,
@@ -176,7 +176,7 @@ impl ExternalPlugins {
     }
 
     /// Detaches every sandbox that is not in `ids`.
-    pub async fn detach_others(&self, ids: &[String]) -> Result<(), Error> {
+    pub(crate) async fn detach_others(&self, ids: &[String]) -> Result<(), Error> {
         let known = self.known()?;
         let kept: BTreeSet<&String> = ids.iter().collect();
         let mut first = Ok(());
@@ -187,7 +187,7 @@ impl ExternalPlugins {
     }
 
     /// Detaches every sandbox that is not in `ids`, then lets the plugins collect garbage (`GC`).
-    pub async fn retain(&self, ids: &[String]) -> Result<(), Error> {
+    pub(crate) async fn retain(&self, ids: &[String]) -> Result<(), Error> {
         self.detach_others(ids).await?;
         let list = match self.configuration().await {
             Ok(list) if list.supports("1.1.0") && list.collects => list,

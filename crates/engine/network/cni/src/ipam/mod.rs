@@ -29,17 +29,17 @@ pub(crate) struct Store {
 
 impl Store {
     /// Uses the store in `dir`. Reads nothing yet.
-    pub fn new(dir: &Path) -> Self {
+    pub(crate) fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
 
     /// Reads all leases.
-    pub fn read(&self) -> Result<Leases, Error> {
+    pub(crate) fn read(&self) -> Result<Leases, Error> {
         self.read_file(&self.path()?)
     }
 
     /// Allocates one IP from each range to the attachment `key`.
-    pub fn take(&self, key: &str, ranges: &[IpNet], holder: LeaseRequest<'_>) -> Result<Lease, Error> {
+    pub(crate) fn take(&self, key: &str, ranges: &[IpNet], holder: LeaseRequest<'_>) -> Result<Lease, Error> {
         let change = |leases: &mut Leases| {
             if leases.held.len() >= LEASES_MAX {
                 return Err(Error::invalid(
@@ -61,12 +61,12 @@ impl Store {
     }
 
     /// Returns whether leases or claims have been stored since the boot.
-    pub fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.path().is_ok_and(|path| path.exists())
     }
 
     /// Replaces the claims.
-    pub fn set_claims(&self, claims: AddressClaims) -> Result<(), Error> {
+    pub(crate) fn set_claims(&self, claims: AddressClaims) -> Result<(), Error> {
         self.update(|leases| {
             leases.claims = claims;
             Ok(())
@@ -74,7 +74,7 @@ impl Store {
     }
 
     /// Releases the IPs of the attachment `key`.
-    pub fn release(&self, key: &str) -> Result<Option<Lease>, Error> {
+    pub(crate) fn release(&self, key: &str) -> Result<Option<Lease>, Error> {
         if self.read()?.held.contains_key(key) {
             return self.update(|leases| Ok(leases.release(key)));
         }
@@ -82,7 +82,7 @@ impl Store {
     }
 
     /// Releases the leases of pods whose network namespace path and host veth are both gone. Returns their keys.
-    pub fn release_gone(&self) -> Result<Vec<String>, Error> {
+    pub(crate) fn release_gone(&self) -> Result<Vec<String>, Error> {
         let interfaces = kernel::interfaces()?;
         let is_gone = |key: &str, lease: &Lease| !lease.netns.exists() && !interfaces.contains(key);
         if !self.read()?.held.iter().any(|(key, lease)| is_gone(key, lease)) {
@@ -92,7 +92,7 @@ impl Store {
     }
 
     /// Removes the lease files of earlier boots, and with `all` also the current one.
-    pub fn clear(&self, all: bool) -> Result<(), Error> {
+    pub(crate) fn clear(&self, all: bool) -> Result<(), Error> {
         let present = self.path()?;
         let entries = match std::fs::read_dir(&self.dir) {
             Ok(entries) => entries,

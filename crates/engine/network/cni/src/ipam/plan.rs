@@ -68,7 +68,12 @@ pub(crate) struct RangeExhausted {
 impl Leases {
     /// Allocates one IP from each range to the attachment `key`, which keeps the IPs that it already holds.
     /// Otherwise it gets those that its pod claims, if they are free, and never one that has another claim.
-    pub fn take(&mut self, key: &str, ranges: &[IpNet], holder: LeaseRequest<'_>) -> Result<Lease, RangeExhausted> {
+    pub(crate) fn take(
+        &mut self,
+        key: &str,
+        ranges: &[IpNet],
+        holder: LeaseRequest<'_>,
+    ) -> Result<Lease, RangeExhausted> {
         let before = self.held.remove(key);
         let mut taken: BTreeSet<IpAddr> = self
             .held
@@ -113,7 +118,7 @@ impl Leases {
     }
 
     /// Releases the lease of the attachment `key`.
-    pub fn release(&mut self, key: &str) -> Option<Lease> {
+    pub(crate) fn release(&mut self, key: &str) -> Option<Lease> {
         self.held.remove(key)
     }
 }

@@ -43,14 +43,14 @@ pub(crate) struct NextHop {
 
 impl Kernel {
     /// Lists all addresses, each with the index of its interface.
-    pub async fn addresses(&self) -> Result<Vec<(u32, IpNet)>, Error> {
+    pub(crate) async fn addresses(&self) -> Result<Vec<(u32, IpNet)>, Error> {
         let messages: Result<Vec<_>, _> = self.handle.address().get().execute().try_collect().await;
         let messages = messages.context(|| "list addresses".to_owned())?;
         Ok(messages.iter().filter_map(address_of).collect())
     }
 
     /// Assigns the `wanted` addresses to an interface, and removes all others except those that `kept` accepts.
-    pub async fn set_addresses(
+    pub(crate) async fn set_addresses(
         &self,
         link: &Link,
         wanted: &[InterfaceAddress],
@@ -82,7 +82,7 @@ impl Kernel {
 
     /// Adds an address that is usable at once. It cannot be in use elsewhere, so duplicate address detection (RFC 4862,
     /// 5.4) is skipped.
-    pub async fn add_address(&self, index: u32, name: &str, placed: InterfaceAddress) -> Result<(), Error> {
+    pub(crate) async fn add_address(&self, index: u32, name: &str, placed: InterfaceAddress) -> Result<(), Error> {
         let address = placed.address;
         let mut request = self.handle.address().add(index, address.addr(), address.prefix_len());
         let message = request.message_mut();
@@ -107,7 +107,7 @@ impl Kernel {
     }
 
     /// Adds an `onlink` default route via `gateway`, which is in no subnet of the interface.
-    pub async fn add_default_route(&self, index: u32, gateway: IpAddr) -> Result<(), Error> {
+    pub(crate) async fn add_default_route(&self, index: u32, gateway: IpAddr) -> Result<(), Error> {
         let everywhere = IpNet::new_assert(unspecified(gateway), 0);
         let message = route_message(everywhere, NextHop { via: gateway, index }, true, RouteProtocol::Static);
         let added = self.handle.route().add(message).execute().await;
@@ -115,7 +115,7 @@ impl Kernel {
     }
 
     /// Lists the routes that [`Kernel::set_route`] created.
-    pub async fn routes(&self) -> Result<BTreeMap<IpNet, NextHop>, Error> {
+    pub(crate) async fn routes(&self) -> Result<BTreeMap<IpNet, NextHop>, Error> {
         let mut routes = BTreeMap::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut message = RouteMessage::default();
@@ -132,7 +132,7 @@ impl Kernel {
 
     /// Routes `range` to an interface if the host has no default route. Without any route, the host's own connections
     /// to Services fail before DNAT. The route is removed with the interface.
-    pub async fn ensure_routable(&self, range: IpNet, index: u32) -> Result<(), Error> {
+    pub(crate) async fn ensure_routable(&self, range: IpNet, index: u32) -> Result<(), Error> {
         let mut message = RouteMessage::default();
         message.header.address_family = family(range.addr());
         let routes: Result<Vec<_>, _> = self.handle.route().get(message).execute().try_collect().await;
@@ -157,14 +157,14 @@ impl Kernel {
     }
 
     /// Adds or replaces the route to `destination`.
-    pub async fn set_route(&self, destination: IpNet, hop: NextHop, onlink: bool) -> Result<(), Error> {
+    pub(crate) async fn set_route(&self, destination: IpNet, hop: NextHop, onlink: bool) -> Result<(), Error> {
         let message = route_message(destination, hop, onlink, PROTOCOL);
         let added = self.handle.route().add(message).replace().execute().await;
         added.context(|| format!("add a route to {destination} via {}", hop.via))
     }
 
     /// Deletes a route that [`Kernel::set_route`] created. Succeeds if it does not exist.
-    pub async fn delete_route(&self, destination: IpNet, hop: NextHop) -> Result<(), Error> {
+    pub(crate) async fn delete_route(&self, destination: IpNet, hop: NextHop) -> Result<(), Error> {
         let message = route_message(destination, hop, false, PROTOCOL);
         let deleted = self.handle.route().del(message).execute().await;
         ignore_errno(
@@ -174,7 +174,7 @@ impl Kernel {
     }
 
     /// Lists the permanent neighbour entries of an interface.
-    pub async fn neighbours(&self, index: u32) -> Result<BTreeMap<IpAddr, Mac>, Error> {
+    pub(crate) async fn neighbours(&self, index: u32) -> Result<BTreeMap<IpAddr, Mac>, Error> {
         let mut found = BTreeMap::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             for message in self.neighbour_messages(index, family).await? {
@@ -189,14 +189,14 @@ impl Kernel {
     }
 
     /// Adds or replaces a permanent neighbour entry.
-    pub async fn set_neighbour(&self, index: u32, address: IpAddr, mac: Mac) -> Result<(), Error> {
+    pub(crate) async fn set_neighbour(&self, index: u32, address: IpAddr, mac: Mac) -> Result<(), Error> {
         let request = self.handle.neighbours().add(index, address).link_layer_address(&mac);
         let set = request.replace().execute().await;
         set.context(|| format!("add a neighbour entry for {address}"))
     }
 
     /// Deletes a neighbour entry. Succeeds if it does not exist.
-    pub async fn delete_neighbour(&self, index: u32, address: IpAddr) -> Result<(), Error> {
+    pub(crate) async fn delete_neighbour(&self, index: u32, address: IpAddr) -> Result<(), Error> {
         let mut message = NeighbourMessage::default();
         message.header.family = family(address);
         message.header.ifindex = index;
@@ -213,21 +213,21 @@ impl Kernel {
     }
 
     /// Lists the FDB of a VXLAN interface: the underlay IP for each remote MAC address.
-    pub async fn fdb_entries(&self, index: u32) -> Result<BTreeMap<Mac, IpAddr>, Error> {
+    pub(crate) async fn fdb_entries(&self, index: u32) -> Result<BTreeMap<Mac, IpAddr>, Error> {
         let messages = self.neighbour_messages(index, AddressFamily::Bridge).await?;
         let forward = |message: &NeighbourMessage| Some((mac_of(message)?, destination_of(message)?));
         Ok(messages.iter().filter_map(forward).collect())
     }
 
     /// Adds or replaces the FDB entry that sends frames for `mac` to the underlay IP `machine`.
-    pub async fn set_fdb_entry(&self, index: u32, mac: Mac, machine: IpAddr) -> Result<(), Error> {
+    pub(crate) async fn set_fdb_entry(&self, index: u32, mac: Mac, machine: IpAddr) -> Result<(), Error> {
         let request = self.handle.neighbours().add_bridge(index, &mac).destination(machine);
         let set = request.flags(NeighbourFlags::Own).replace().execute().await;
         set.context(|| format!("add a VXLAN FDB entry for {machine}"))
     }
 
     /// Deletes an FDB entry. Succeeds if it does not exist.
-    pub async fn delete_fdb_entry(&self, index: u32, mac: Mac) -> Result<(), Error> {
+    pub(crate) async fn delete_fdb_entry(&self, index: u32, mac: Mac) -> Result<(), Error> {
         let mut message = NeighbourMessage::default();
         message.header.family = AddressFamily::Bridge;
         message.header.ifindex = index;

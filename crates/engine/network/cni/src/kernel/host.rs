@@ -31,13 +31,13 @@ pub(crate) struct HostInterfaces {
 
 impl HostInterfaces {
     /// Returns the interface that has this address.
-    pub fn with_address(&self, address: IpAddr) -> Option<&Interface> {
+    pub(crate) fn with_address(&self, address: IpAddr) -> Option<&Interface> {
         let has = |interface: &&Interface| interface.addresses.iter().any(|net| net.addr() == address);
         self.interfaces.iter().find(has)
     }
 
     /// Returns the interface whose directly connected subnet contains this address, by longest prefix.
-    pub fn neighbour_of(&self, address: IpAddr) -> Option<&Interface> {
+    pub(crate) fn neighbour_of(&self, address: IpAddr) -> Option<&Interface> {
         let length = |interface: &Interface| {
             let nets = interface.addresses.iter().filter(|net| net.contains(&address));
             nets.map(IpNet::prefix_len).max()
@@ -52,7 +52,7 @@ impl HostInterfaces {
 
 impl Kernel {
     /// Reads the host's interfaces, except those named in `ours`.
-    pub async fn machine(&self, ours: &[&str]) -> Result<HostInterfaces, Error> {
+    pub(crate) async fn machine(&self, ours: &[&str]) -> Result<HostInterfaces, Error> {
         let (links, addresses) = (self.links().await?, self.addresses().await?);
         let mut interfaces: Vec<Interface> = links
             .into_iter()

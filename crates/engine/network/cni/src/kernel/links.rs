@@ -132,7 +132,7 @@ impl Link {
 
 impl Kernel {
     /// Looks up an interface by name.
-    pub async fn link(&self, name: &str) -> Result<Option<Link>, Error> {
+    pub(crate) async fn link(&self, name: &str) -> Result<Option<Link>, Error> {
         let found = self.handle.link().get().match_name(name).execute().try_next().await;
         match found.context(|| format!("look up interface {name}")) {
             Ok(message) => Ok(message.map(Link::from)),
@@ -142,7 +142,7 @@ impl Kernel {
     }
 
     /// Lists all interfaces.
-    pub async fn links(&self) -> Result<Vec<Link>, Error> {
+    pub(crate) async fn links(&self) -> Result<Vec<Link>, Error> {
         let links = self
             .handle
             .link()
@@ -155,7 +155,7 @@ impl Kernel {
     }
 
     /// Deletes an interface by name. Succeeds if it does not exist.
-    pub async fn delete_link(&self, name: &str) -> Result<(), Error> {
+    pub(crate) async fn delete_link(&self, name: &str) -> Result<(), Error> {
         let mut message = LinkMessage::default();
         message.attributes.push(LinkAttribute::IfName(name.to_owned()));
         let deleted = self.handle.link().del_with_message(message).execute().await;
@@ -163,7 +163,7 @@ impl Kernel {
     }
 
     /// Deletes an interface by index, so that a newer one of the same name is spared. Succeeds if it does not exist.
-    pub async fn delete(&self, link: &Link) -> Result<(), Error> {
+    pub(crate) async fn delete(&self, link: &Link) -> Result<(), Error> {
         let deleted = self.handle.link().del(link.index).execute().await;
         ignore_errno(
             deleted.context(|| format!("delete interface {}", link.name)),
@@ -172,7 +172,7 @@ impl Kernel {
     }
 
     /// Ensures that the bridge `name` exists and is up. Without ports it serves as a dummy interface.
-    pub async fn ensure_bridge(&self, name: &str, mac: Mac, mtu: Option<u32>) -> Result<Link, Error> {
+    pub(crate) async fn ensure_bridge(&self, name: &str, mac: Mac, mtu: Option<u32>) -> Result<Link, Error> {
         let link = match self.link(name).await? {
             Some(link) => link,
             None => {
@@ -192,7 +192,7 @@ impl Kernel {
     }
 
     /// Ensures that the VXLAN interface `name` exists and is up. Recreates it if its parameters differ.
-    pub async fn ensure_vxlan(&self, name: &str, tunnel: VxlanLink, mac: Mac, mtu: u32) -> Result<Link, Error> {
+    pub(crate) async fn ensure_vxlan(&self, name: &str, tunnel: VxlanLink, mac: Mac, mtu: u32) -> Result<Link, Error> {
         let link = match self.link(name).await? {
             Some(link) if link.tunnel == Some(tunnel) => link,
             Some(link) if link.kind != Some(InfoKind::Vxlan) => {
@@ -235,13 +235,18 @@ impl Kernel {
     }
 
     /// Creates a WireGuard interface. Fails with `EOPNOTSUPP` if the kernel lacks WireGuard.
-    pub async fn add_wireguard(&self, name: &str) -> Result<(), Error> {
+    pub(crate) async fn add_wireguard(&self, name: &str) -> Result<(), Error> {
         let made = self.handle.link().add(LinkWireguard::new(name).build()).execute().await;
         made.context(|| format!("create WireGuard interface {name}"))
     }
 
     /// Sets an interface's MAC address and MTU, and brings it up.
-    pub async fn ensure_settings(&self, mut link: Link, mac: Option<Mac>, mtu: Option<u32>) -> Result<Link, Error> {
+    pub(crate) async fn ensure_settings(
+        &self,
+        mut link: Link,
+        mac: Option<Mac>,
+        mtu: Option<u32>,
+    ) -> Result<Link, Error> {
         let name = link.name.clone();
         if !link.up {
             self.disable_link_local(link.index, &name).await?;
@@ -264,14 +269,14 @@ impl Kernel {
     }
 
     /// Sets the MTU of an interface.
-    pub async fn set_mtu(&self, link: &Link, mtu: u32) -> Result<(), Error> {
+    pub(crate) async fn set_mtu(&self, link: &Link, mtu: u32) -> Result<(), Error> {
         let message = LinkUnspec::new_with_index(link.index).mtu(mtu).build();
         let set = self.handle.link().change(message).execute().await;
         set.context(|| format!("set MTU {mtu} on {}", link.name))
     }
 
     /// Sets the number of segments above which the kernel splits a packet before the interface gets it.
-    pub async fn limit_segments(&self, link: &Link, segments: u16) -> Result<(), Error> {
+    pub(crate) async fn limit_segments(&self, link: &Link, segments: u16) -> Result<(), Error> {
         let mut message = LinkUnspec::new_with_index(link.index).build();
         message.attributes.push(LinkAttribute::GsoMaxSegs(segments.into()));
         let set = self.handle.link().change(message).execute().await;
@@ -279,7 +284,7 @@ impl Kernel {
     }
 
     /// Brings an interface up.
-    pub async fn up(&self, index: u32, name: &str) -> Result<(), Error> {
+    pub(crate) async fn up(&self, index: u32, name: &str) -> Result<(), Error> {
         let message = LinkUnspec::new_with_index(index).up().build();
         let set = self.handle.link().change(message).execute().await;
         set.context(|| format!("bring up {name}"))
@@ -301,7 +306,7 @@ impl Kernel {
     }
 
     /// Creates a pod's veth pair and attaches it to the bridge. The host end is up afterwards; the pod end is down.
-    pub async fn add_port(&self, port: &VethPair<'_>, bridge: &Link, pod: &Namespace) -> Result<(), Error> {
+    pub(crate) async fn add_port(&self, port: &VethPair<'_>, bridge: &Link, pod: &Namespace) -> Result<(), Error> {
         let inside = LinkMessageBuilder::<LinkUnspec>::new()
             .name(port.pod_name)
             .address(port.pod_mac.to_vec())
@@ -317,7 +322,7 @@ impl Kernel {
     }
 
     /// Probes kernel support by creating a veth pair like [`Kernel::add_port`], with both ends in this namespace.
-    pub async fn try_port(&self, bridge: &Link) -> Result<(), Error> {
+    pub(crate) async fn try_port(&self, bridge: &Link) -> Result<(), Error> {
         let port = VethPair {
             name: "outside",
             mac: names::port_mac("outside"),
@@ -336,7 +341,7 @@ impl Kernel {
     }
 
     /// Adapts the bridge and its ports to whether the host filters bridged packets. See [`isolation`].
-    pub async fn set_filtering(&self, bridge: &Link, is_filtered: bool) -> Result<(), Error> {
+    pub(crate) async fn set_filtering(&self, bridge: &Link, is_filtered: bool) -> Result<(), Error> {
         // Pin both IP families, whatever the host changes later: NetworkPolicies depend on it while ports are not
         // isolated.
         let mut message = LinkMessageBuilder::<LinkBridge>::new(&bridge.name)
@@ -372,7 +377,7 @@ impl Kernel {
 
     /// Attaches a pod's veth to the bridge. The pod's frames reach only the host, and the pod receives only frames for
     /// its MAC address.
-    pub async fn connect_port(&self, port: &VethPair<'_>, bridge: &Link) -> Result<(), Error> {
+    pub(crate) async fn connect_port(&self, port: &VethPair<'_>, bridge: &Link) -> Result<(), Error> {
         let name = port.name;
         let link = self.link(name).await?.ok_or_else(|| vanished(name))?;
         if link.controller != Some(bridge.index) {
@@ -405,7 +410,7 @@ impl Kernel {
     }
 
     /// Lets a connected port reach the other ports and receive broadcasts, as on a switch.
-    pub async fn open_port(&self, name: &str) -> Result<(), Error> {
+    pub(crate) async fn open_port(&self, name: &str) -> Result<(), Error> {
         let link = self.link(name).await?.ok_or_else(|| vanished(name))?;
         let message = LinkBridgePort::new(link.index)
             .isolated(false)

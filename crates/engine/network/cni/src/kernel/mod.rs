@@ -36,7 +36,7 @@ pub(crate) struct Kernel {
 
 impl Kernel {
     /// Opens a socket in the calling thread's network namespace. Must be called in a tokio runtime.
-    pub fn open() -> Result<Self, Error> {
+    pub(crate) fn open() -> Result<Self, Error> {
         let (connection, handle, _) =
             rtnetlink::new_connection().map_err(|e| Error::kernel("open a netlink socket", e))?;
         task::isolated("rtnetlink connection", connection).spawn();

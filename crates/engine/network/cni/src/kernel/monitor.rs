@@ -25,7 +25,7 @@ pub(crate) struct NetlinkMonitor {
 impl NetlinkMonitor {
     /// Subscribes to notifications. `ours` names the interfaces that engenho creates, except those of pods. A failure
     /// is only logged, because the periodic resync finds changes too.
-    pub fn follow(ours: &[&str]) -> Self {
+    pub(crate) fn follow(ours: &[&str]) -> Self {
         let groups = [
             MulticastGroup::Link,
             MulticastGroup::Ipv4Ifaddr,
@@ -51,7 +51,7 @@ impl NetlinkMonitor {
     }
 
     /// Waits for a change that may require a sync.
-    pub async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         while let Some((messages, _)) = &mut self.heard {
             let Some(message) = messages.next().await else {
                 tracing::warn!("netlink notifications have ended; relying on resyncs");

@@ -31,7 +31,7 @@ pub(crate) struct Namespace {
 
 impl Namespace {
     /// Opens the namespace at `path`, which must not be the calling thread's own.
-    pub fn open(path: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(path: &Path) -> Result<Self, Error> {
         let refused = |why: String| Error::Namespace {
             path: path.to_owned(),
             why,
@@ -49,12 +49,12 @@ impl Namespace {
     }
 
     /// Returns the file descriptor for netlink messages. It is valid while `self` lives.
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }
 
     /// Opens a netlink socket in the namespace.
-    pub async fn kernel(&self) -> Result<Kernel, Error> {
+    pub(crate) async fn kernel(&self) -> Result<Kernel, Error> {
         let file = self.file.try_clone().map_err(Error::file(&self.path))?;
         let path = self.path.clone();
         let enter = move || {

@@ -31,7 +31,7 @@ const ETH_P_ALL: u16 = 0x0003_u16.to_be();
 
 impl Kernel {
     /// Limits the egress of an interface.
-    pub async fn limit_egress(&self, index: u32, name: &str, limit: Limit) -> Result<(), Error> {
+    pub(crate) async fn limit_egress(&self, index: u32, name: &str, limit: Limit) -> Result<(), Error> {
         let what = || format!("set an egress limit of {} bytes per second on {name}", limit.rate);
         let index = i32::try_from(index).map_err(|_| Error::kernel(what(), Errno::RANGE))?;
         let mut message = TcMessage::with_index(index);
@@ -51,7 +51,7 @@ impl Kernel {
     }
 
     /// Limits the ingress of an interface by redirecting it to a new `ifb` interface named `shaper`.
-    pub async fn limit_ingress(&self, index: u32, name: &str, shaper: &str, limit: Limit) -> Result<(), Error> {
+    pub(crate) async fn limit_ingress(&self, index: u32, name: &str, shaper: &str, limit: Limit) -> Result<(), Error> {
         let what = || format!("set an ingress limit of {} bytes per second on {name}", limit.rate);
         let made = self
             .handle

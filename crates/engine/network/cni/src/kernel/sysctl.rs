@@ -26,7 +26,7 @@ pub(crate) struct Sysctl {
 
 impl Sysctl {
     /// Requires `path` to have `value`.
-    pub fn new(path: impl Into<String>, value: impl ToString, otherwise: &'static str) -> Self {
+    pub(crate) fn new(path: impl Into<String>, value: impl ToString, otherwise: &'static str) -> Self {
         Self {
             path: path.into(),
             value: value.to_string(),
@@ -78,13 +78,13 @@ pub(crate) struct SavedSysctls {
 
 impl SavedSysctls {
     /// Keeps the saved values in `dir`.
-    pub fn new(dir: &Path) -> Self {
+    pub(crate) fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
 
     /// Sets sysctls and saves their original values, except for the interfaces in `passing`, which engenho creates and
     /// deletes itself. Returns a problem, with its consequence, for each sysctl that cannot be set.
-    pub fn set(&self, settings: &[Sysctl], passing: &[&str]) -> Result<Vec<String>, Error> {
+    pub(crate) fn set(&self, settings: &[Sysctl], passing: &[&str]) -> Result<Vec<String>, Error> {
         let differs = |setting: &&Sysctl| read(&setting.path).is_none_or(|value| value != setting.value);
         let needed: Vec<&Sysctl> = settings.iter().filter(differs).collect();
         if needed.is_empty() {
@@ -122,7 +122,7 @@ impl SavedSysctls {
     }
 
     /// Restores the original values, except those changed since by another program and those that `keep` accepts.
-    pub fn restore(&self, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
+    pub(crate) fn restore(&self, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
         for (path, (value, ours)) in self.load()? {
             if !keep(&path) && read(&path).is_some_and(|now| now == ours) {
                 let path = Path::new(ROOT).join(path);
@@ -133,7 +133,7 @@ impl SavedSysctls {
     }
 
     /// Restores the `bridge-nf-call` settings, which release 0.1 disabled.
-    pub fn restore_bridges(&self) -> Result<(), Error> {
+    pub(crate) fn restore_bridges(&self) -> Result<(), Error> {
         let (bridges, rest): (BTreeMap<_, _>, _) = self
             .load()?
             .into_iter()

@@ -22,7 +22,7 @@ pub(crate) struct NodeCache {
 
 impl NodeCache {
     /// Applies a watch event. Returns whether anything relevant to the network changed.
-    pub fn take(&mut self, event: WatchEvent<Node>) -> bool {
+    pub(crate) fn take(&mut self, event: WatchEvent<Node>) -> bool {
         match event {
             WatchEvent::Listed(list) => self.replace(list.objects()),
             WatchEvent::Applied(node) => match named(&node) {
@@ -48,7 +48,7 @@ impl NodeCache {
     }
 
     /// Returns the Nodes, or `None` before the initial list has completed.
-    pub fn all(&self) -> Option<&BTreeMap<String, NodeInfo>> {
+    pub(crate) fn all(&self) -> Option<&BTreeMap<String, NodeInfo>> {
         self.complete.then_some(&self.known)
     }
 }

@@ -82,7 +82,7 @@ pub(crate) struct WireGuardPlan {
 
 impl Plan {
     /// Returns whether VXLAN is needed. Its port closes when all members encrypt.
-    pub fn needs_vxlan(&self) -> bool {
+    pub(crate) fn needs_vxlan(&self) -> bool {
         let is_used = |tunnel: &VxlanPlan| self.encrypted.is_none() || !tunnel.routes.is_empty();
         self.tunnel.as_ref().is_some_and(is_used)
     }

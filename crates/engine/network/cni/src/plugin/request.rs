@@ -68,7 +68,7 @@ struct ValidAttachment {
 
 impl Request {
     /// Parses and validates an invocation. Errors use the codes of the specification.
-    pub fn read(stdin: impl Read, environment: impl Fn(&str) -> Option<String>) -> Result<Self, CniError> {
+    pub(crate) fn read(stdin: impl Read, environment: impl Fn(&str) -> Option<String>) -> Result<Self, CniError> {
         let command = environment("CNI_COMMAND").unwrap_or_default();
         let mut text = Vec::new();
         let read = stdin.take(CONFIGURATION_BYTES_MAX + 1).read_to_end(&mut text);

@@ -21,25 +21,25 @@ pub(super) struct CniError {
 
 impl CniError {
     /// The configuration's CNI version is unsupported, or lacks the command.
-    pub const VERSION: u32 = 1;
+    pub(crate) const VERSION: u32 = 1;
     /// The network namespace does not exist. No cleanup is needed.
-    pub const CONTAINER: u32 = 3;
+    pub(crate) const CONTAINER: u32 = 3;
     /// An environment variable is missing or invalid.
-    pub const ENVIRONMENT: u32 = 4;
+    pub(crate) const ENVIRONMENT: u32 = 4;
     /// I/O failure.
-    pub const IO: u32 = 5;
+    pub(crate) const IO: u32 = 5;
     /// The configuration is not JSON, or has the wrong structure.
-    pub const DECODE: u32 = 6;
+    pub(crate) const DECODE: u32 = 6;
     /// The network configuration is invalid.
-    pub const CONFIGURATION: u32 = 7;
+    pub(crate) const CONFIGURATION: u32 = 7;
     /// Transient failure; try again later.
-    pub const LATER: u32 = 11;
+    pub(crate) const LATER: u32 = 11;
     /// The plugin cannot serve `ADD` requests.
-    pub const UNAVAILABLE: u32 = 50;
+    pub(crate) const UNAVAILABLE: u32 = 50;
     /// The first plugin-specific code. Here it means that a kernel operation failed.
-    pub const KERNEL: u32 = 100;
+    pub(crate) const KERNEL: u32 = 100;
 
-    pub fn new(code: u32, message: impl Into<String>, details: impl Into<String>) -> Self {
+    pub(crate) fn new(code: u32, message: impl Into<String>, details: impl Into<String>) -> Self {
         Self {
             version: String::new(),
             code,
@@ -49,12 +49,12 @@ impl CniError {
     }
 
     /// Sets the `cniVersion` of the error.
-    pub fn version(mut self, version: &str) -> Self {
+    pub(crate) fn version(mut self, version: &str) -> Self {
         version.clone_into(&mut self.version);
         self
     }
 
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let version = if self.version.is_empty() {
             "1.1.0"
         } else {

@@ -14,7 +14,7 @@ use crate::settings::Settings;
 
 impl Pods {
     /// Detaches every attachment that is not in `attachments`, a list of sandbox IDs with interface names.
-    pub async fn retain(&self, attachments: &[(String, String)]) -> Result<(), Error> {
+    pub(crate) async fn retain(&self, attachments: &[(String, String)]) -> Result<(), Error> {
         let keys: BTreeSet<String> = attachments
             .iter()
             .map(|(id, interface)| names::port(id, interface))
@@ -31,7 +31,7 @@ impl Pods {
     }
 
     /// Releases the leases and host ports of vanished pods, and deletes orphaned interfaces.
-    pub async fn collect(&self, settings: &Settings) -> Result<(), Error> {
+    pub(crate) async fn collect(&self, settings: &Settings) -> Result<(), Error> {
         let kernel = Kernel::open()?;
         // List interfaces before leases: every listed interface got its lease first.
         let links = kernel.links().await?;
@@ -50,7 +50,7 @@ impl Pods {
 
     /// Ensures that the bridge exists and that all pod veths are attached to it. The gateway of a former pod CIDR is
     /// kept while a pod has an IP from it.
-    pub async fn repair(&self, kernel: &Kernel, settings: &Settings) -> Result<Link, Error> {
+    pub(crate) async fn repair(&self, kernel: &Kernel, settings: &Settings) -> Result<Link, Error> {
         let leases = self.leases.clone();
         let held = blocking(move || leases.read()).await?.held;
         let in_use = |net: ipnet::IpNet| {
@@ -88,7 +88,7 @@ impl Pods {
     }
 
     /// Restores the host ports of all pods after a flush of the nftables ruleset.
-    pub async fn restore_ports(&self) -> Result<(), Error> {
+    pub(crate) async fn restore_ports(&self) -> Result<(), Error> {
         let (leases, ports) = (self.leases.clone(), self.ports.clone());
         blocking(move || {
             let held = leases.read()?.held;
@@ -103,7 +103,7 @@ impl Pods {
     }
 
     /// Detaches all pods and removes their leases.
-    pub async fn clear(&self, bridge: &str) -> Result<(), Error> {
+    pub(crate) async fn clear(&self, bridge: &str) -> Result<(), Error> {
         let kernel = Kernel::open()?;
         for stray in orphans(&kernel.links().await?, bridge, &Leases::default()) {
             kernel.delete(stray).await?;

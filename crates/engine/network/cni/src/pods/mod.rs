@@ -47,7 +47,7 @@ pub(crate) struct PodInterface {
 
 impl Pods {
     /// Keeps the IPAM leases and host port files in `dir`.
-    pub fn new(dir: &Path) -> Self {
+    pub(crate) fn new(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
             leases: ipam::Store::new(dir),
@@ -56,12 +56,12 @@ impl Pods {
     }
 
     /// Removes the leases of earlier boots.
-    pub fn remove_earlier_boots(&self) -> Result<(), Error> {
+    pub(crate) fn remove_earlier_boots(&self) -> Result<(), Error> {
         self.leases.clear(false)
     }
 
     /// Attaches a pod. Rolls back on failure.
-    pub async fn attach(
+    pub(crate) async fn attach(
         &self,
         settings: &Settings,
         pod: &Attachment,
@@ -106,20 +106,20 @@ impl Pods {
     }
 
     /// Restricts every attached pod to its own source addresses.
-    pub async fn guard_sources(&self) -> Result<(), Error> {
+    pub(crate) async fn guard_sources(&self) -> Result<(), Error> {
         let dir = self.dir.clone();
         blocking(move || source_guard::sync(&dir)).await
     }
 
     /// Detaches a pod. Succeeds if it is not attached, or only partly.
-    pub async fn detach(&self, id: &str, interface: &str) -> Result<(), Error> {
+    pub(crate) async fn detach(&self, id: &str, interface: &str) -> Result<(), Error> {
         let key = names::port(id, interface);
         let lease = self.held(&key).await?;
         self.remove(&key, lease.as_ref()).await
     }
 
     /// Detaches all interfaces of a sandbox.
-    pub async fn detach_all(&self, id: &str, usual: &str) -> Result<(), Error> {
+    pub(crate) async fn detach_all(&self, id: &str, usual: &str) -> Result<(), Error> {
         let leases = self.leases.clone();
         let held = blocking(move || leases.read()).await?.held;
         for lease in held.values().filter(|lease| lease.id == id && lease.interface != usual) {
@@ -129,7 +129,13 @@ impl Pods {
     }
 
     /// Verifies that a pod's network is as [`Pods::attach`] left it (CNI `CHECK`).
-    pub async fn check(&self, settings: &Settings, id: &str, interface: &str, netns: &Path) -> Result<(), Error> {
+    pub(crate) async fn check(
+        &self,
+        settings: &Settings,
+        id: &str,
+        interface: &str,
+        netns: &Path,
+    ) -> Result<(), Error> {
         let key = names::port(id, interface);
         let damaged = |what: String| Err(Error::Damaged(what));
         let Some(lease) = self.held(&key).await? else {
@@ -163,7 +169,7 @@ impl Pods {
     }
 
     /// Checks that IPAM has free addresses for one more pod.
-    pub async fn check_capacity(&self, settings: &Settings) -> Result<(), Error> {
+    pub(crate) async fn check_capacity(&self, settings: &Settings) -> Result<(), Error> {
         let leases = self.leases.clone();
         let ranges = settings.ranges.clone();
         blocking(move || {

@@ -20,19 +20,19 @@ pub(super) struct HostPorts {
 }
 
 impl HostPorts {
-    pub fn new(state_dir: &Path) -> Self {
+    pub(crate) fn new(state_dir: &Path) -> Self {
         Self {
             dir: state_dir.join("hostports"),
         }
     }
 
-    pub fn open(&self, owner: &str, ports: &[HostPort]) -> Result<(), Error> {
+    pub(crate) fn open(&self, owner: &str, ports: &[HostPort]) -> Result<(), Error> {
         let _lock = self.lock()?;
         hostports::add(owner, ports)?;
         self.store(owner, ports)
     }
 
-    pub fn close(&self, owner: &str) -> Result<(), Error> {
+    pub(crate) fn close(&self, owner: &str) -> Result<(), Error> {
         let _lock = self.lock()?;
         files::remove(&self.dir.join(owner))?;
         Ok(hostports::remove(owner)?)
@@ -40,7 +40,7 @@ impl HostPorts {
 
     /// Makes the rules match the file. A pod that an older release attached has no file yet, so one is written from its
     /// rules.
-    pub fn restore(&self, owner: &str) -> Result<(), Error> {
+    pub(crate) fn restore(&self, owner: &str) -> Result<(), Error> {
         let _lock = self.lock()?;
         let content = files::read(&self.dir.join(owner), FILE_BYTES_MAX)?;
         let Some(stored) = content.and_then(|content| serde_json::from_slice::<Vec<Stored>>(&content).ok()) else {

@@ -63,7 +63,7 @@ pub(super) struct HelperClient {
 }
 
 impl HelperClient {
-    pub fn new(dir: &Path, program: PathBuf) -> Self {
+    pub(crate) fn new(dir: &Path, program: PathBuf) -> Self {
         let socket = ControlSocket::new(dir, "wireguard.sock");
         let starts = Starts::new(HELPER);
         Self {
@@ -75,7 +75,7 @@ impl HelperClient {
 
     /// Returns the state of the device. Starts a helper if there is none, and replaces one that hangs or runs another
     /// binary. An outdated helper's peers are returned too, because only it has the endpoints of members behind NAT.
-    pub async fn read(&self) -> Result<(Device, Vec<ObservedPeer>), Error> {
+    pub(crate) async fn read(&self) -> Result<(Device, Vec<ObservedPeer>), Error> {
         let mut answer = self.ask(&Request::Read).await;
         if answer.as_ref().is_err_and(helper::is_unanswered) {
             Watchdog::new(HELPER, &self.socket)
@@ -99,7 +99,7 @@ impl HelperClient {
         Ok((Device::default(), former))
     }
 
-    pub async fn write(&self, private_key: Key, port: u16, update: Update) -> Result<(), Error> {
+    pub(crate) async fn write(&self, private_key: Key, port: u16, update: Update) -> Result<(), Error> {
         let request = Request::Write {
             private_key,
             port,
@@ -110,7 +110,7 @@ impl HelperClient {
     }
 
     /// Stops the helper, if there is one. Its port and device are free afterwards.
-    pub async fn stop(&self) -> Result<(), Error> {
+    pub(crate) async fn stop(&self) -> Result<(), Error> {
         let request = serde_json::to_vec(&Request::Stop).map_err(|error| failed(error.into()))?;
         Watchdog::new(HELPER, &self.socket)
             .stop(&request, CALL_DEADLINE)

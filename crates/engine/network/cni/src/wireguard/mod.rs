@@ -112,7 +112,7 @@ impl Target {
 }
 
 impl WireGuard {
-    pub fn new(encryption: &Encryption, dir: &Path, probes: Arc<Probes>) -> Self {
+    pub(crate) fn new(encryption: &Encryption, dir: &Path, probes: Arc<Probes>) -> Self {
         Self {
             port: encryption.port,
             helper: HelperClient::new(dir, encryption.helper.clone()),
@@ -127,12 +127,12 @@ impl WireGuard {
     }
 
     /// Returns `peers` with each [`Peer::Unknown`] replaced by its last known state, and stores the result.
-    pub fn resolve(&mut self, keyring: &Keyring) -> Result<BTreeMap<String, Peer>, Error> {
+    pub(crate) fn resolve(&mut self, keyring: &Keyring) -> Result<BTreeMap<String, Peer>, Error> {
         self.peer_cache.resolve(&keyring.peers, keyring.mode)
     }
 
     /// Stops looking after the device, before it is [removed](remove) from `dir`.
-    pub fn release(&mut self, dir: &Path) {
+    pub(crate) fn release(&mut self, dir: &Path) {
         self.target = None;
         self.tracker = Tracker::default();
         self.peer_cache = PeerCache::empty(dir);
@@ -141,7 +141,7 @@ impl WireGuard {
     }
 
     /// Drops the traffic of `protected`, except that of `own`, unless an interface exists and so has its rules.
-    pub async fn confine(
+    pub(crate) async fn confine(
         &mut self,
         kernel: &Kernel,
         keyring: &Keyring,
@@ -158,7 +158,7 @@ impl WireGuard {
     }
 
     /// Sets up the device and the rules. A node that has never had a peer needs no device.
-    pub async fn apply(
+    pub(crate) async fn apply(
         &mut self,
         kernel: &Kernel,
         private_key: Key,
@@ -201,7 +201,7 @@ impl WireGuard {
 
     /// Restarts a helper that has died, and moves peers to endpoints that work. Returns whether the problems
     /// changed.
-    pub async fn check(&mut self) -> bool {
+    pub(crate) async fn check(&mut self) -> bool {
         let problems = match self.reconcile().await {
             Ok(problems) => problems,
             Err(error) => vec![format!("failed to configure WireGuard: {error}")],

@@ -80,18 +80,18 @@ pub(super) struct PeerCache {
 }
 
 impl PeerCache {
-    pub fn path(dir: &Path) -> PathBuf {
+    pub(crate) fn path(dir: &Path) -> PathBuf {
         dir.join("wireguard.json")
     }
 
     /// Returns the cache of a node that has no file.
-    pub fn empty(dir: &Path) -> Self {
+    pub(crate) fn empty(dir: &Path) -> Self {
         let path = Self::path(dir);
         Self { path, stored: None }
     }
 
     /// Reads the file. A corrupt file counts as empty, which blocks traffic and never exposes it.
-    pub fn load(dir: &Path) -> Self {
+    pub(crate) fn load(dir: &Path) -> Self {
         let path = Self::path(dir);
         let content = files::read(&path, FILE_BYTES_MAX).ok().flatten();
         let stored = content.and_then(|content| serde_json::from_slice(&content).ok());
@@ -99,7 +99,7 @@ impl PeerCache {
     }
 
     /// Returns `peers` with each unknown state replaced by the last known one, and stores the result.
-    pub fn resolve(
+    pub(crate) fn resolve(
         &mut self,
         peers: &BTreeMap<String, Peer>,
         mode: EncryptionMode,

@@ -74,7 +74,7 @@ pub(super) struct PeerUpdate {
 }
 
 impl Update {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.remove.is_empty() && self.set.is_empty()
     }
 }
@@ -101,7 +101,7 @@ struct PeerAttempts {
 
 impl Tracker {
     /// Returns the changes that the device needs now. `chosen` has the endpoints that the probes found to work.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         wanted: &BTreeMap<Key, DesiredPeer>,
         chosen: &BTreeMap<Key, SocketAddr>,
@@ -157,7 +157,7 @@ impl Tracker {
     }
 
     /// Returns the names of live members with which no handshake succeeds.
-    pub fn silent<'a>(&self, wanted: &'a BTreeMap<Key, DesiredPeer>, now: Duration) -> BTreeSet<&'a str> {
+    pub(crate) fn silent<'a>(&self, wanted: &'a BTreeMap<Key, DesiredPeer>, now: Duration) -> BTreeSet<&'a str> {
         let is_silent = |key: &Key| {
             let since = self.0.get(key).and_then(|track| track.silent_since);
             since.is_some_and(|since| now >= since + HANDSHAKE_GRACE)

@@ -13,14 +13,14 @@ use tokio::sync::watch;
 
 /// The Nodes, each with pod CIDRs and addresses.
 #[derive(Clone)]
-pub struct Nodes {
+pub(crate) struct Nodes {
     state: Arc<Mutex<Vec<Value>>>,
     changed: watch::Sender<u64>,
 }
 
 impl Nodes {
     /// Creates Nodes from rows of `(name, "cidr cidr", "address address")`.
-    pub fn new(table: &[(&str, &str, &str)]) -> Self {
+    pub(crate) fn new(table: &[(&str, &str, &str)]) -> Self {
         let nodes = Self {
             state: Arc::default(),
             changed: watch::Sender::new(1),
@@ -30,7 +30,7 @@ impl Nodes {
     }
 
     /// Replaces all Nodes.
-    pub fn set(&self, table: &[(&str, &str, &str)]) {
+    pub(crate) fn set(&self, table: &[(&str, &str, &str)]) {
         let node = |(name, ranges, addresses): &(&str, &str, &str)| {
             let ranges: Vec<&str> = ranges.split_whitespace().collect();
             let address = |address: &str| json!({"type": "InternalIP", "address": address});
@@ -45,7 +45,7 @@ impl Nodes {
     }
 
     /// Returns a client of this server.
-    pub fn client(&self) -> kube::Client {
+    pub(crate) fn client(&self) -> kube::Client {
         let nodes = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             let nodes = nodes.clone();

@@ -12,7 +12,7 @@ use crate::it::api::Nodes;
 use crate::it::testbed::{Netns, eventually};
 
 /// A node whose pod network watches the fake API server.
-pub struct Node {
+pub(crate) struct Node {
     pub netns: Netns,
     pub network: Network,
     pub options: Options,
@@ -23,7 +23,7 @@ pub struct Node {
 }
 
 /// An attached pod.
-pub struct Pod {
+pub(crate) struct Pod {
     pub netns: Netns,
     pub id: String,
     pub addresses: Vec<IpAddr>,
@@ -31,7 +31,7 @@ pub struct Pod {
 
 impl Node {
     /// Starts the pod network of the Node `name` on a host, and waits until it is ready.
-    pub fn start(netns: &Netns, name: &str, nodes: &Nodes, change: impl FnOnce(&mut Options, &TempDir)) -> Self {
+    pub(crate) fn start(netns: &Netns, name: &str, nodes: &Nodes, change: impl FnOnce(&mut Options, &TempDir)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut options = Options {
             node: name.to_owned(),
@@ -57,7 +57,7 @@ impl Node {
     }
 
     /// Runs the sync loop on a thread with its own runtime.
-    pub fn run(&mut self, nodes: &Nodes) {
+    pub(crate) fn run(&mut self, nodes: &Nodes) {
         self.cancel = CancellationToken::new();
         let (netns, network, cancel, client) = (
             self.netns.clone(),
@@ -70,19 +70,24 @@ impl Node {
     }
 
     /// Stops the sync loop.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.cancel.cancel();
         if let Some(running) = self.running.take() {
             running.join().unwrap();
         }
     }
 
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         self.network.status().borrow().clone()
     }
 
     /// Attaches a pod that serves port 80.
-    pub fn attach(&self, netns: Netns, ports: &[PortMapping], annotations: &[(&str, &str)]) -> Result<Pod, Error> {
+    pub(crate) fn attach(
+        &self,
+        netns: Netns,
+        ports: &[PortMapping],
+        annotations: &[(&str, &str)],
+    ) -> Result<Pod, Error> {
         let id = netns.path().file_name().unwrap().to_string_lossy().into_owned();
         let annotations = annotations
             .iter()
@@ -106,14 +111,14 @@ impl Node {
         })
     }
 
-    pub fn detach(&self, pod: &Pod) {
+    pub(crate) fn detach(&self, pod: &Pod) {
         self.netns
             .block_on(async || self.network.detach(&pod.id, None).await)
             .unwrap();
     }
 
     /// Returns the host's interfaces that belong to pods.
-    pub fn ports(&self) -> Vec<String> {
+    pub(crate) fn ports(&self) -> Vec<String> {
         let links = self.netns.ip("-o link");
         let names = links.lines().filter_map(|line| line.split(": ").nth(1));
         let is = |name: &&str| name.len() > 14 && (name.starts_with("pod") || name.starts_with("out"));

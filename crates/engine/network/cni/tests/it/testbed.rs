@@ -13,24 +13,24 @@ use foundation::Wait;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// Timeout of every wait.
-pub const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 static NUMBER: AtomicU32 = AtomicU32::new(0);
 
 /// A set of network namespaces whose names are unique to this process.
-pub struct Testbed {
+pub(crate) struct Testbed {
     prefix: String,
     namespaces: Vec<Netns>,
 }
 
 /// A network namespace.
 #[derive(Debug, Clone)]
-pub struct Netns {
+pub(crate) struct Netns {
     name: String,
 }
 
 /// Runs a command and returns its output.
-pub fn command(line: &str) -> Result<String, String> {
+pub(crate) fn command(line: &str) -> Result<String, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let output = Command::new(words[0]).args(&words[1..]).output();
     let output = output.map_err(|error| format!("{line}: {error}"))?;
@@ -42,7 +42,7 @@ pub fn command(line: &str) -> Result<String, String> {
 
 impl Testbed {
     /// Creates a testbed. Prints the reason and returns `None` if network namespaces are unavailable.
-    pub fn new() -> Option<Self> {
+    pub(crate) fn new() -> Option<Self> {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("engenho-{}-{number}", std::process::id());
         let tried = format!("{prefix}-try");
@@ -59,7 +59,7 @@ impl Testbed {
     }
 
     /// A network namespace.
-    pub fn netns(&mut self, name: &str) -> Netns {
+    pub(crate) fn netns(&mut self, name: &str) -> Netns {
         let netns = Netns {
             name: format!("{}-{name}", self.prefix),
         };
@@ -70,7 +70,7 @@ impl Testbed {
     }
 
     /// Creates hosts on one Ethernet segment, with the addresses `192.168.9.N` and `fd99::N` from N = 1.
-    pub fn machines<const N: usize>(&mut self, names: [&str; N]) -> [Netns; N] {
+    pub(crate) fn machines<const N: usize>(&mut self, names: [&str; N]) -> [Netns; N] {
         let switch = self.netns("switch");
         switch.ip("link add switch type bridge");
         switch.ip("link set switch up");
@@ -103,22 +103,22 @@ impl Drop for Testbed {
 
 impl Netns {
     /// Returns the path of the namespace.
-    pub fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         PathBuf::from("/run/netns").join(&self.name)
     }
 
     /// Runs `ip` in the namespace.
-    pub fn ip(&self, arguments: &str) -> String {
+    pub(crate) fn ip(&self, arguments: &str) -> String {
         command(&format!("ip -n {} {arguments}", self.name)).unwrap()
     }
 
     /// Runs a program in the namespace.
-    pub fn run(&self, line: &str) -> Result<String, String> {
+    pub(crate) fn run(&self, line: &str) -> Result<String, String> {
         command(&format!("nsenter --net={} {line}", self.path().display()))
     }
 
     /// Runs `work` on a thread in the namespace. Threads that it spawns inherit the namespace.
-    pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    pub(crate) fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let file = std::fs::File::open(self.path()).unwrap();
         let on_thread = || {
             move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
@@ -128,7 +128,7 @@ impl Netns {
     }
 
     /// Runs `work` in an async runtime in the namespace.
-    pub fn block_on<T: Send>(&self, work: impl AsyncFnOnce() -> T + Send) -> T {
+    pub(crate) fn block_on<T: Send>(&self, work: impl AsyncFnOnce() -> T + Send) -> T {
         self.inside(|| {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -139,7 +139,7 @@ impl Netns {
     }
 
     /// Serves a TCP and a UDP port until the process exits. Replies with the client's address, then echoes.
-    pub fn serve(&self, address: &str, port: u16) {
+    pub(crate) fn serve(&self, address: &str, port: u16) {
         self.inside(|| {
             let at = SocketAddr::new(address.parse().unwrap(), port);
             let (tcp, udp) = (TcpListener::bind(at).unwrap(), UdpSocket::bind(at).unwrap());
@@ -158,7 +158,7 @@ impl Netns {
     }
 
     /// Connects to a [`Netns::serve`] server. Returns the source address that the server saw.
-    pub fn ask_once(&self, address: IpAddr, port: u16) -> Result<IpAddr, String> {
+    pub(crate) fn ask_once(&self, address: IpAddr, port: u16) -> Result<IpAddr, String> {
         self.inside(|| {
             let seen = ask_tcp((address, port).into()).map_err(|error| format!("TCP: {error}"))?;
             let seen_udp = ask_udp((address, port).into()).map_err(|error| format!("UDP: {error}"))?;
@@ -170,7 +170,7 @@ impl Netns {
     }
 
     /// Measures the time that a [`Netns::serve`] server takes to echo `bytes` bytes.
-    pub fn echo(&self, address: IpAddr, port: u16, bytes: usize) -> Duration {
+    pub(crate) fn echo(&self, address: IpAddr, port: u16, bytes: usize) -> Duration {
         self.inside(|| {
             let begin = Instant::now();
             let mut stream = TcpStream::connect_timeout(&(address, port).into(), DEADLINE).unwrap();
@@ -189,7 +189,7 @@ impl Netns {
     }
 
     /// Retries [`Netns::ask_once`] until it succeeds.
-    pub fn ask(&self, address: &str, port: u16) -> String {
+    pub(crate) fn ask(&self, address: &str, port: u16) -> String {
         let address = address.parse().unwrap();
         let what = format!("{} connects to {address} port {port}", self.name);
         let seen = eventually(&what, || self.ask_once(address, port));
@@ -230,7 +230,7 @@ fn ask_udp(address: SocketAddr) -> std::io::Result<String> {
 }
 
 /// Retries `attempt` until it succeeds. Panics after the deadline.
-pub fn eventually<T, E: std::fmt::Display>(what: &str, attempt: impl FnMut() -> Result<T, E>) -> T {
+pub(crate) fn eventually<T, E: std::fmt::Display>(what: &str, attempt: impl FnMut() -> Result<T, E>) -> T {
     let wait = Wait::new(what, DEADLINE).every(Duration::from_millis(50));
     wait.block_until(attempt).unwrap()
 }

@@ -95,7 +95,7 @@ fn private_key(node: &str) -> [u8; 32] {
     [node.as_bytes()[0]; 32]
 }
 
-pub fn encrypted(node: &str) -> Peer {
+pub(crate) fn encrypted(node: &str) -> Peer {
     Peer::Encrypted(EncryptedPeer {
         public_key: PublicKey::from(&StaticSecret::from(private_key(node))).to_bytes(),
         address: None,
@@ -105,7 +105,7 @@ pub fn encrypted(node: &str) -> Peer {
 }
 
 /// Sets the other node's encryption state in `node`'s keyring.
-pub fn set_peer(node: &Node, peer: Peer) {
+pub(crate) fn set_peer(node: &Node, peer: Peer) {
     set_keyring(node, EncryptionMode::Partial, peer);
 }
 
@@ -127,7 +127,7 @@ fn restart(node: &mut Node, nodes: &Nodes, encryption: Option<Encryption>) {
 }
 
 /// Restarts a node with encryption. A thread replaces the helper process.
-pub fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
+pub(crate) fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
     if node.options.node == "a" {
         node.netns.ip("tuntap add engenho-wg mode tun");
     }
@@ -142,7 +142,7 @@ pub fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
     set_peer(node, peer);
 }
 
-pub fn until_shown(netns: &Netns, command: &str, text: &str, is_shown: bool) {
+pub(crate) fn until_shown(netns: &Netns, command: &str, text: &str, is_shown: bool) {
     eventually(&format!("`ip {command}` shows {text}: {is_shown}"), || {
         let output = netns.ip(command);
         if output.contains(text) == is_shown {

@@ -22,7 +22,7 @@ pub(super) struct Closure {
 
 impl Closure {
     /// Returns the queries for these zones. The cluster's records are among them only if a zone is within its domain.
-    pub fn of_zones(zones: Zones) -> Self {
+    pub(crate) fn of_zones(zones: Zones) -> Self {
         Self {
             zones,
             kinds: Vec::new(),
@@ -31,7 +31,7 @@ impl Closure {
     }
 
     /// Returns the queries whose answers a directive could change, in a block for the zones `block`.
-    pub fn of_directive(directive: &Directive, block: &Zones, domain: &Name) -> Self {
+    pub(crate) fn of_directive(directive: &Directive, block: &Zones, domain: &Name) -> Self {
         let words = directive.words();
         let zones_from = |index: usize| {
             let named = Zones::parse(words.get(index..).unwrap_or_default(), block);
@@ -63,12 +63,12 @@ impl Closure {
         closure
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.zones.0.is_empty()
     }
 
     /// Returns whether it has a query. `is_own` tells whether the records of the cluster `domain` answer it.
-    pub fn has(&self, name: &Name, kind: RecordType, domain: &Name, is_own: impl Fn() -> bool) -> bool {
+    pub(crate) fn has(&self, name: &Name, kind: RecordType, domain: &Name, is_own: impl Fn() -> bool) -> bool {
         (self.kinds.is_empty() || self.kinds.contains(&kind))
             && self
                 .zones

@@ -48,7 +48,7 @@ pub(super) fn address(text: &str, default_port: u16) -> Result<SocketAddr, Strin
 }
 
 impl Forward {
-    pub fn new(zone: Name, target: Target) -> Self {
+    pub(crate) fn new(zone: Name, target: Target) -> Self {
         Self {
             zone,
             except: Zones::default(),

@@ -14,11 +14,11 @@ use super::words::{Zones, name};
 pub(crate) struct HostTable(BTreeMap<Name, Vec<RData>>);
 
 impl HostTable {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn add(&mut self, address: IpAddr, host: Name, with_reverse: bool) {
+    pub(crate) fn add(&mut self, address: IpAddr, host: Name, with_reverse: bool) {
         let reverse = with_reverse.then(|| (address.into(), RData::PTR(PTR(host.clone()))));
         for (name, data) in reverse.into_iter().chain([(host, address.into())]) {
             let known = self.0.entry(name).or_default();
@@ -29,7 +29,7 @@ impl HostTable {
     }
 
     /// Returns the records of a listed name, which may have none of the type.
-    pub fn records(&self, name: &Name, kind: RecordType, ttl: u32) -> Option<Vec<Record>> {
+    pub(crate) fn records(&self, name: &Name, kind: RecordType, ttl: u32) -> Option<Vec<Record>> {
         Some(Self::select(self.0.get(name)?, name, kind, ttl))
     }
 
@@ -72,7 +72,7 @@ pub(super) struct Hosts {
 impl Hosts {
     /// Parses the directive. `file` is the content of the file that it names. Also returns the errors of the entries
     /// that were left out.
-    pub fn parse(directive: &Directive, file: &str, server: &Zones) -> Result<(Self, Vec<String>), String> {
+    pub(crate) fn parse(directive: &Directive, file: &str, server: &Zones) -> Result<(Self, Vec<String>), String> {
         let words = directive.words();
         let mut hosts = Self {
             zones: Zones::parse(words.get(2..).unwrap_or_default(), server)?,
@@ -107,7 +107,7 @@ impl Hosts {
         Ok((hosts, errors))
     }
 
-    pub fn records(&self, name: &Name, kind: RecordType, nodes: &HostTable) -> Option<Vec<Record>> {
+    pub(crate) fn records(&self, name: &Name, kind: RecordType, nodes: &HostTable) -> Option<Vec<Record>> {
         let is_in_zone = self.zones.has(name);
         let has_nodes = self.has_nodes && (is_in_zone || kind == RecordType::PTR);
         let of_node = has_nodes.then(|| nodes.records(name, kind, self.ttl)).flatten();
@@ -120,7 +120,7 @@ impl Hosts {
     }
 
     /// Returns whether a query without records fails, instead of going on to the next plugin.
-    pub fn ends(&self, name: &Name, kind: RecordType) -> bool {
+    pub(crate) fn ends(&self, name: &Name, kind: RecordType) -> bool {
         kind != RecordType::PTR && self.zones.has(name) && !self.fallthrough.has(name)
     }
 }

@@ -56,7 +56,7 @@ pub(crate) struct Corefile {
 
 impl Corefile {
     /// Returns the block for a name, with its zone unless that is the root.
-    pub fn server(&self, name: &Name) -> (Option<&Name>, &Server) {
+    pub(crate) fn server(&self, name: &Name) -> (Option<&Name>, &Server) {
         let zones = self.zones.iter().filter(|(zone, _)| zone.zone_of(name));
         let found = zones.max_by_key(|(zone, _)| zone.num_labels());
         (
@@ -66,14 +66,14 @@ impl Corefile {
     }
 
     /// Returns the index of the first of a block's forwards that takes a name.
-    pub fn forward(&self, server: &Server, name: &Name) -> Option<usize> {
+    pub(crate) fn forward(&self, server: &Server, name: &Name) -> Option<usize> {
         let mut indexes = server.forwards.iter().copied();
         indexes.find(|index| self.forwards[*index].matches(name))
     }
 
     /// Adds a forward before those of the root block. One for the root zone also stands in for the host's resolvers,
     /// but follows the forwards that encrypt or fail their names.
-    pub fn prefer(&mut self, forward: Forward) {
+    pub(crate) fn prefer(&mut self, forward: Forward) {
         for other in &mut self.forwards {
             if forward.zone.is_root() && other.target == Target::Host {
                 other.target = forward.target.clone();
@@ -87,7 +87,7 @@ impl Corefile {
     }
 
     /// Fails every name that is not the cluster's, unless another block than the root's has it.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         let closure = closure::Closure::of_zones(words::Zones::everything());
         self.servers[0].closures.push(closure);
     }
@@ -105,18 +105,18 @@ impl Corefile {
 
 impl Server {
     /// Returns whether a query must fail. `is_own` tells whether the records of the cluster `domain` answer it.
-    pub fn fails(&self, name: &Name, kind: RecordType, domain: &Name, is_own: impl Fn() -> bool) -> bool {
+    pub(crate) fn fails(&self, name: &Name, kind: RecordType, domain: &Name, is_own: impl Fn() -> bool) -> bool {
         let mut closures = self.closures.iter();
         closures.any(|closure| closure.has(name, kind, domain, &is_own))
     }
 
     /// Applies `rewrite`. Returns `None` if the result is not a name.
-    pub fn rewrite(&self, name: &Name, kind: RecordType) -> Option<rewrite::Rewritten> {
+    pub(crate) fn rewrite(&self, name: &Name, kind: RecordType) -> Option<rewrite::Rewritten> {
         rewrite::apply(&self.rewrites, name, kind)
     }
 
     /// Returns the response of `template` or `hosts`, or `None` if the query goes on.
-    pub fn reply(&self, name: &Name, kind: RecordType, nodes: &HostTable) -> Option<Reply> {
+    pub(crate) fn reply(&self, name: &Name, kind: RecordType, nodes: &HostTable) -> Option<Reply> {
         let of_template = self.templates.iter().find_map(|template| template.reply(name, kind));
         let of_hosts = || self.hosts.iter().find_map(|hosts| hosts.records(name, kind, nodes));
         of_template

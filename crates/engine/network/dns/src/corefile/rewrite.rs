@@ -77,7 +77,7 @@ pub(super) struct Rewrite {
 }
 
 impl Rewrite {
-    pub fn parse(directive: &Directive) -> Result<Self, String> {
+    pub(crate) fn parse(directive: &Directive) -> Result<Self, String> {
         let mut words = directive.words().split_off(1);
         words.extend(directive.options().iter().flat_map(Directive::words));
         let (is_last, words) = match words.as_slice() {
@@ -174,7 +174,7 @@ pub(super) fn apply(rules: &[Rewrite], asked: &Name, kind: RecordType) -> Option
 
 impl Rewritten {
     /// Changes a record of the response to the query for `asked`.
-    pub fn restore(&self, asked: &Name, record: &mut Record) {
+    pub(crate) fn restore(&self, asked: &Name, record: &mut Record) {
         self.owners
             .iter()
             .rev()

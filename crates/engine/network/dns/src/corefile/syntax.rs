@@ -13,11 +13,11 @@ pub(super) struct Directive {
 }
 
 impl Directive {
-    pub fn words(&self) -> Vec<&str> {
+    pub(crate) fn words(&self) -> Vec<&str> {
         self.words.iter().map(String::as_str).collect()
     }
 
-    pub fn options(&self) -> &[Directive] {
+    pub(crate) fn options(&self) -> &[Directive] {
         self.block.as_deref().unwrap_or_default()
     }
 }

@@ -118,7 +118,7 @@ pub(super) struct Template {
 }
 
 impl Template {
-    pub fn parse(directive: &Directive, server: &Zones) -> Result<Self, String> {
+    pub(crate) fn parse(directive: &Directive, server: &Zones) -> Result<Self, String> {
         let words = directive.words();
         let [_, "IN" | "ANY", kind, zones @ ..] = words.as_slice() else {
             return Err("it needs the class IN or ANY, and a type".to_owned());
@@ -164,7 +164,7 @@ impl Template {
     }
 
     /// Returns the response, or `None` to go on to the next template or plugin.
-    pub fn reply(&self, name: &Name, kind: RecordType) -> Option<Reply> {
+    pub(crate) fn reply(&self, name: &Name, kind: RecordType) -> Option<Reply> {
         let zone = self.zones.find(name)?;
         let kind = match (kind, self.kind) {
             (RecordType::ANY, kind) | (kind, RecordType::ANY) => kind,

@@ -49,7 +49,7 @@ fn zone(text: &str) -> Result<Vec<Name>, String> {
 pub(crate) struct Zones(pub Vec<Name>);
 
 impl Zones {
-    pub fn everything() -> Self {
+    pub(crate) fn everything() -> Self {
         Self(vec![Name::root()])
     }
 
@@ -61,12 +61,12 @@ impl Zones {
     }
 
     /// Returns the longest zone that has `name`.
-    pub fn find(&self, name: &Name) -> Option<&Name> {
+    pub(crate) fn find(&self, name: &Name) -> Option<&Name> {
         let zones = self.0.iter().filter(|zone| zone.zone_of(name));
         zones.max_by_key(|zone| zone.num_labels())
     }
 
-    pub fn has(&self, name: &Name) -> bool {
+    pub(crate) fn has(&self, name: &Name) -> bool {
         self.find(name).is_some()
     }
 }

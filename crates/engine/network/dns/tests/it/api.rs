@@ -17,7 +17,7 @@ type Frames = Pin<Box<dyn Stream<Item = Result<Frame<Bytes>, Infallible>> + Send
 
 /// Objects by resource.
 #[derive(Clone)]
-pub struct Api {
+pub(crate) struct Api {
     state: Arc<Mutex<State>>,
     /// Number of events so far.
     news: watch::Sender<usize>,
@@ -33,7 +33,7 @@ struct State {
 
 impl Api {
     /// Creates a server with the namespace `default`.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let api = Self {
             state: Arc::default(),
             news: watch::Sender::new(0),
@@ -43,7 +43,7 @@ impl Api {
     }
 
     /// Creates or updates an object.
-    pub fn put(&self, resource: &'static str, mut object: Value) {
+    pub(crate) fn put(&self, resource: &'static str, mut object: Value) {
         let (version, kind) = match resource {
             "services" => ("v1", "Service"),
             "configmaps" => ("v1", "ConfigMap"),
@@ -60,7 +60,7 @@ impl Api {
         self.news.send_replace(state.events.len());
     }
 
-    pub fn remove(&self, resource: &'static str, name: &str) {
+    pub(crate) fn remove(&self, resource: &'static str, name: &str) {
         let mut state = self.state.lock().unwrap();
         let object = state.objects.remove(&(resource, name.to_owned())).unwrap();
         state
@@ -70,12 +70,12 @@ impl Api {
     }
 
     /// Starts or ends an outage.
-    pub fn away(&self, away: bool) {
+    pub(crate) fn away(&self, away: bool) {
         self.state.lock().unwrap().away = away;
         self.news.send_modify(|_| {});
     }
 
-    pub fn client(&self) -> kube::Client {
+    pub(crate) fn client(&self) -> kube::Client {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             let api = api.clone();

@@ -15,17 +15,17 @@ use tokio_util::sync::CancellationToken;
 use crate::it::api::Api;
 
 /// Timeout of every wait.
-pub const DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A DNS server on a free loopback port.
-pub struct Server {
+pub(crate) struct Server {
     pub dns: Dns,
     pub address: SocketAddr,
     pub stop: CancellationToken,
 }
 
 impl Server {
-    pub async fn start(api: &Api, upstreams: Vec<SocketAddr>, resolv_conf: PathBuf) -> Self {
+    pub(crate) async fn start(api: &Api, upstreams: Vec<SocketAddr>, resolv_conf: PathBuf) -> Self {
         let stop = CancellationToken::new();
         let mut setup = DnsSetup::new("cluster.local", vec!["127.0.0.1:0".parse().unwrap()], stop.clone());
         setup.client = Some(api.client().into());
@@ -37,18 +37,18 @@ impl Server {
     }
 
     /// Queries `NAME TYPE` over UDP.
-    pub async fn ask(&self, question: &str) -> Message {
+    pub(crate) async fn ask(&self, question: &str) -> Message {
         ask_udp(self.address, &asked(question)).await
     }
 
     /// Queries `NAME TYPE` over TCP.
-    pub async fn ask_tcp(&self, question: &str) -> Message {
+    pub(crate) async fn ask_tcp(&self, question: &str) -> Message {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         talk(&mut stream, &asked(question)).await.expect("an answer")
     }
 
     /// Repeats a query until it returns `expected`.
-    pub async fn until(&self, question: &str, expected: &str) {
+    pub(crate) async fn until(&self, question: &str, expected: &str) {
         let attempt = async || {
             let answer = text(&self.ask(question).await);
             if answer == expected { Ok(()) } else { Err(answer) }
@@ -61,12 +61,12 @@ impl Server {
 }
 
 /// Starts a wait with the deadline of these tests.
-pub fn wait(what: &str) -> Wait {
+pub(crate) fn wait(what: &str) -> Wait {
     Wait::new(what, DEADLINE).every(Duration::from_millis(50))
 }
 
 /// Builds the query for `NAME TYPE`.
-pub fn asked(question: &str) -> Message {
+pub(crate) fn asked(question: &str) -> Message {
     let (name, kind) = question.split_once(' ').unwrap();
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
@@ -75,14 +75,14 @@ pub fn asked(question: &str) -> Message {
 }
 
 /// Adds an EDNS payload size to a query.
-pub fn with_room(mut message: Message, bytes: u16) -> Message {
+pub(crate) fn with_room(mut message: Message, bytes: u16) -> Message {
     let mut edns = Edns::new();
     edns.set_max_payload(bytes);
     message.set_edns(edns);
     message
 }
 
-pub async fn ask_udp(server: SocketAddr, request: &Message) -> Message {
+pub(crate) async fn ask_udp(server: SocketAddr, request: &Message) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.connect(server).await.unwrap();
     socket.send(&request.to_vec().unwrap()).await.unwrap();
@@ -94,7 +94,7 @@ pub async fn ask_udp(server: SocketAddr, request: &Message) -> Message {
 }
 
 /// Sends one query on a connection. Returns `None` if the connection is closed.
-pub async fn talk(stream: &mut TcpStream, request: &Message) -> Option<Message> {
+pub(crate) async fn talk(stream: &mut TcpStream, request: &Message) -> Option<Message> {
     let bytes = request.to_vec().unwrap();
     stream.write_u16(bytes.len() as u16).await.ok()?;
     stream.write_all(&bytes).await.ok()?;
@@ -104,7 +104,7 @@ pub async fn talk(stream: &mut TcpStream, request: &Message) -> Option<Message> 
 }
 
 /// Formats the answer records, or the reason why there are none.
-pub fn text(answer: &Message) -> String {
+pub(crate) fn text(answer: &Message) -> String {
     let records = answer.answers.iter().map(|record| record.data.to_string());
     match (answer.metadata.response_code, answer.answers.is_empty()) {
         (ResponseCode::NoError, false) => records.collect::<Vec<_>>().join(" "),

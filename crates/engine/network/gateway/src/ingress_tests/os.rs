@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use nix::libc;
 
 /// Makes the kernel drop all packets for an IPv4 TCP socket, by their TTL. A socket filter would need `CAP_NET_ADMIN`.
-pub fn silence(socket: &impl AsRawFd) {
+pub(crate) fn silence(socket: &impl AsRawFd) {
     let (ttl, bytes): (libc::c_int, _) = (255, size_of::<libc::c_int>() as libc::socklen_t);
     let value = (&raw const ttl).cast();
     // SAFETY: the kernel reads `bytes` bytes from `value`, which has that size.

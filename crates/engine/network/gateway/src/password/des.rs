@@ -57,7 +57,7 @@ fn feistel(half: u32, key: u64, swaps: u64) -> u32 {
 }
 
 /// Returns the hash, which begins with the two characters of the salt.
-pub fn crypt(password: &[u8], salt: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn crypt(password: &[u8], salt: &[u8]) -> Option<Vec<u8>> {
     let digit = |at: usize| ALPHABET.iter().position(|digit| Some(digit) == salt.get(at));
     let swaps = ((digit(0)? | (digit(1)? << 6)) as u64).reverse_bits() >> 40;
     let key: [u8; 8] = std::array::from_fn(|at| password.get(at).map_or(0, |byte| *byte << 1));

@@ -13,7 +13,7 @@ const PASSWORD_BYTES_MAX: usize = 256;
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// Returns whether the password has this hash. It can block for seconds.
-pub fn verify(password: &[u8], hash: &str) -> bool {
+pub(crate) fn verify(password: &[u8], hash: &str) -> bool {
     password.len() <= PASSWORD_BYTES_MAX && !password.contains(&0) && check(password, hash) == Some(true)
 }
 

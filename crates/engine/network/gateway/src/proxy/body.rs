@@ -27,7 +27,7 @@ type Polled = Poll<Option<Result<Frame<Bytes>, Error>>>;
 
 /// The state of a request's body, shared with the code that waits for the response.
 #[derive(Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     pub moved_at: Mutex<Option<Instant>>,
     /// True while the backend would take more than the client has sent.
     pub awaits_client: AtomicBool,
@@ -39,7 +39,7 @@ pub struct Progress {
 
 /// The body of a request to a backend.
 #[derive(Default)]
-pub struct Upload {
+pub(crate) struct Upload {
     /// Frames that were read ahead.
     buffered: VecDeque<Frame<Bytes>>,
     rest: Option<Box<Source>>,
@@ -57,7 +57,7 @@ enum Source {
 }
 
 impl Upload {
-    pub fn new(body: Incoming, bytes_max: Option<u64>) -> Self {
+    pub(crate) fn new(body: Incoming, bytes_max: Option<u64>) -> Self {
         let source = |body| Source::Client {
             body,
             bytes_left: bytes_max.unwrap_or(u64::MAX),
@@ -71,7 +71,7 @@ impl Upload {
     }
 
     /// Returns `None` if nothing is left to read from the client.
-    pub fn progress(&self) -> Option<Arc<Progress>> {
+    pub(crate) fn progress(&self) -> Option<Arc<Progress>> {
         match self.rest.as_deref()? {
             Source::Client { progress, .. } => Some(Arc::clone(progress)),
             Source::Mirror(_) => None,
@@ -79,7 +79,7 @@ impl Upload {
     }
 
     /// Returns a body that gets a copy of the data, as this one is read.
-    pub fn mirror(&mut self) -> Self {
+    pub(crate) fn mirror(&mut self) -> Self {
         let Some(Source::Client { mirrors, .. }) = self.rest.as_deref_mut() else {
             return Self::default();
         };
@@ -92,7 +92,7 @@ impl Upload {
     }
 
     /// Reads the whole body ahead, unless it has more than `bytes_max`.
-    pub async fn buffer(&mut self, bytes_max: usize) -> Result<(), Error> {
+    pub(crate) async fn buffer(&mut self, bytes_max: usize) -> Result<(), Error> {
         let (mut frames, mut bytes) = (VecDeque::new(), 0);
         while bytes <= bytes_max {
             let Some(frame) = self.frame().await.transpose()? else {
@@ -107,12 +107,12 @@ impl Upload {
         Ok(())
     }
 
-    pub fn is_in_memory(&self) -> bool {
+    pub(crate) fn is_in_memory(&self) -> bool {
         self.rest.is_none()
     }
 
     /// Returns a copy for another attempt, if the whole body is in memory.
-    pub fn try_clone(&self) -> Option<Self> {
+    pub(crate) fn try_clone(&self) -> Option<Self> {
         let copy = |frame: &Frame<Bytes>| match frame.data_ref() {
             Some(data) => Frame::data(data.clone()),
             None => Frame::trailers(frame.trailers_ref().cloned().unwrap_or_default()),
@@ -185,7 +185,7 @@ impl Body for Upload {
 
 /// The body of a response to a client.
 #[derive(Default)]
-pub struct Download {
+pub(crate) struct Download {
     text: Option<Bytes>,
     proxied: Option<Incoming>,
     has_ended: bool,
@@ -217,14 +217,14 @@ impl Pauses {
 }
 
 impl Download {
-    pub fn text(text: impl Into<Bytes>) -> Self {
+    pub(crate) fn text(text: impl Into<Bytes>) -> Self {
         let mut body = Self::default();
         body.text = Some(text.into()).filter(|text| !text.is_empty());
         body
     }
 
     /// Returns a backend's body. Without `proxied`, it is read from the direct connection of `lease`.
-    pub fn proxied(proxied: Option<Incoming>, lease: Option<Lease>) -> Self {
+    pub(crate) fn proxied(proxied: Option<Incoming>, lease: Option<Lease>) -> Self {
         let mut body = Self::default();
         (body.proxied, body.lease) = (proxied, lease);
         body
@@ -239,12 +239,12 @@ impl Download {
     }
 
     /// Aborts the response if the backend sends nothing for this long.
-    pub fn limit_pauses(&mut self, limit: Duration) {
+    pub(crate) fn limit_pauses(&mut self, limit: Duration) {
         self.pauses = Some(Box::new(Pauses { limit, current: None }));
     }
 
     /// Aborts the response if it has not ended by then.
-    pub fn end_by(&mut self, deadline: Option<Instant>) {
+    pub(crate) fn end_by(&mut self, deadline: Option<Instant>) {
         self.deadline = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
     }
 }

@@ -127,7 +127,7 @@ fn canonical(name: &str) -> impl Iterator<Item = u8> {
 }
 
 /// Returns whether a backend may read two lowercase names as one.
-pub fn is_same(one: &str, other: &str) -> bool {
+pub(crate) fn is_same(one: &str, other: &str) -> bool {
     one.len() == other.len() && canonical(one).eq(canonical(other))
 }
 
@@ -153,24 +153,24 @@ fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
 }
 
 /// Removes the claims from a request's headers or trailers. `is_outside` is false for the calls of a contract.
-pub fn remove(headers: &mut HeaderMap, is_outside: bool) {
+pub(crate) fn remove(headers: &mut HeaderMap, is_outside: bool) {
     remove_where(headers, |name| is_claim(name, is_outside));
 }
 
 /// Removes the claims that a trusted proxy does not make, but may pass on from its client: `Proxy` and other spellings.
-pub fn remove_unvouched(headers: &mut HeaderMap) {
+pub(crate) fn remove_unvouched(headers: &mut HeaderMap) {
     remove_where(headers, |name| {
         name == "proxy" || is_claim(name, true) && !canonical(name).eq(name.bytes())
     });
 }
 
 /// Removes the claims about a request's host, path and method.
-pub fn remove_target(headers: &mut HeaderMap) {
+pub(crate) fn remove_target(headers: &mut HeaderMap) {
     remove_where(headers, |name| TARGET.contains(&name));
 }
 
 /// Gives each claim about a request's host, path and method its true value, or removes it if there is none.
-pub fn correct_target(headers: &mut HeaderMap, value_of: impl Fn(&str, &HeaderValue) -> Option<HeaderValue>) {
+pub(crate) fn correct_target(headers: &mut HeaderMap, value_of: impl Fn(&str, &HeaderValue) -> Option<HeaderValue>) {
     for &name in TARGET {
         if let Some(value) = headers.remove(name).and_then(|claimed| value_of(name, &claimed)) {
             headers.insert(name, value);
@@ -179,14 +179,14 @@ pub fn correct_target(headers: &mut HeaderMap, value_of: impl Fn(&str, &HeaderVa
 }
 
 /// Removes the claims about the client's address, user and certificate.
-pub fn remove_identity(headers: &mut HeaderMap) {
+pub(crate) fn remove_identity(headers: &mut HeaderMap) {
     remove_where(headers, |name| {
         name == "forwarded" || is_claim(name, true) && !TARGET.contains(&name) && !TRANSPORT.contains(&name)
     });
 }
 
 /// Removes a header in all spellings.
-pub fn remove_spellings(headers: &mut HeaderMap, of: &HeaderName) {
+pub(crate) fn remove_spellings(headers: &mut HeaderMap, of: &HeaderName) {
     remove_where(headers, |name| is_same(name, of.as_str()));
 }
 

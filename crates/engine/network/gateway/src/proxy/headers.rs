@@ -8,25 +8,25 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use super::reply::Refusal;
 use super::{Client, claims};
 
-pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-pub const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-pub const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(crate) const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-scheme");
 const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// The number of times that a request has left for a server outside the cluster. Routes cannot change it.
-pub const HOPS: HeaderName = HeaderName::from_static("x-engenho-hops");
+pub(crate) const HOPS: HeaderName = HeaderName::from_static("x-engenho-hops");
 /// The mark of the cluster that last sent a request to an outside server.
-pub const VIA: HeaderName = HeaderName::from_static("x-engenho-via");
+pub(crate) const VIA: HeaderName = HeaderName::from_static("x-engenho-via");
 /// The marks of all clusters and CDNs that a request has left (RFC 8586). Proxies that drop unknown headers may keep it.
-pub const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
+pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 /// The number of headers that [`forward`] sets.
-pub const FORWARDED_COUNT: usize = 6;
+pub(crate) const FORWARDED_COUNT: usize = 6;
 
 /// Rejects requests that another server could read differently, and returns the authority.
-pub fn validate(head: &Parts) -> Result<Authority, Refusal> {
+pub(crate) fn validate(head: &Parts) -> Result<Authority, Refusal> {
     let bad = |reason| Refusal::new(StatusCode::BAD_REQUEST, reason);
     if head.method == Method::CONNECT {
         return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"));
@@ -66,7 +66,7 @@ pub fn validate(head: &Parts) -> Result<Authority, Refusal> {
 }
 
 /// Returns the items of a header whose value is a list.
-pub fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+pub(crate) fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     headers
         .get_all(name)
         .into_iter()
@@ -74,17 +74,17 @@ pub fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<It
 }
 
 /// Splits one value at its commas.
-pub fn items(list: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn items(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
-pub fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     tokens(headers, name).any(|found| found.eq_ignore_ascii_case(token.as_bytes()))
 }
 
 /// Returns the protocol that an HTTP/1.1 request asks to switch to. h2c is ignored, because requests inside it would
 /// bypass the routes.
-pub fn upgrade(head: &Parts) -> Option<HeaderValue> {
+pub(crate) fn upgrade(head: &Parts) -> Option<HeaderValue> {
     let protocol = head.headers.get(UPGRADE).filter(|_| head.version == Version::HTTP_11)?;
     let is_http = tokens(&head.headers, &UPGRADE).any(|token| {
         matches!(
@@ -95,7 +95,7 @@ pub fn upgrade(head: &Parts) -> Option<HeaderValue> {
     (has_token(&head.headers, &CONNECTION, "upgrade") && !is_http).then(|| protocol.clone())
 }
 
-pub fn is_hop_by_hop(name: &HeaderName) -> bool {
+pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
         "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade" | "http2-settings"
@@ -103,7 +103,7 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
 }
 
 /// Removes the headers that apply to one connection only.
-pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     // Most messages have none or one of them, so one pass over the names is cheaper than a lookup of each.
     let mut names: Vec<HeaderName> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
     if names.is_empty() {
@@ -117,7 +117,7 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
 }
 
 /// Turns a backend's headers into those for the client.
-pub fn clean_response(headers: &mut HeaderMap) {
+pub(crate) fn clean_response(headers: &mut HeaderMap) {
     if headers.keys().any(is_hop_by_hop) {
         // With both, the body was read as chunks, and the length may be wrong.
         if headers.contains_key(TRANSFER_ENCODING) {
@@ -128,7 +128,7 @@ pub fn clean_response(headers: &mut HeaderMap) {
 }
 
 /// Turns a client's headers into those for the backend. Only a trusted proxy keeps its [`claims`].
-pub fn forward(head: &mut Parts, authority: &Authority, client: &Client, is_trusted: bool) {
+pub(crate) fn forward(head: &mut Parts, authority: &Authority, client: &Client, is_trusted: bool) {
     let headers = &mut head.headers;
     let (wants_trailers, host) = (has_token(headers, &TE, "trailers"), headers.get(HOST).cloned());
     remove_hop_by_hop(headers);
@@ -155,7 +155,7 @@ pub fn forward(head: &mut Parts, authority: &Authority, client: &Client, is_trus
 }
 
 /// Adds the further headers that backends get from ingress-nginx. A client's own request id is kept.
-pub fn add_for_ingress(headers: &mut HeaderMap, scheme: &'static str) {
+pub(crate) fn add_for_ingress(headers: &mut HeaderMap, scheme: &'static str) {
     headers.insert(FORWARDED_SCHEME, HeaderValue::from_static(scheme));
     headers.insert(SCHEME, HeaderValue::from_static(scheme));
     if headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty) {
@@ -178,7 +178,7 @@ fn join_cookies(headers: &mut HeaderMap) {
 }
 
 /// Returns the value of a cookie.
-pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let pairs = headers
         .get_all(COOKIE)
         .into_iter()

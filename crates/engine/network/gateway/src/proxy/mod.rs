@@ -5,10 +5,10 @@ mod claims;
 mod direct;
 mod exchange;
 mod headers;
-pub mod pool;
+pub(crate) mod pool;
 mod repeats;
 mod reply;
-pub mod route;
+pub(crate) mod route;
 mod targets;
 mod upstream;
 
@@ -42,13 +42,13 @@ const DRAIN_IDLE: Duration = Duration::from_secs(5);
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of one worker thread.
-pub struct Worker {
+pub(crate) struct Worker {
     pub shared: Arc<Shared>,
     pub pool: Arc<Pool>,
 }
 
 /// One connection of a client.
-pub struct Client {
+pub(crate) struct Client {
     worker: Arc<Worker>,
     socket: Socket,
     address: SocketAddr,
@@ -73,7 +73,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(
+    pub(crate) fn new(
         worker: Arc<Worker>,
         socket: Socket,
         address: SocketAddr,
@@ -146,7 +146,11 @@ impl Drop for OpenRequest {
 }
 
 /// Serves HTTP on a connection until it ends.
-pub async fn serve(client: Arc<Client>, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, is_http2: bool) {
+pub(crate) async fn serve(
+    client: Arc<Client>,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    is_http2: bool,
+) {
     let owner = Arc::clone(&client);
     let service = service_fn(move |request| {
         let open = OpenRequest::new(&owner);

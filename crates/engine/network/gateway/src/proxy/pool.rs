@@ -42,7 +42,7 @@ const STREAMS_PER_CONNECTION: usize = 100;
 
 /// The protocol towards a backend.
 #[derive(Clone)]
-pub struct Dialer {
+pub(crate) struct Dialer {
     pub http2: bool,
     pub tls: Option<(Arc<BackendVerifier>, Option<Certificate>)>,
     pub timeout: Duration,
@@ -149,7 +149,7 @@ impl Dialer {
 }
 
 /// A connection that can take a request.
-pub enum Sender {
+pub(crate) enum Sender {
     Direct(Box<direct::Connection>),
     Http1(http1::SendRequest<Upload>),
     /// The reference count tells how many streams are open.
@@ -168,7 +168,7 @@ impl Sender {
 }
 
 /// A connection that a request is using.
-pub struct Lease {
+pub(crate) struct Lease {
     pool: Arc<Pool>,
     key: PoolKey,
     pub sender: Sender,
@@ -180,7 +180,7 @@ pub struct Lease {
 
 impl Lease {
     /// Returns the connection to the pool. Call it once the whole response has been read.
-    pub fn release(mut self) {
+    pub(crate) fn release(mut self) {
         let is_sent = self
             .upload
             .is_none_or(|upload| upload.has_ended.load(Ordering::Relaxed));
@@ -211,7 +211,7 @@ impl Wake for Closed {
     }
 }
 
-pub struct Pool {
+pub(crate) struct Pool {
     pub avoided: Arc<Avoided>,
     pub links: Links,
     idle: Mutex<HashMap<PoolKey, Vec<(Sender, Arc<Link>, Instant)>>>,
@@ -228,7 +228,7 @@ impl Default for Pool {
 }
 
 impl Pool {
-    pub fn new(avoided: Arc<Avoided>) -> Self {
+    pub(crate) fn new(avoided: Arc<Avoided>) -> Self {
         let closed = Arc::<Closed>::default();
         Self {
             avoided,
@@ -241,7 +241,12 @@ impl Pool {
     }
 
     /// Returns an open connection to an endpoint, if there is one.
-    pub async fn reuse(self: &Arc<Self>, dialer: &Dialer, endpoint: SocketAddr, is_direct: bool) -> Option<Lease> {
+    pub(crate) async fn reuse(
+        self: &Arc<Self>,
+        dialer: &Dialer,
+        endpoint: SocketAddr,
+        is_direct: bool,
+    ) -> Option<Lease> {
         let key = dialer.key(endpoint, is_direct);
         let (sender, link) = match dialer.http2 {
             true => self.share(&key),
@@ -251,7 +256,7 @@ impl Pool {
     }
 
     /// Returns a connection to an endpoint. With `is_fresh`, it is a new one.
-    pub async fn lease(
+    pub(crate) async fn lease(
         self: &Arc<Self>,
         dialer: &Dialer,
         endpoint: SocketAddr,
@@ -313,7 +318,7 @@ impl Pool {
     }
 
     /// Closes unused connections. Never returns.
-    pub async fn close_idle(self: Arc<Self>) {
+    pub(crate) async fn close_idle(self: Arc<Self>) {
         loop {
             if tokio::time::timeout(IDLE_MAX, self.closed.0.notified()).await.is_ok() {
                 tokio::time::sleep(SWEEP_PAUSE).await;

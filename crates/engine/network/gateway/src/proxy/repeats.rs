@@ -11,11 +11,11 @@ use crate::limits::ENDPOINTS_MAX;
 /// Maximum number of times that a request is sent.
 const TRIES_MAX: usize = 10;
 
-pub static DEFAULT: NextUpstream = NextUpstream::DEFAULT;
+pub(crate) static DEFAULT: NextUpstream = NextUpstream::DEFAULT;
 
 /// The way in which an attempt ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// None of the request was sent, so that another attempt repeats nothing.
     Unsent,
     Error,
@@ -24,7 +24,7 @@ pub enum Ending {
     Status(StatusCode),
 }
 
-pub struct Repeats<'a> {
+pub(crate) struct Repeats<'a> {
     conditions: &'a NextUpstream,
     /// Further attempts, and those of them that may send the request again.
     attempts_left: usize,
@@ -33,7 +33,7 @@ pub struct Repeats<'a> {
 }
 
 impl<'a> Repeats<'a> {
-    pub fn new(conditions: &'a NextUpstream, method: &Method) -> Self {
+    pub(crate) fn new(conditions: &'a NextUpstream, method: &Method) -> Self {
         let tries = match conditions.tries as usize {
             0 => TRIES_MAX,
             tries => tries.min(TRIES_MAX),
@@ -49,12 +49,12 @@ impl<'a> Repeats<'a> {
     }
 
     /// Returns whether the request may be sent again, so that it must be kept.
-    pub fn may_resend(&self) -> bool {
+    pub(crate) fn may_resend(&self) -> bool {
         self.sends_left > 0 && self.attempts_left > 0
     }
 
     /// Returns whether an attempt that ends so now is followed by another.
-    pub fn allows(&self, ending: Ending) -> bool {
+    pub(crate) fn allows(&self, ending: Ending) -> bool {
         let is_listed = match ending {
             Ending::Unsent => true,
             Ending::Error => self.conditions.on_error,
@@ -69,7 +69,7 @@ impl<'a> Repeats<'a> {
     }
 
     /// Counts another attempt, if it is allowed.
-    pub fn take(&mut self, ending: Ending) -> bool {
+    pub(crate) fn take(&mut self, ending: Ending) -> bool {
         let is_allowed = self.allows(ending);
         if is_allowed {
             self.attempts_left -= 1;

@@ -8,14 +8,14 @@ use http::{HeaderName, HeaderValue, Response, StatusCode};
 use super::body::Download;
 
 /// A response that needs no backend, such as a redirect.
-pub struct Reply {
+pub(crate) struct Reply {
     status: StatusCode,
     text: Cow<'static, str>,
     header: Option<Box<(HeaderName, HeaderValue)>>,
 }
 
 impl Reply {
-    pub fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> Self {
         Self {
             status,
             text: text.into(),
@@ -23,18 +23,18 @@ impl Reply {
         }
     }
 
-    pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+    pub(crate) fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.header = Some(Box::new((name, value)));
         self
     }
 
     /// Returns the text if the status is an error.
-    pub fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         (self.status.as_u16() >= 400).then_some(&*self.text)
     }
 
     /// A gRPC client gets an error as a gRPC status.
-    pub fn into_response(self, is_grpc: bool) -> Response<Download> {
+    pub(crate) fn into_response(self, is_grpc: bool) -> Response<Download> {
         let (status, is_error) = (self.status, self.error().is_some());
         let mut response = Response::new(Download::default());
         if is_error && is_grpc {
@@ -63,36 +63,36 @@ impl Reply {
 }
 
 /// The failure of a request.
-pub struct Refusal {
+pub(crate) struct Refusal {
     pub reply: Reply,
     /// Details for the access log, which clients must not see.
     pub cause: Option<String>,
 }
 
 impl Refusal {
-    pub fn new(status: StatusCode, text: &'static str) -> Self {
+    pub(crate) fn new(status: StatusCode, text: &'static str) -> Self {
         Self {
             reply: Reply::new(status, text),
             cause: None,
         }
     }
 
-    pub fn too_large() -> Self {
+    pub(crate) fn too_large() -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "the request's body is too large")
     }
 
-    pub fn misdirected() -> Self {
+    pub(crate) fn misdirected() -> Self {
         Self::new(
             StatusCode::MISDIRECTED_REQUEST,
             "this host needs a connection of its own",
         )
     }
 
-    pub fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         self.reply.status
     }
 
-    pub fn because(mut self, error: &dyn std::error::Error) -> Self {
+    pub(crate) fn because(mut self, error: &dyn std::error::Error) -> Self {
         let causes = std::iter::successors(Some(error), |error| error.source());
         self.cause = Some(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "));
         self

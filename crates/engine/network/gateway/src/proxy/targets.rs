@@ -142,14 +142,14 @@ fn escape(line: &[u8]) -> Vec<u8> {
 }
 
 /// The stream of an HTTP/1 client, with escaped targets.
-pub struct Escaping<S> {
+pub(crate) struct Escaping<S> {
     stream: S,
     scanner: Scanner,
     ready: Bytes,
 }
 
 impl<S> Escaping<S> {
-    pub fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         Self {
             stream,
             scanner: Scanner::default(),

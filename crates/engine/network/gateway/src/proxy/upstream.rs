@@ -38,7 +38,7 @@ const RETRIES_MAX: u32 = 10;
 const HOPS_MAX: u16 = 3;
 
 /// One request to a backend, with all its attempts.
-pub struct Call<'a> {
+pub(crate) struct Call<'a> {
     pub pool: &'a Arc<Pool>,
     pub backend: &'a Backend,
     pub dialer: Dialer,
@@ -113,7 +113,7 @@ impl Call<'_> {
     ///
     /// Any request tries further endpoints if it could not be sent. One whose body is in memory is also repeated as
     /// `next_upstream` says. The rule's retry policy applies to all other failures.
-    pub async fn send(&mut self, request: &mut Request<Upload>) -> Result<Response<Download>, Refusal> {
+    pub(crate) async fn send(&mut self, request: &mut Request<Upload>) -> Result<Response<Download>, Refusal> {
         let end = deadline(self.timeouts.request_ms);
         self.set_protocol(request)?;
         let progress = request.body().progress();
@@ -372,7 +372,7 @@ fn permit_to_keep(request: &Request<Upload>) -> Option<SemaphorePermit<'static>>
 }
 
 /// Looks up the name of a server outside the cluster.
-pub async fn resolve(external: &Arc<External>) -> Result<Arc<Resolved>, Refusal> {
+pub(crate) async fn resolve(external: &Arc<External>) -> Result<Arc<Resolved>, Refusal> {
     let found = Arc::clone(external).resolve().await;
     found.map_err(|error| {
         external.set_fault(Some(Fault::Unresolved));
@@ -414,7 +414,7 @@ fn take(request: &mut Request<Upload>, is_kept: bool) -> Request<Upload> {
 }
 
 /// Returns a request with the same head.
-pub fn with_body(request: &Request<Upload>, body: Upload) -> Request<Upload> {
+pub(crate) fn with_body(request: &Request<Upload>, body: Upload) -> Request<Upload> {
     let mut copy = Request::new(body);
     (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
     (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());

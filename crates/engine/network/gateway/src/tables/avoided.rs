@@ -14,7 +14,7 @@ const LIFETIME: Duration = Duration::from_secs(10);
 
 /// The standing of an endpoint, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rank {
+pub(crate) enum Rank {
     Healthy,
     Degraded,
     Unreachable,
@@ -28,11 +28,11 @@ struct List {
 
 /// The member's latest list.
 #[derive(Default)]
-pub struct Avoided(ArcSwapOption<List>);
+pub(crate) struct Avoided(ArcSwapOption<List>);
 
 impl Avoided {
     /// Replaces the list. An invalid set of CIDRs counts as empty.
-    pub fn set(&self, unreachable: &[String], degraded: &[String]) {
+    pub(crate) fn set(&self, unreachable: &[String], degraded: &[String]) {
         let list = List {
             unreachable: Ranges::parse(unreachable).unwrap_or_default(),
             degraded: Ranges::parse(degraded).unwrap_or_default(),
@@ -43,17 +43,17 @@ impl Avoided {
     }
 
     /// Returns the ranks that apply now.
-    pub fn ranks(&self) -> Ranks {
+    pub(crate) fn ranks(&self) -> Ranks {
         let list = self.0.load();
         Ranks(list.as_ref().filter(|list| Instant::now() < list.expiry).cloned())
     }
 }
 
 /// A snapshot of [`Avoided`].
-pub struct Ranks(Option<Arc<List>>);
+pub(crate) struct Ranks(Option<Arc<List>>);
 
 impl Ranks {
-    pub fn of(&self, endpoint: SocketAddr) -> Rank {
+    pub(crate) fn of(&self, endpoint: SocketAddr) -> Rank {
         match &self.0 {
             Some(list) if list.unreachable.contains(endpoint.ip()) => Rank::Unreachable,
             Some(list) if list.degraded.contains(endpoint.ip()) => Rank::Degraded,
@@ -62,7 +62,7 @@ impl Ranks {
     }
 
     /// Returns the best rank that any of the endpoints has.
-    pub fn best(&self, endpoints: &[SocketAddr]) -> Rank {
+    pub(crate) fn best(&self, endpoints: &[SocketAddr]) -> Rank {
         let mut best = Rank::Unreachable;
         for endpoint in endpoints {
             best = best.min(self.of(*endpoint));

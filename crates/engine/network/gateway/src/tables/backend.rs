@@ -12,7 +12,7 @@ use super::perimeter::Perimeter;
 use crate::tls::BackendVerifier;
 
 /// The endpoints of one port of a Service.
-pub struct Backend {
+pub(crate) struct Backend {
     endpoints: Vec<SocketAddr>,
     next: AtomicUsize,
     pub http2: bool,
@@ -22,7 +22,7 @@ pub struct Backend {
 
 impl Backend {
     /// Keeps the verifier of the `old` version if the policy is the same, so that its connections stay in use.
-    pub fn compile(backend: &config::Backend, old: Option<&Self>, perimeter: &Arc<Perimeter>) -> Self {
+    pub(crate) fn compile(backend: &config::Backend, old: Option<&Self>, perimeter: &Arc<Perimeter>) -> Self {
         let tls = backend.tls.as_ref().map(|policy| {
             let kept = old.and_then(|old| old.tls.clone()).filter(|(old, _)| old == policy);
             kept.unwrap_or_else(|| (policy.clone(), BackendVerifier::new(policy)))
@@ -38,7 +38,7 @@ impl Backend {
         }
     }
 
-    pub fn of(endpoints: Vec<SocketAddr>) -> Self {
+    pub(crate) fn of(endpoints: Vec<SocketAddr>) -> Self {
         Self {
             endpoints,
             next: AtomicUsize::new(fastrand::usize(..1 << 16)),
@@ -48,16 +48,16 @@ impl Backend {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.endpoints.is_empty() && self.external.is_none()
     }
 
-    pub fn endpoints(&self) -> &[SocketAddr] {
+    pub(crate) fn endpoints(&self) -> &[SocketAddr] {
         &self.endpoints
     }
 
     /// Returns the [`affinity_id`] of the endpoint for a key, by rendezvous hashing among those of the best rank.
-    pub fn affinity_of(&self, key: &str, ranks: &Ranks) -> Option<String> {
+    pub(crate) fn affinity_of(&self, key: &str, ranks: &Ranks) -> Option<String> {
         let (key, best) = (blake3::hash(key.as_bytes()), ranks.best(&self.endpoints));
         let score =
             |endpoint: &SocketAddr| *blake3::keyed_hash(key.as_bytes(), endpoint.to_string().as_bytes()).as_bytes();
@@ -67,7 +67,7 @@ impl Backend {
 
     /// Picks an endpoint of the best rank: round robin, unless one has this [`affinity_id`]. Returns its index, and
     /// whether it has that id.
-    pub fn pick(&self, preferred: Option<&str>, ranks: &Ranks) -> Option<(usize, bool)> {
+    pub(crate) fn pick(&self, preferred: Option<&str>, ranks: &Ranks) -> Option<(usize, bool)> {
         let (all, best) = (&self.endpoints, ranks.best(&self.endpoints));
         let is_best = |endpoint: &SocketAddr| ranks.of(*endpoint) == best;
         if let Some(index) = preferred.and_then(|id| all.iter().position(|it| is_best(it) && affinity_id(*it) == id)) {
@@ -85,6 +85,6 @@ impl Backend {
 }
 
 /// Returns the value of an affinity cookie, which is the same on all members.
-pub fn affinity_id(endpoint: SocketAddr) -> String {
+pub(crate) fn affinity_id(endpoint: SocketAddr) -> String {
     blake3::hash(endpoint.to_string().as_bytes()).to_hex()[..16].to_owned()
 }

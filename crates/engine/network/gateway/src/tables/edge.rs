@@ -9,7 +9,7 @@ use super::hosts::ByHost;
 use super::ranges::Ranges;
 
 #[derive(Default)]
-pub struct Edge {
+pub(crate) struct Edge {
     pub trusted: Ranges,
     /// The proxies whose further claims reach backends. Nobody has that right by a range for all addresses.
     pub claimants: Ranges,
@@ -22,7 +22,7 @@ pub struct Edge {
 }
 
 impl Edge {
-    pub fn compile(edge: &config::Edge) -> Self {
+    pub(crate) fn compile(edge: &config::Edge) -> Self {
         let mut asked = ByHost::<bool>::default();
         for host in &edge.client_certificate_hosts {
             *asked.entry((!host.is_empty()).then_some(host.as_str())) = true;
@@ -44,7 +44,7 @@ impl Edge {
     }
 
     /// Returns whether the TLS handshake for this name asks for a client certificate.
-    pub fn asks_for_certificate(&self, server_name: &str) -> bool {
+    pub(crate) fn asks_for_certificate(&self, server_name: &str) -> bool {
         self.asked.lookup(server_name, true).any(|is_asked| *is_asked)
     }
 }

@@ -22,7 +22,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 static LOOKUPS: Semaphore = Semaphore::const_new(128);
 
 /// The addresses of a name.
-pub struct Resolved {
+pub(crate) struct Resolved {
     /// Those that may be connected to.
     pub outside: Backend,
     /// Those of nodes and virtual IPs, at which the gateway itself may listen.
@@ -31,7 +31,7 @@ pub struct Resolved {
 
 /// The reason that a request did not reach an outside server.
 #[derive(Clone, Copy)]
-pub enum Fault {
+pub(crate) enum Fault {
     Unresolved,
     Refused,
     Returned,
@@ -41,7 +41,7 @@ pub enum Fault {
 
 impl Fault {
     /// Returns the text that follows the server's name in an Event.
-    pub fn message(self) -> &'static str {
+    pub(crate) fn message(self) -> &'static str {
         match self {
             Self::Unresolved => "has no address: check the name, and the DNS of the control members",
             Self::Refused => {
@@ -70,7 +70,7 @@ struct Cached {
     answer: Result<Arc<Resolved>, Arc<io::Error>>,
 }
 
-pub struct External {
+pub(crate) struct External {
     host: String,
     port: u16,
     /// `None` if the list is invalid, which denies everything.
@@ -85,7 +85,7 @@ pub struct External {
 }
 
 impl External {
-    pub fn compile(external: &config::External, perimeter: &Arc<Perimeter>) -> Arc<Self> {
+    pub(crate) fn compile(external: &config::External, perimeter: &Arc<Perimeter>) -> Arc<Self> {
         let host = external.host.trim_matches(['[', ']']);
         Arc::new(Self {
             host: host.to_owned(),
@@ -98,21 +98,21 @@ impl External {
         })
     }
 
-    pub fn fault(&self) -> Option<Fault> {
+    pub(crate) fn fault(&self) -> Option<Fault> {
         *self.fault.lock()
     }
 
-    pub fn set_fault(&self, fault: Option<Fault>) {
+    pub(crate) fn set_fault(&self, fault: Option<Fault>) {
         *self.fault.lock() = fault;
     }
 
-    pub async fn resolve(self: Arc<Self>) -> io::Result<Arc<Resolved>> {
+    pub(crate) async fn resolve(self: Arc<Self>) -> io::Result<Arc<Resolved>> {
         tokio::time::timeout(LOOKUP_TIMEOUT, self.cached()).await?
     }
 
     /// Stands in for a lookup, because the servers of tests have loopback addresses.
     #[cfg(test)]
-    pub async fn set_answer(&self, outside: &[SocketAddr], own: &[SocketAddr]) {
+    pub(crate) async fn set_answer(&self, outside: &[SocketAddr], own: &[SocketAddr]) {
         let outside = Backend::of(outside.to_vec());
         let own = own.to_vec();
         *self.cache.lock().await = Some(Cached {

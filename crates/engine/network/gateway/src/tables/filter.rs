@@ -5,7 +5,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 
 use super::ranges::Ranges;
 
-pub enum Filter {
+pub(crate) enum Filter {
     RequestHeaders(Changes),
     ResponseHeaders(Changes),
     Redirect(Box<Redirect>),
@@ -20,7 +20,7 @@ pub enum Filter {
     Respond(StatusCode),
 }
 
-pub struct Changes {
+pub(crate) struct Changes {
     pub set: Vec<(HeaderName, HeaderValue)>,
     pub add: Vec<(HeaderName, HeaderValue)>,
     pub remove: Vec<HeaderName>,
@@ -39,7 +39,7 @@ impl Changes {
 
 impl Filter {
     /// A filter that is invalid fails its requests, because skipping it could expose something.
-    pub fn compile(filter: &config::Filter) -> Self {
+    pub(crate) fn compile(filter: &config::Filter) -> Self {
         let compiled = match filter {
             config::Filter::RequestHeaders(changes) => Changes::compile(changes).map(Self::RequestHeaders),
             config::Filter::ResponseHeaders(changes) => Changes::compile(changes).map(Self::ResponseHeaders),

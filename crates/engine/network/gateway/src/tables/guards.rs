@@ -11,7 +11,7 @@ use rustls::server::danger::ClientCertVerifier;
 use super::ranges::Ranges;
 use crate::tls;
 
-pub struct Guards {
+pub(crate) struct Guards {
     pub certificate: Option<CertificateCheck>,
     /// With the exempt clients.
     pub limits: Option<(ClientLimits, Ranges)>,
@@ -22,18 +22,18 @@ pub struct Guards {
     pub forward: Option<ForwardAuth>,
 }
 
-pub struct Realm {
+pub(crate) struct Realm {
     pub challenge: HeaderValue,
     pub users: HashMap<Vec<u8>, User>,
 }
 
-pub struct User {
+pub(crate) struct User {
     pub hash: String,
     /// A digest of the password that matched last, so that a user pays for the hash only once.
     pub accepted: Mutex<Option<blake3::Hash>>,
 }
 
-pub struct CertificateCheck {
+pub(crate) struct CertificateCheck {
     pub id: u64,
     pub verifier: Arc<dyn ClientCertVerifier>,
     pub subject: Option<Pattern>,
@@ -46,7 +46,7 @@ pub struct CertificateCheck {
 
 impl Guards {
     /// Returns `None` if any part is invalid.
-    pub fn compile(guards: &config::Guards) -> Option<Self> {
+    pub(crate) fn compile(guards: &config::Guards) -> Option<Self> {
         Some(Self {
             certificate: match &guards.client_certificate {
                 Some(check) => Some(CertificateCheck::compile(check)?),
@@ -68,7 +68,7 @@ impl Guards {
     }
 
     /// Returns whether a client must prove who it is.
-    pub fn authenticates(&self) -> bool {
+    pub(crate) fn authenticates(&self) -> bool {
         self.basic.is_some() || self.forward.is_some() || self.certificate.is_some()
     }
 }

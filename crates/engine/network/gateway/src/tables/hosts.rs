@@ -14,48 +14,48 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// A map from host names and wildcards to values.
 #[derive(Clone, Default)]
-pub struct ByHost<T> {
+pub(crate) struct ByHost<T> {
     /// Keyed by name, or by the suffix of a wildcard, which begins with a dot.
     named: HashMap<Arc<str>, T>,
     any: T,
 }
 
 /// Returns the key of a name or wildcard in a [`ByHost`].
-pub fn key_of(pattern: &str) -> &str {
+pub(crate) fn key_of(pattern: &str) -> &str {
     pattern.trim_start_matches('*')
 }
 
 impl<T: Default> ByHost<T> {
-    pub fn entry(&mut self, pattern: Option<&str>) -> &mut T {
+    pub(crate) fn entry(&mut self, pattern: Option<&str>) -> &mut T {
         match pattern {
             Some(pattern) => self.named.entry(key_of(pattern).into()).or_default(),
             None => &mut self.any,
         }
     }
 
-    pub fn remove(&mut self, pattern: Option<&str>) {
+    pub(crate) fn remove(&mut self, pattern: Option<&str>) {
         match pattern {
             Some(pattern) => drop(self.named.remove(key_of(pattern))),
             None => self.any = T::default(),
         }
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
         self.named.values().chain([&self.any])
     }
 
     /// Returns whether a name, or the suffix of a wildcard, has a value of its own.
-    pub fn contains(&self, key: &str) -> bool {
+    pub(crate) fn contains(&self, key: &str) -> bool {
         self.named.contains_key(key)
     }
 
     /// Returns the value of a name, or of the suffix of a wildcard.
-    pub fn get(&self, key: &str) -> Option<&T> {
+    pub(crate) fn get(&self, key: &str) -> Option<&T> {
         self.named.get(key)
     }
 
     /// Returns the values that apply to `host`, most specific first. With `one_label`, a wildcard stands for one label.
-    pub fn lookup<'a>(&'a self, host: &str, one_label: bool) -> impl Iterator<Item = &'a T> {
+    pub(crate) fn lookup<'a>(&'a self, host: &str, one_label: bool) -> impl Iterator<Item = &'a T> {
         let wildcards = wildcard_suffixes(host).take(if one_label { 1 } else { usize::MAX });
         let names = [host]
             .into_iter()
@@ -68,29 +68,29 @@ impl<T: Default> ByHost<T> {
 }
 
 /// The routes of one listener.
-pub type Hosts = ByHost<Arc<Paths>>;
+pub(crate) type Hosts = ByHost<Arc<Paths>>;
 
 /// One match of one rule.
 #[derive(Clone)]
-pub struct Candidate {
+pub(crate) struct Candidate {
     pub route: Arc<Route>,
     rule: usize,
     of_rule: usize,
 }
 
 impl Candidate {
-    pub fn rule(&self) -> &Rule {
+    pub(crate) fn rule(&self) -> &Rule {
         &self.route.rules[self.rule]
     }
 
-    pub fn matched(&self) -> &Match {
+    pub(crate) fn matched(&self) -> &Match {
         &self.rule().matches[self.of_rule]
     }
 }
 
 /// The routes of one host name.
 #[derive(Default)]
-pub struct Paths {
+pub(crate) struct Paths {
     /// The oldest route, which gets all TLS, TCP and UDP traffic.
     pub oldest: Option<Arc<Route>>,
     /// Exact paths and prefixes, without a trailing slash.
@@ -105,7 +105,7 @@ pub struct Paths {
 
 impl Paths {
     /// Adds a route. Older routes must be added first, and [`Paths::sort`] must follow the last.
-    pub fn add(&mut self, route: &Arc<Route>) {
+    pub(crate) fn add(&mut self, route: &Arc<Route>) {
         self.oldest.get_or_insert_with(|| Arc::clone(route));
         for (rule, matches) in route.rules.iter().map(|rule| &rule.matches).enumerate() {
             for (of_rule, matched) in matches.iter().enumerate() {
@@ -127,7 +127,7 @@ impl Paths {
     }
 
     /// Orders the matches by precedence. Equal ones stay in the order of their routes.
-    pub fn sort(&mut self) {
+    pub(crate) fn sort(&mut self) {
         for lengths in [&mut self.lengths, &mut self.partial_lengths] {
             lengths.sort_unstable();
             lengths.dedup();
@@ -142,7 +142,11 @@ impl Paths {
     }
 
     /// Returns the match with the highest precedence among the allowed routes.
-    pub fn find<'a>(&'a self, request: &Request<'_>, is_allowed: impl Fn(&Route) -> bool) -> Option<&'a Candidate> {
+    pub(crate) fn find<'a>(
+        &'a self,
+        request: &Request<'_>,
+        is_allowed: impl Fn(&Route) -> bool,
+    ) -> Option<&'a Candidate> {
         let holds = |candidate: &&Candidate| is_allowed(&candidate.route) && candidate.matched().holds(request);
         let first = |list: &'a [Candidate]| list.iter().find(holds);
         let path = request.path.trim_end_matches('/');

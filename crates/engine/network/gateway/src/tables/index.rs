@@ -9,7 +9,7 @@ use super::route::Route;
 use crate::hash::HashMap;
 
 /// The routes of each listener, by its id.
-pub type Index = HashMap<Key, Arc<Hosts>>;
+pub(crate) type Index = HashMap<Key, Arc<Hosts>>;
 
 /// Returns each listener and host name that a route is attached to. `None` stands for all names.
 fn attached(route: &Route) -> impl Iterator<Item = (&Key, Option<&str>)> {
@@ -22,7 +22,7 @@ fn attached(route: &Route) -> impl Iterator<Item = (&Key, Option<&str>)> {
 
 /// Updates the index. `changed` has the old and the new version of each changed route, and `routes` has all current
 /// ones in the order of their keys.
-pub fn update<'a>(index: &mut Index, changed: &'a [Arc<Route>], routes: impl Iterator<Item = &'a Arc<Route>>) {
+pub(crate) fn update<'a>(index: &mut Index, changed: &'a [Arc<Route>], routes: impl Iterator<Item = &'a Arc<Route>>) {
     let affected = changed.iter().flat_map(|route| attached(route));
     let mut affected: HashMap<_, Vec<&Arc<Route>>> = affected.map(|host| (host, Vec::new())).collect();
     for route in routes {

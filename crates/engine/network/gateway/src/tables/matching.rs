@@ -14,7 +14,7 @@ use crate::path::normalize;
 const PATTERN_BYTES_PER_STEP: usize = 64;
 
 /// A request, with its normalised path.
-pub struct Request<'a> {
+pub(crate) struct Request<'a> {
     pub head: &'a Parts,
     pub path: &'a str,
     /// The work on conditions so far.
@@ -22,13 +22,13 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    pub fn new(head: &'a Parts, path: &'a str) -> Self {
+    pub(crate) fn new(head: &'a Parts, path: &'a str) -> Self {
         let steps = Cell::new(0);
         Self { head, path, steps }
     }
 
     /// Returns whether conditions were skipped, so that the result of a lookup must not be used.
-    pub fn is_too_costly(&self) -> bool {
+    pub(crate) fn is_too_costly(&self) -> bool {
         self.steps.get() > MATCH_STEPS_MAX
     }
 
@@ -49,7 +49,7 @@ impl<'a> Request<'a> {
     }
 }
 
-pub enum Path {
+pub(crate) enum Path {
     /// The path, and the same without a trailing slash.
     Exact(Box<str>, Arc<str>),
     /// Without a trailing slash.
@@ -59,7 +59,7 @@ pub enum Path {
 
 impl Path {
     /// Orders paths: exact ones first, then by length.
-    pub fn rank(&self) -> usize {
+    pub(crate) fn rank(&self) -> usize {
         match self {
             Self::Exact(..) => usize::MAX,
             Self::Prefix(prefix) => prefix.len(),
@@ -89,7 +89,7 @@ impl Value {
     }
 }
 
-pub struct Match {
+pub(crate) struct Match {
     pub path: Path,
     pub is_fallback: bool,
     /// True for a prefix that may end inside a segment.
@@ -103,7 +103,7 @@ pub struct Match {
 
 impl Match {
     /// Returns `None` for an invalid match, which no request can satisfy.
-    pub fn compile(of: &config::Match) -> Option<Self> {
+    pub(crate) fn compile(of: &config::Match) -> Option<Self> {
         let key = |path: &str| Arc::from(normalize(path).trim_end_matches('/'));
         let header = |of: &ValueMatch| Some((of.name.parse().ok()?, Value::compile(of)?));
         let parameter = |of: &ValueMatch| Some((of.name.clone(), Value::compile(of)?));
@@ -124,13 +124,13 @@ impl Match {
     }
 
     /// Orders matches: a greater one is tried first.
-    pub fn precedence(&self) -> impl Ord + use<> {
+    pub(crate) fn precedence(&self) -> impl Ord + use<> {
         let (method, fraction) = (self.method.is_some(), self.fraction.is_some());
         (self.path.rank(), method, self.headers.len(), self.query.len(), fraction)
     }
 
     /// Checks everything but a prefix, which the index has already found.
-    pub fn holds(&self, request: &Request<'_>) -> bool {
+    pub(crate) fn holds(&self, request: &Request<'_>) -> bool {
         let head = request.head;
         let has_path = match &self.path {
             Path::Exact(path, _) => **path == *request.path,
@@ -152,6 +152,6 @@ impl Match {
 }
 
 /// Returns true for this share of the calls.
-pub fn is_sampled((numerator, denominator): (u32, u32)) -> bool {
+pub(crate) fn is_sampled((numerator, denominator): (u32, u32)) -> bool {
     fastrand::u32(..denominator.max(1)) < numerator
 }

@@ -1,19 +1,19 @@
 //! The compiled configuration. Workers read one immutable [`Tables`] value, which each change replaces.
 
-pub mod avoided;
-pub mod backend;
-pub mod edge;
-pub mod external;
-pub mod filter;
-pub mod guards;
-pub mod hosts;
+pub(crate) mod avoided;
+pub(crate) mod backend;
+pub(crate) mod edge;
+pub(crate) mod external;
+pub(crate) mod filter;
+pub(crate) mod guards;
+pub(crate) mod hosts;
 mod index;
-pub mod matching;
-pub mod owners;
-pub mod perimeter;
-pub mod policy;
-pub mod ranges;
-pub mod route;
+pub(crate) mod matching;
+pub(crate) mod owners;
+pub(crate) mod perimeter;
+pub(crate) mod policy;
+pub(crate) mod ranges;
+pub(crate) mod route;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -35,7 +35,7 @@ use crate::tls::{self, Certificate, Resolver};
 
 /// Everything that a worker needs to serve a connection.
 #[derive(Clone, Default)]
-pub struct Tables {
+pub(crate) struct Tables {
     pub frontends: Arc<HashMap<Socket, Arc<Frontend>>>,
     pub routes: Arc<Index>,
     pub backends: Arc<HashMap<Key, Arc<Backend>>>,
@@ -49,7 +49,7 @@ pub struct Tables {
 }
 
 /// One port of a Gateway.
-pub struct Frontend {
+pub(crate) struct Frontend {
     pub gateway: String,
     pub mode: Mode,
     pub is_ingress: bool,
@@ -59,7 +59,7 @@ pub struct Frontend {
     pub edge: Edge,
 }
 
-pub struct Listener {
+pub(crate) struct Listener {
     pub id: Key,
     pub mode: Mode,
     pub tls: Option<Arc<ServerConfig>>,
@@ -69,14 +69,14 @@ pub struct Listener {
 
 impl Frontend {
     /// Returns the most specific listener for a host name.
-    pub fn listener(&self, host: &str) -> Option<&Listener> {
+    pub(crate) fn listener(&self, host: &str) -> Option<&Listener> {
         self.listeners.lookup(host, self.is_ingress).flatten().next()
     }
 }
 
 /// Turns changes of the configuration into new tables. Only what changed is compiled again.
 #[derive(Default)]
-pub struct Compiler {
+pub(crate) struct Compiler {
     entries: Entries,
     routes: BTreeMap<Key, Arc<Route>>,
     certificates: HashMap<Key, Certificate>,
@@ -88,11 +88,11 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    pub fn perimeter(&self) -> &Perimeter {
+    pub(crate) fn perimeter(&self) -> &Perimeter {
         &self.tables.perimeter
     }
 
-    pub fn apply(&mut self, delta: Delta) -> Tables {
+    pub(crate) fn apply(&mut self, delta: Delta) -> Tables {
         let (mut changed_routes, mut frontends_changed, mut contracts_changed) = (Vec::new(), false, false);
         for (key, entry) in delta.apply(&mut self.entries).changes {
             let old_route = self.routes.remove(&key);

@@ -8,7 +8,7 @@ use super::hosts::key_of;
 use super::route::Route;
 
 /// A host that has an owner.
-pub struct OwnedHost<'a> {
+pub(crate) struct OwnedHost<'a> {
     tables: &'a Tables,
     host: &'a str,
     /// The host itself, or the suffix of the wildcard that holds it.
@@ -19,7 +19,7 @@ pub struct OwnedHost<'a> {
 
 impl<'a> OwnedHost<'a> {
     /// Returns `None` if the host has no owner.
-    pub fn find(tables: &'a Tables, host: &'a str) -> Option<Self> {
+    pub(crate) fn find(tables: &'a Tables, host: &'a str) -> Option<Self> {
         let owned = tables.routes.get(OWNED_LISTENER)?;
         let mut keys = [host].into_iter().chain(wildcard_suffixes(host).next());
         keys.find_map(|held_as| {
@@ -34,12 +34,12 @@ impl<'a> OwnedHost<'a> {
     }
 
     /// Returns whether the route's namespace has the owner's rights.
-    pub fn allows(&self, route: &Route) -> bool {
+    pub(crate) fn allows(&self, route: &Route) -> bool {
         self.is_listed(&owner_listener(route.namespace()))
     }
 
     /// Returns whether the route may get the host's requests. The leader has checked the routes that name it.
-    pub fn admits(&self, route: &Route) -> bool {
+    pub(crate) fn admits(&self, route: &Route) -> bool {
         let mut names = route.attachments.iter().flat_map(|at| &at.hostnames);
         self.owner.is_empty()
             || self.owner == route.namespace()

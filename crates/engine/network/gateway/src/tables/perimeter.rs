@@ -9,7 +9,7 @@ use http::HeaderValue;
 
 /// One value serves all versions of the tables.
 #[derive(Default)]
-pub struct Perimeter {
+pub(crate) struct Perimeter {
     /// The endpoints of [`engenho_gateway_config::outside::CLUSTER_ADDRESSES`]. An older leader sends none.
     pub addresses: ArcSwap<BTreeSet<SocketAddr>>,
     /// The value on each request for an outside server. It is the same on all members, and no secret.
@@ -17,7 +17,7 @@ pub struct Perimeter {
 }
 
 /// Returns the mark for a cluster's id.
-pub fn mark_of(cluster: &[u8]) -> String {
+pub(crate) fn mark_of(cluster: &[u8]) -> String {
     blake3::Hash::from(blake3::derive_key("engenho gateway mark", cluster)).to_hex()[..16].to_owned()
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 const RETRY_BACKOFF_MS: u64 = 25;
 
-pub struct Policy {
+pub(crate) struct Policy {
     pub retry: Option<Retry>,
     config: TrafficPolicy,
     state: Mutex<State>,
@@ -24,7 +24,7 @@ struct State {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admitted {
+pub(crate) enum Admitted {
     Normal,
     /// The one request that passes an open breaker. Its success closes it.
     Trial,
@@ -32,13 +32,13 @@ pub enum Admitted {
 
 /// A refusal, with the time after which a request can pass.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Rejected {
+pub(crate) enum Rejected {
     RateLimit(Duration),
     OpenBreaker(Duration),
 }
 
 impl Policy {
-    pub fn new(config: &TrafficPolicy) -> Self {
+    pub(crate) fn new(config: &TrafficPolicy) -> Self {
         let retry = Retry {
             attempts: config.retries,
             codes: vec![500, 502, 503, 504],
@@ -51,7 +51,7 @@ impl Policy {
         }
     }
 
-    pub fn timeouts(&self, of_rule: Timeouts) -> Timeouts {
+    pub(crate) fn timeouts(&self, of_rule: Timeouts) -> Timeouts {
         self.config.timeout_ms.map_or(of_rule, |request_ms| Timeouts {
             request_ms,
             idle_ms: Some(0),
@@ -59,7 +59,7 @@ impl Policy {
         })
     }
 
-    pub fn admit(&self, now: Instant) -> Result<Admitted, Rejected> {
+    pub(crate) fn admit(&self, now: Instant) -> Result<Admitted, Rejected> {
         let mut state = self.state.lock();
         if let Some(trial_at) = state.trial_at.filter(|trial_at| now < *trial_at) {
             return Err(Rejected::OpenBreaker(trial_at - now));
@@ -81,7 +81,7 @@ impl Policy {
     }
 
     /// Records the result of a request, after its retries.
-    pub fn record(&self, admitted: Admitted, has_failed: bool, now: Instant) {
+    pub(crate) fn record(&self, admitted: Admitted, has_failed: bool, now: Instant) {
         let Some((failures_max, window_ms)) = self.config.circuit_breaker else {
             return;
         };

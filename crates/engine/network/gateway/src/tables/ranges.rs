@@ -5,16 +5,16 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 #[derive(Default)]
-pub struct Ranges(Vec<IpNet>);
+pub(crate) struct Ranges(Vec<IpNet>);
 
 impl Ranges {
     /// Returns `None` if one is invalid.
-    pub fn parse(ranges: &[String]) -> Option<Self> {
+    pub(crate) fn parse(ranges: &[String]) -> Option<Self> {
         let parsed: Option<Vec<IpNet>> = ranges.iter().map(|range| range.parse().ok()).collect();
         parsed.map(Self)
     }
 
-    pub fn contains(&self, address: IpAddr) -> bool {
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
         self.0.iter().any(|range| range.contains(&address))
     }
 }

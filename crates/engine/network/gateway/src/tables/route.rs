@@ -9,7 +9,7 @@ use super::guards::Guards;
 use super::matching::Match;
 use crate::stats::RouteCounters;
 
-pub struct Route {
+pub(crate) struct Route {
     pub name: Arc<str>,
     pub created: i64,
     pub attachments: Vec<Attachment>,
@@ -17,7 +17,7 @@ pub struct Route {
     pub stats: Arc<RouteCounters>,
 }
 
-pub struct Rule {
+pub(crate) struct Rule {
     pub matches: Box<[Match]>,
     pub filters: Box<[Filter]>,
     backends: Box<[BackendRef]>,
@@ -30,7 +30,7 @@ pub struct Rule {
     pub options: Option<Box<ProxyOptions>>,
 }
 
-pub struct BackendRef {
+pub(crate) struct BackendRef {
     pub key: Option<Key>,
     weight: u64,
     pub filters: Box<[Filter]>,
@@ -38,11 +38,11 @@ pub struct BackendRef {
 
 impl Route {
     /// Returns the middle of the name, which is `KIND/NAMESPACE/NAME`.
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         self.name.split('/').nth(1).unwrap_or_default()
     }
 
-    pub fn compile(route: &config::Route, name: Arc<str>, stats: Arc<RouteCounters>) -> Self {
+    pub(crate) fn compile(route: &config::Route, name: Arc<str>, stats: Arc<RouteCounters>) -> Self {
         Self {
             name,
             created: route.created,
@@ -80,19 +80,19 @@ impl Rule {
     }
 
     /// Returns whether it keeps some or all clients out.
-    pub fn is_guarded(&self) -> bool {
+    pub(crate) fn is_guarded(&self) -> bool {
         let is_guard = |filter: &Filter| matches!(filter, Filter::Sources(..) | Filter::Respond(_));
         self.backends.is_empty()
             || self.guards.as_deref().is_some_and(Guards::authenticates)
             || self.filters.iter().any(is_guard)
     }
 
-    pub fn has_backend(&self, key: &Key) -> bool {
+    pub(crate) fn has_backend(&self, key: &Key) -> bool {
         self.backends.iter().any(|backend| backend.key.as_ref() == Some(key))
     }
 
     /// Picks a backend at random, by weight. Returns `None` if all weights are zero.
-    pub fn pick(&self) -> Option<&BackendRef> {
+    pub(crate) fn pick(&self) -> Option<&BackendRef> {
         let total: u64 = self.backends.iter().map(|backend| backend.weight).sum();
         let (point, mut passed) = (fastrand::u64(..total.max(1)), 0);
         self.backends.iter().find(|backend| {

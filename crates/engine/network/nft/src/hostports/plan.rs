@@ -89,25 +89,25 @@ pub(super) fn keep(held: &[OwnedPort], kept: impl Fn(&str) -> bool) -> Changes {
 }
 
 impl Changes {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.remove.is_empty() && self.add.is_empty()
     }
 
     /// Returns the mappings after these changes.
-    pub fn apply(&self, held: &[OwnedPort]) -> Vec<OwnedPort> {
+    pub(crate) fn apply(&self, held: &[OwnedPort]) -> Vec<OwnedPort> {
         let removed: BTreeSet<&HostPort> = self.remove.iter().map(|held| &held.port).collect();
         let stays = held.iter().filter(|held| !removed.contains(&held.port));
         stays.chain(&self.add).cloned().collect()
     }
 
-    pub fn has_udp(&self, version: Version) -> bool {
+    pub(crate) fn has_udp(&self, version: Version) -> bool {
         let both = self.remove.iter().chain(&self.add);
         both.map(|held| &held.port)
             .any(|port| port.protocol == Protocol::Udp && Version::of(port.pod_ip) == version)
     }
 
     /// Returns whether a UDP conntrack entry uses a removed mapping, or bypasses an added one.
-    pub fn makes_stale(&self, flow: &Flow) -> bool {
+    pub(crate) fn makes_stale(&self, flow: &Flow) -> bool {
         let to = flow.original.destination;
         let through = |port: &HostPort| {
             port.protocol == Protocol::Udp

@@ -25,7 +25,7 @@ const UNLOADABLE: [&str; 3] = [
 ];
 
 /// Generates addresses of both families.
-pub fn address() -> impl Strategy<Value = IpAddr> {
+pub(crate) fn address() -> impl Strategy<Value = IpAddr> {
     prop_oneof![
         any::<[u8; 4]>().prop_map(IpAddr::from),
         any::<[u8; 16]>().prop_map(IpAddr::from)
@@ -33,7 +33,7 @@ pub fn address() -> impl Strategy<Value = IpAddr> {
 }
 
 /// Returns whether `nft` can run in a new network namespace. Reports a skip if not.
-pub fn has_nft() -> bool {
+pub(crate) fn has_nft() -> bool {
     let version = in_namespace(|| Command::new("nft").arg("--version").output()).flatten();
     version
         .inspect_err(|error| println!("skipped: listing rules needs root and nft: {error}"))
@@ -41,7 +41,7 @@ pub fn has_nft() -> bool {
 }
 
 /// Runs `install` for generated values, each in a new network namespace, and then [`reload`].
-pub fn check<T: std::fmt::Debug + Send>(values: impl Strategy<Value = T>, install: impl Fn(T) + Sync) {
+pub(crate) fn check<T: std::fmt::Debug + Send>(values: impl Strategy<Value = T>, install: impl Fn(T) + Sync) {
     if !has_nft() {
         return;
     }
@@ -66,7 +66,7 @@ fn in_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> 
 }
 
 /// Lists the current namespace's ruleset as JSON and as text, and replaces it with that text.
-pub fn reload() {
+pub(crate) fn reload() {
     let listings = ["--json list ruleset", "list ruleset"].map(|arguments| nft(arguments, ""));
     for text in &listings {
         assert!(text.contains("engenho") && !text.contains("invalid type"), "{text}");

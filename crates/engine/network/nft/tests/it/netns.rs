@@ -12,14 +12,14 @@ use nix::sched::{CloneFlags, unshare};
 type Job = Box<dyn FnOnce() + Send>;
 
 /// A network namespace. It lives while this value exists or anything runs in it.
-pub struct Netns {
+pub(crate) struct Netns {
     jobs: Sender<Job>,
     thread: i32,
 }
 
 impl Netns {
     /// Creates a namespace with `lo` up, or returns why that is impossible.
-    pub fn new() -> Result<Self, String> {
+    pub(crate) fn new() -> Result<Self, String> {
         let (jobs, queue) = channel::<Job>();
         let (made, answer) = channel();
         thread::spawn(move || {
@@ -43,7 +43,7 @@ impl Netns {
     }
 
     /// Runs `job` in the namespace and waits for it. Threads and processes that it starts inherit the namespace.
-    pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+    pub(crate) fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (done, answer) = channel();
         let job = move || {
             let _ = done.send(job());
@@ -53,7 +53,7 @@ impl Netns {
     }
 
     /// Runs one `ip` command per line.
-    pub fn ip(&self, lines: &str) {
+    pub(crate) fn ip(&self, lines: &str) {
         for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
             let out = self.run(move || Command::new("ip").args(words).output().unwrap());
@@ -66,7 +66,7 @@ impl Netns {
     }
 
     /// Sets sysctls of the namespace, such as `net/ipv4/ip_forward=1`.
-    pub fn sysctl(&self, settings: &[&str]) {
+    pub(crate) fn sysctl(&self, settings: &[&str]) {
         for setting in settings {
             let (path, value) = setting.split_once('=').unwrap();
             let (path, value) = (format!("/proc/sys/{path}"), value.to_owned());
@@ -75,7 +75,14 @@ impl Netns {
     }
 
     /// Connects two namespaces by a veth pair with these names and addresses.
-    pub fn join(&self, name: &str, addresses: &[&str], other: &Self, other_name: &str, other_addresses: &[&str]) {
+    pub(crate) fn join(
+        &self,
+        name: &str,
+        addresses: &[&str],
+        other: &Self,
+        other_name: &str,
+        other_addresses: &[&str],
+    ) {
         // Both ends are created in one namespace, so they need distinct names at first.
         self.ip(&format!(
             "link add {name} type veth peer name to-{name} netns {}",
@@ -92,7 +99,7 @@ impl Netns {
     }
 
     /// Starts a TCP and a UDP server that reply with `name` and the client's address.
-    pub fn serve(&self, address: &str, name: &str) {
+    pub(crate) fn serve(&self, address: &str, name: &str) {
         let (address, name) = (address.parse::<SocketAddr>().unwrap(), name.to_owned());
         self.run(move || {
             let tcp = TcpListener::bind(address).unwrap();
@@ -114,13 +121,13 @@ impl Netns {
     }
 
     /// Queries a [`serve`](Self::serve) server over TCP. Returns its name and the source address that it saw.
-    pub fn ask(&self, address: &str) -> io::Result<String> {
+    pub(crate) fn ask(&self, address: &str) -> io::Result<String> {
         let address = address.parse::<SocketAddr>().unwrap();
         self.run(move || talk(&mut TcpStream::connect_timeout(&address, Duration::from_millis(700))?))
     }
 
     /// Queries a server over UDP, from a new port.
-    pub fn ask_udp(&self, address: &str) -> io::Result<String> {
+    pub(crate) fn ask_udp(&self, address: &str) -> io::Result<String> {
         let address = address.parse::<SocketAddr>().unwrap();
         self.run(move || {
             let any: SocketAddr = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }.parse().unwrap();
@@ -141,7 +148,7 @@ fn echo(mut stream: TcpStream, name: &str) {
 }
 
 /// Sends a request on a connection and returns the reply.
-pub fn talk(stream: &mut TcpStream) -> io::Result<String> {
+pub(crate) fn talk(stream: &mut TcpStream) -> io::Result<String> {
     use io::{Read, Write};
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     stream.write_all(b"?")?;
@@ -151,7 +158,7 @@ pub fn talk(stream: &mut TcpStream) -> io::Result<String> {
 }
 
 /// Sends a datagram and returns the reply.
-pub fn talk_udp(socket: &UdpSocket, to: SocketAddr) -> io::Result<String> {
+pub(crate) fn talk_udp(socket: &UdpSocket, to: SocketAddr) -> io::Result<String> {
     socket.set_read_timeout(Some(Duration::from_millis(500)))?;
     socket.connect(to)?;
     socket.send(b"?")?;
@@ -161,7 +168,7 @@ pub fn talk_udp(socket: &UdpSocket, to: SocketAddr) -> io::Result<String> {
 }
 
 /// Polls `look` until it returns `wanted`, for at most 10 s.
-pub fn eventually<T: PartialEq + std::fmt::Debug>(wanted: &T, mut look: impl FnMut() -> T) {
+pub(crate) fn eventually<T: PartialEq + std::fmt::Debug>(wanted: &T, mut look: impl FnMut() -> T) {
     let attempt = || match look() {
         found if found == *wanted => Ok(()),
         found => Err(format!("found {found:?}")),

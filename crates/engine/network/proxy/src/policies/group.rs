@@ -14,14 +14,14 @@ use crate::ranges;
 ///
 /// Set names are hashes of the `Debug` form, so renaming this type or its fields renames sets in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PodPeer {
+pub(crate) struct PodPeer {
     pub namespaces: Namespaces,
     pub pods: Selector,
 }
 
 /// The namespaces of a peer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Namespaces {
+pub(crate) enum Namespaces {
     One(Box<str>),
     /// Namespaces that match a `namespaceSelector`.
     Selected(Selector),
@@ -31,7 +31,7 @@ pub enum Namespaces {
 
 /// The pods that match any of several peers. Policies with the same peers share a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Group {
+pub(crate) struct Group {
     pub peers: BTreeSet<PodPeer>,
     /// Restricts the group to a named port. Elements are then address, protocol and port.
     pub port: Option<(Protocol, Box<str>)>,
@@ -40,7 +40,7 @@ pub struct Group {
 }
 
 impl Group {
-    pub fn new(peers: BTreeSet<PodPeer>, port: Option<(Protocol, Box<str>)>) -> Self {
+    pub(crate) fn new(peers: BTreeSet<PodPeer>, port: Option<(Protocol, Box<str>)>) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(format!("{peers:?} {port:?}").as_bytes());
         let digest = ranges::short(&hasher);
@@ -53,7 +53,7 @@ impl Group {
     }
 
     /// Returns the group of all pods in the cluster that have this named port.
-    pub fn with_port(protocol: Protocol, name: &str) -> Self {
+    pub(crate) fn with_port(protocol: Protocol, name: &str) -> Self {
         let everything = Selector::of_labels(&Labels::new());
         let all = PodPeer {
             namespaces: Namespaces::Selected(everything.clone()),
@@ -63,7 +63,7 @@ impl Group {
     }
 
     /// Returns the set's name for an IP family.
-    pub fn name(&self, version: Version) -> &Name {
+    pub(crate) fn name(&self, version: Version) -> &Name {
         match version {
             Version::V4 => &self.sets[0],
             Version::V6 => &self.sets[1],
@@ -71,7 +71,7 @@ impl Group {
     }
 
     /// Returns the set's definition for an IP family.
-    pub fn set(&self, version: Version) -> Set {
+    pub(crate) fn set(&self, version: Version) -> Set {
         let address = version.field();
         match self.port {
             None => Set::new(self.name(version).clone(), &[address]),
@@ -80,14 +80,14 @@ impl Group {
     }
 
     /// Returns whether membership depends on namespace labels.
-    pub fn selects_namespaces(&self) -> bool {
+    pub(crate) fn selects_namespaces(&self) -> bool {
         self.peers
             .iter()
             .any(|peer| matches!(peer.namespaces, Namespaces::Selected(_)))
     }
 
     /// Returns the set elements that a host contributes. It has no named ports.
-    pub fn host_elements(&self, host: &HostInfo) -> Vec<(&Name, Key)> {
+    pub(crate) fn host_elements(&self, host: &HostInfo) -> Vec<(&Name, Key)> {
         if self.port.is_some() || !self.peers.iter().any(PodPeer::is_hosts) {
             return Vec::new();
         }
@@ -102,7 +102,7 @@ impl Group {
 
     /// Returns the set elements that a pod contributes. `namespace` holds its namespace's labels; an unknown namespace
     /// matches no `namespaceSelector`.
-    pub fn elements(&self, pod: &PodInfo, namespace: Option<&Labels>) -> Vec<(&Name, Key)> {
+    pub(crate) fn elements(&self, pod: &PodInfo, namespace: Option<&Labels>) -> Vec<(&Name, Key)> {
         if !self.peers.iter().any(|peer| peer.selects(pod, namespace)) {
             return Vec::new();
         }
@@ -129,7 +129,7 @@ impl Group {
 
 impl PodPeer {
     /// Returns whether the peer stands for the nodes' hosts.
-    pub fn is_hosts(&self) -> bool {
+    pub(crate) fn is_hosts(&self) -> bool {
         self.namespaces == Namespaces::Hosts
     }
 

@@ -16,14 +16,14 @@ const LABEL: &str = "engenho.io/host-network";
 
 /// A node's host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostInfo {
+pub(crate) struct HostInfo {
     name: Owner,
     /// Its source addresses in the overlay: the first address of each pod CIDR.
     pub addresses: Vec<IpAddr>,
 }
 
 /// Returns whether a peer's selectors require [`LABEL`] and nothing else.
-pub fn are_selected(namespaces: Option<&LabelSelector>, pods: Option<&LabelSelector>) -> bool {
+pub(crate) fn are_selected(namespaces: Option<&LabelSelector>, pods: Option<&LabelSelector>) -> bool {
     let requires = |selector: &LabelSelector, wanted: &[(&str, &str)]| {
         let labels = selector.match_labels.iter().flatten();
         let labels: Vec<(&str, &str)> = labels.map(|(key, value)| (key.as_str(), value.as_str())).collect();

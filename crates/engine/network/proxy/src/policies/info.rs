@@ -31,14 +31,14 @@ const SAME_NAME_MAX: usize = 8;
 
 /// Direction of traffic, relative to the isolated pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Direction {
+pub(crate) enum Direction {
     Ingress,
     Egress,
 }
 
 /// A NetworkPolicy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PolicyInfo {
+pub(crate) struct PolicyInfo {
     /// `namespace/name`
     pub name: Owner,
     /// Creation time, in seconds since the Unix epoch.
@@ -54,7 +54,7 @@ pub struct PolicyInfo {
 
 /// An ingress or egress rule: allows traffic with any of these peers on any of these ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PolicyRule {
+pub(crate) struct PolicyRule {
     /// `None` matches all peers.
     pub peers: Option<Peers>,
     /// `None` matches all ports, and protocols without ports.
@@ -63,7 +63,7 @@ pub struct PolicyRule {
 
 /// The peers of a rule: pod selectors and `ipBlock` ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Peers {
+pub(crate) struct Peers {
     pub pods: BTreeSet<PodPeer>,
     /// Number of pod peers, plus the labels and values in their selectors.
     pub terms: usize,
@@ -73,7 +73,7 @@ pub struct Peers {
 
 /// Destination ports of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Port {
+pub(crate) enum Port {
     /// An inclusive port range.
     Numbers(Protocol, u16, u16),
     /// A named port of the destination pod.
@@ -82,7 +82,7 @@ pub enum Port {
 
 /// A named container port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct NamedPort {
+pub(crate) struct NamedPort {
     pub name: Box<str>,
     pub protocol: Protocol,
     pub number: u16,
@@ -90,7 +90,7 @@ pub struct NamedPort {
 
 /// A pod that has its own IPs, or a local pod that will get some.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PodInfo {
+pub(crate) struct PodInfo {
     /// `namespace/name`
     pub name: Owner,
     pub labels: Arc<Labels>,
@@ -106,33 +106,33 @@ pub struct PodInfo {
 
 /// A Namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamespaceInfo {
+pub(crate) struct NamespaceInfo {
     pub name: Owner,
     pub labels: Labels,
 }
 
 /// Interners for the labels and ports that many pods share.
 #[derive(Debug, Default)]
-pub struct PodPools {
+pub(crate) struct PodPools {
     labels: Pool<Labels>,
     ports: Pool<Vec<NamedPort>>,
 }
 
 /// Returns the namespace in `namespace/name`.
-pub fn namespace_of(name: &str) -> &str {
+pub(crate) fn namespace_of(name: &str) -> &str {
     name.split_once('/').map_or("", |(namespace, _)| namespace)
 }
 
 impl PolicyInfo {
     /// Returns whether a rule has the nodes' hosts as a peer.
-    pub fn selects_hosts(&self) -> bool {
+    pub(crate) fn selects_hosts(&self) -> bool {
         let rules = self.ingress.iter().chain(&self.egress).flatten();
         let mut peers = rules.filter_map(|rule| rule.peers.as_ref());
         peers.any(|peers| peers.pods.iter().any(PodPeer::is_hosts))
     }
 
     /// Returns the rules for a direction, or `None` if the policy does not apply to it.
-    pub fn allowed(&self, direction: Direction) -> Option<&[PolicyRule]> {
+    pub(crate) fn allowed(&self, direction: Direction) -> Option<&[PolicyRule]> {
         match direction {
             Direction::Ingress => self.ingress.as_deref(),
             Direction::Egress => self.egress.as_deref(),
@@ -142,7 +142,7 @@ impl PolicyInfo {
 
 impl PodInfo {
     /// Returns the numbers of a named port. Several containers may use one name.
-    pub fn ports_named<'a>(&'a self, name: &'a str, protocol: Protocol) -> impl Iterator<Item = u16> + 'a {
+    pub(crate) fn ports_named<'a>(&'a self, name: &'a str, protocol: Protocol) -> impl Iterator<Item = u16> + 'a {
         let wanted = (name, protocol);
         let first = self.ports.partition_point(|port| (&*port.name, port.protocol) < wanted);
         let found = self.ports[first..].iter().take(SAME_NAME_MAX);
@@ -154,7 +154,7 @@ impl PodInfo {
 
 impl Peers {
     /// Returns the `ipBlock` ranges of an IP family.
-    pub fn blocks(&self, version: Version) -> &[Range] {
+    pub(crate) fn blocks(&self, version: Version) -> &[Range] {
         match version {
             Version::V4 => &self.v4,
             Version::V6 => &self.v6,

@@ -23,11 +23,11 @@ use engenho_nft::{
 use super::info::Direction;
 use crate::desired::NftObject;
 
-pub const FIRST: Register = Register::new(0);
+pub(crate) const FIRST: Register = Register::new(0);
 
 impl Direction {
     /// Returns `ingress` or `egress`, the prefix of map and chain names.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ingress => "ingress",
             Self::Egress => "egress",
@@ -43,7 +43,7 @@ impl Direction {
     }
 
     /// Returns the side of a packet that is the peer.
-    pub fn peer(self) -> Side {
+    pub(crate) fn peer(self) -> Side {
         match self {
             Self::Ingress => Side::Source,
             Self::Egress => Side::Destination,
@@ -60,7 +60,7 @@ fn itself(version: Version) -> Name {
 }
 
 /// Returns the base chain and sets, which exist while any pod is isolated.
-pub fn nft_objects() -> Vec<NftObject> {
+pub(crate) fn nft_objects() -> Vec<NftObject> {
     let sets = Version::ALL.into_iter().flat_map(|version| {
         let address = version.field();
         [
@@ -110,7 +110,7 @@ fn rules() -> Vec<Rule> {
 }
 
 /// Returns the verdict map element that sends an isolated pod's traffic to its chain.
-pub fn isolated(direction: Direction, address: IpAddr, chain: &Name, pod: &str) -> NftObject {
+pub(crate) fn isolated(direction: Direction, address: IpAddr, chain: &Name, pod: &str) -> NftObject {
     let element = Element::new(Value::Address(address).bytes())
         .with_verdict(Verdict::Jump(chain.clone()))
         .comment(pod);
@@ -118,7 +118,7 @@ pub fn isolated(direction: Direction, address: IpAddr, chain: &Name, pod: &str) 
 }
 
 /// Returns the element that allows a pod's traffic to itself, regardless of its policies.
-pub fn talks_to_itself(address: IpAddr) -> NftObject {
+pub(crate) fn talks_to_itself(address: IpAddr) -> NftObject {
     let twice = [Value::Address(address), Value::Address(address)];
     NftObject::Element(itself(Version::of(address)), Arc::new(Element::new(join(&twice))))
 }

@@ -5,17 +5,17 @@
 
 mod group;
 mod hosts;
-pub mod info;
+pub(crate) mod info;
 mod layout;
-pub mod plan;
+pub(crate) mod plan;
 mod rules;
 mod run;
 mod state;
 #[cfg(test)]
 mod tests;
 
-pub use run::{Message, PodWatches, Waiting, Worker, run};
-pub use state::{Change, Policies};
+pub(crate) use run::{Message, PodWatches, Waiting, Worker, run};
+pub(crate) use state::{Change, Policies};
 
 /// Name of the nftables table.
-pub const TABLE: &str = "engenho-policies";
+pub(crate) const TABLE: &str = "engenho-policies";

@@ -16,19 +16,19 @@ use super::rules::{self, Fragment};
 use crate::desired::{NftObject, Owner};
 
 /// Maximum number of nftables rules of a namespace. Pods with the same policies share theirs.
-pub const RULES_MAX: usize = 5_000;
+pub(crate) const RULES_MAX: usize = 5_000;
 /// Maximum number of rules and `ipBlock` ranges of a namespace, plus [`PORT_WEIGHT`] for each port.
-pub const RANGES_MAX: usize = 100_000;
+pub(crate) const RANGES_MAX: usize = 100_000;
 /// The kernel's time to fill a set of port ranges grows with the square of their number.
 const PORT_WEIGHT: usize = 10;
 /// Maximum number of peer selectors and their terms in a namespace. Each is evaluated for every pod of the cluster.
-pub const TERMS_MAX: usize = 5_000;
+pub(crate) const TERMS_MAX: usize = 5_000;
 /// Maximum number of pod IPs in all peer sets of a namespace.
-pub const MEMBERS_MAX: usize = 250_000;
+pub(crate) const MEMBERS_MAX: usize = 250_000;
 
 /// The limit that a policy exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Excess {
+pub(crate) enum Excess {
     #[error("{RULES_MAX} nftables rules")]
     Rules,
     #[error("{RANGES_MAX} IP ranges, of which a port counts as {PORT_WEIGHT}")]
@@ -41,7 +41,7 @@ pub enum Excess {
 
 /// The rules of one namespace.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// The chains and sets, which pods share.
     pub shared: Vec<NftObject>,
     /// The map elements of each isolated pod, with their precedence.
@@ -72,7 +72,7 @@ struct Planner<'a> {
 }
 
 /// Plans the isolation of a namespace's local pods. `members_of` returns the number of set elements of a group.
-pub fn plan(pods: &[&PodInfo], mut policies: Vec<&PolicyInfo>, members_of: &dyn Fn(&Group) -> usize) -> Plan {
+pub(crate) fn plan(pods: &[&PodInfo], mut policies: Vec<&PolicyInfo>, members_of: &dyn Fn(&Group) -> usize) -> Plan {
     policies.order_by_key(|policy| policy.since);
     let names_ports: Vec<bool> = policies.iter().map(|policy| names_own_ports(policy)).collect();
     let mut planner = Planner {

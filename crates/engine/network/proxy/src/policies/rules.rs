@@ -13,7 +13,7 @@ use crate::ranges;
 
 /// The rules that allow one policy's traffic in one direction.
 #[derive(Debug)]
-pub struct Fragment {
+pub(crate) struct Fragment {
     pub rules: Vec<Rule>,
     /// The sets that the rules reference.
     pub sets: BTreeMap<Name, NftObject>,
@@ -25,7 +25,7 @@ pub struct Fragment {
 type Numbers = BTreeSet<(Protocol, u16, u16)>;
 
 /// Compiles a policy's rules of one direction, for a pod's IP families and named ports.
-pub fn compile(direction: Direction, pod: &PodInfo, policy: &str, allowed: &[PolicyRule]) -> Fragment {
+pub(crate) fn compile(direction: Direction, pod: &PodInfo, policy: &str, allowed: &[PolicyRule]) -> Fragment {
     let mut writer = Writer {
         direction,
         pod,
@@ -45,7 +45,7 @@ pub fn compile(direction: Direction, pod: &PodInfo, policy: &str, allowed: &[Pol
 }
 
 /// Returns the chain that drops all traffic that these rules do not allow. Its name is a digest of them.
-pub fn chain(direction: Direction, mut rules: Vec<Rule>) -> Chain {
+pub(crate) fn chain(direction: Direction, mut rules: Vec<Rule>) -> Chain {
     rules.push(Rule::new([Expression::Verdict(Verdict::Drop)]));
     let mut bytes = Vec::new();
     for rule in &rules {

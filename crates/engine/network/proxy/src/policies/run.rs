@@ -23,14 +23,14 @@ const PODS: &str = "spec.hostNetwork=false,status.phase!=Succeeded,status.phase!
 
 /// An input of the sync loop.
 #[derive(Debug)]
-pub enum Message {
+pub(crate) enum Message {
     Change(Change),
     Waiting(Waiting),
 }
 
 /// A local pod whose containers wait until its policies are enforced.
 #[derive(Debug)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     /// `namespace/name`
     pub pod: Owner,
     /// The IPs that the pod was just assigned.
@@ -39,7 +39,7 @@ pub struct Waiting {
 }
 
 /// The NetworkPolicy cache and the syncer of its table.
-pub struct Worker {
+pub(crate) struct Worker {
     policies: Policies,
     syncer: TableSyncer,
     waiting: Vec<Waiting>,
@@ -48,14 +48,14 @@ pub struct Worker {
 }
 
 /// The Pod, Namespace and Node watches, which run only while there are NetworkPolicies.
-pub struct PodWatches {
+pub(crate) struct PodWatches {
     source: Source,
     messages: Sender<Message>,
     running: Option<(u32, [AbortOnDropHandle<()>; 3])>,
 }
 
 /// Runs until `stop`. The rules stay in the kernel.
-pub async fn run(
+pub(crate) async fn run(
     mut worker: Worker,
     mut messages: Receiver<Message>,
     mut watches: PodWatches,
@@ -77,7 +77,7 @@ pub async fn run(
 
 impl PodWatches {
     /// Starts no watch yet.
-    pub fn new(source: Source, messages: Sender<Message>) -> Self {
+    pub(crate) fn new(source: Source, messages: Sender<Message>) -> Self {
         Self {
             source,
             messages,
@@ -106,7 +106,7 @@ impl PodWatches {
 
 impl Worker {
     /// Starts with an empty cache.
-    pub fn new(syncer: TableSyncer, stats: Arc<SharedStats>, warnings: Sender<Warning>) -> Self {
+    pub(crate) fn new(syncer: TableSyncer, stats: Arc<SharedStats>, warnings: Sender<Warning>) -> Self {
         Self {
             policies: Policies::default(),
             syncer,

@@ -23,7 +23,7 @@ use crate::watch::Update;
 
 /// A change to the cache. Pod, Namespace and host updates carry the generation of the watch that produced them.
 #[derive(Debug)]
-pub enum Change {
+pub(crate) enum Change {
     Policy(Update<PolicyInfo>),
     Pod(u32, Update<PodInfo>),
     Namespace(u32, Update<NamespaceInfo>),
@@ -61,7 +61,7 @@ struct Isolated {
 
 /// All NetworkPolicies, and the pods and namespaces that they may select.
 #[derive(Debug, Default)]
-pub struct Policies {
+pub(crate) struct Policies {
     policies: BTreeMap<Owner, PolicyInfo>,
     pods: BTreeMap<Owner, PodInfo>,
     namespaces: BTreeMap<Owner, NamespaceInfo>,
@@ -97,18 +97,18 @@ fn in_namespace<'a, T>(all: &'a BTreeMap<Owner, T>, namespace: &str) -> impl Ite
 
 impl Policies {
     /// Returns the generation of the Pod and Namespace watches, or `None` if no policy needs them.
-    pub fn watch_generation(&self) -> Option<u32> {
+    pub(crate) fn watch_generation(&self) -> Option<u32> {
         (!self.policies.is_empty()).then_some(self.generation)
     }
 
     /// Returns whether all initial lists have completed. Rules generated earlier would be wrong.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         let has_hosts = self.selecting_hosts == 0 || self.hosts.is_some();
         self.seen[0] && has_hosts && (self.policies.is_empty() || self.seen == [true; 3])
     }
 
     /// Applies a change. Peer sets are updated at once, everything else by [`claim`](Self::claim).
-    pub fn apply(&mut self, change: Change, desired: &mut DesiredState) {
+    pub(crate) fn apply(&mut self, change: Change, desired: &mut DesiredState) {
         match change {
             Change::Policy(update) => self.apply_policies(update, desired),
             Change::Pod(generation, update) if self.watch_generation() == Some(generation) => {
@@ -272,7 +272,7 @@ impl Policies {
     }
 
     /// Regenerates the claims of the namespaces that have changed.
-    pub fn claim(&mut self, desired: &mut DesiredState) {
+    pub(crate) fn claim(&mut self, desired: &mut DesiredState) {
         if !self.is_complete() {
             return;
         }
@@ -338,7 +338,7 @@ impl Policies {
     }
 
     /// Returns the problems that are new since the last call.
-    pub fn take_warnings(&mut self) -> Vec<Warning> {
+    pub(crate) fn take_warnings(&mut self) -> Vec<Warning> {
         take(&mut self.warnings)
     }
 
@@ -389,14 +389,14 @@ impl Policies {
     }
 
     /// Returns whether a waiting pod's policies are fully enforced once the current claims are committed.
-    pub fn is_settled(&self, pod: &str) -> bool {
+    pub(crate) fn is_settled(&self, pod: &str) -> bool {
         let untouched = || in_namespace(&self.policies, namespace_of(pod)).next().is_none();
         let known = || self.pods.get(pod).is_some_and(|pod| !pod.terminating);
         self.seen[0] && (untouched() || (self.is_complete() && known()))
     }
 
     /// Drops assigned IPs of pods that never appeared. Call it at each resync.
-    pub fn check(&mut self) {
+    pub(crate) fn check(&mut self) {
         let pods = &self.pods;
         self.assigned.retain(|name, assigned| {
             let lost = !pods.contains_key(name);
@@ -405,7 +405,7 @@ impl Policies {
     }
 
     /// Returns the number of policies and the number of isolated local pods.
-    pub fn len(&self) -> (usize, usize) {
+    pub(crate) fn len(&self) -> (usize, usize) {
         let pods = self.isolated.values().map(|isolated| isolated.pods.len());
         (self.policies.len(), pods.sum())
     }

@@ -11,15 +11,15 @@ use crate::desired::Owner;
 use crate::policies::info::namespace_of;
 
 /// Maximum [size](super::plan::Plan::size) of a Service.
-pub const SERVICE_SIZE_MAX: usize = 50_000;
+pub(crate) const SERVICE_SIZE_MAX: usize = 50_000;
 /// Maximum number of set elements of a namespace. Each takes about 500 bytes here and 100 in the kernel.
-pub const ELEMENTS_MAX: usize = 100_000;
+pub(crate) const ELEMENTS_MAX: usize = 100_000;
 /// Maximum number of distinct chains of a namespace. The kernel walks the endpoint map for each new chain.
-pub const CHAINS_MAX: usize = 500;
+pub(crate) const CHAINS_MAX: usize = 500;
 
 /// The limit that a Service exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Excess {
+pub(crate) enum Excess {
     #[error("its ports times its endpoints and external IPs exceed {SERVICE_SIZE_MAX}; split it into smaller Services")]
     Service,
     #[error("the Services of its namespace need more than {ELEMENTS_MAX} nftables elements; move some to another one")]
@@ -33,7 +33,7 @@ pub enum Excess {
 
 /// The objects of one Service.
 #[derive(Debug, Default)]
-pub struct Cost {
+pub(crate) struct Cost {
     pub elements: usize,
     /// Distinct names. Services share chains.
     pub chains: Vec<Name>,
@@ -48,7 +48,7 @@ struct Usage {
 
 /// The usage of every namespace. A Service is admitted if it fits beside those that already are.
 #[derive(Debug, Default)]
-pub struct Budget {
+pub(crate) struct Budget {
     namespaces: BTreeMap<Box<str>, Usage>,
     admitted: BTreeMap<Owner, Cost>,
     /// Services that wait for room, with the number of elements and of additional chains that they need.
@@ -57,7 +57,7 @@ pub struct Budget {
 
 impl Budget {
     /// Returns a Service's share to its namespace.
-    pub fn release(&mut self, service: &Owner) {
+    pub(crate) fn release(&mut self, service: &Owner) {
         self.waiting.remove(service);
         let namespace = namespace_of(service);
         let (Some(cost), Some(usage)) = (self.admitted.remove(service), self.namespaces.get_mut(namespace)) else {
@@ -76,7 +76,7 @@ impl Budget {
     }
 
     /// Checks a released Service's size before its objects are built.
-    pub fn check(&mut self, service: &Owner, size: usize) -> Result<(), Excess> {
+    pub(crate) fn check(&mut self, service: &Owner, size: usize) -> Result<(), Excess> {
         match size > SERVICE_SIZE_MAX {
             true => Err(Excess::Service),
             false => self.fit_or_wait(service, (size, 0)),
@@ -84,7 +84,7 @@ impl Budget {
     }
 
     /// Charges a released Service to its namespace.
-    pub fn admit(&mut self, service: &Owner, cost: Cost) -> Result<(), Excess> {
+    pub(crate) fn admit(&mut self, service: &Owner, cost: Cost) -> Result<(), Excess> {
         let usage = self.namespaces.get(namespace_of(service));
         let is_new = |chain: &&Name| usage.is_none_or(|usage| !usage.chains.contains_key(*chain));
         let need = (cost.elements, cost.chains.iter().filter(is_new).count());
@@ -99,7 +99,7 @@ impl Budget {
     }
 
     /// Returns the Services of a namespace that wait for room.
-    pub fn waiting(&self, namespace: &str) -> Vec<Owner> {
+    pub(crate) fn waiting(&self, namespace: &str) -> Vec<Owner> {
         let from = format!("{namespace}/");
         let range = (Bound::Included(from.as_str()), Bound::Unbounded);
         let names = self.waiting.range::<str, _>(range).map(|(name, _)| name);
@@ -107,7 +107,7 @@ impl Budget {
     }
 
     /// Returns whether a waiting Service would fit now.
-    pub fn has_room_for(&self, service: &Owner) -> bool {
+    pub(crate) fn has_room_for(&self, service: &Owner) -> bool {
         self.waiting
             .get(service)
             .is_some_and(|need| self.fit(service, *need).is_ok())

@@ -11,7 +11,7 @@ use engenho_nft::{FlowTuple, Version};
 
 /// A Service frontend: an IP and port, or a NodePort.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Frontend {
+pub(crate) enum Frontend {
     Address(SocketAddr),
     /// A NodePort.
     Port(Version, u16),
@@ -19,7 +19,7 @@ pub enum Frontend {
 
 impl Frontend {
     /// Returns the frontend's IP family.
-    pub fn version(&self) -> Version {
+    pub(crate) fn version(&self) -> Version {
         match self {
             Self::Address(address) => Version::of(address.ip()),
             Self::Port(version, _) => *version,
@@ -29,21 +29,21 @@ impl Frontend {
 
 /// The serving endpoints of a Service port. Traffic policies are ignored, so a flow keeps its endpoint for as long as
 /// possible.
-pub type Serving = Arc<BTreeSet<SocketAddr>>;
+pub(crate) type Serving = Arc<BTreeSet<SocketAddr>>;
 
 /// A UDP port of a Service in one IP family.
 #[derive(Debug, PartialEq, Eq)]
-pub struct UdpPort {
+pub(crate) struct UdpPort {
     pub frontends: Vec<Frontend>,
     pub serving: Serving,
 }
 
 /// The endpoints of all Services that claim each frontend.
-pub type Frontends = BTreeMap<Frontend, Vec<Serving>>;
+pub(crate) type Frontends = BTreeMap<Frontend, Vec<Serving>>;
 
 /// Returns whether a flow goes through one of the frontends to an endpoint that no longer serves it. `own` holds the
 /// node's addresses.
-pub fn is_stale(frontends: &Frontends, own: &[IpAddr], original: FlowTuple, reply: FlowTuple) -> bool {
+pub(crate) fn is_stale(frontends: &Frontends, own: &[IpAddr], original: FlowTuple, reply: FlowTuple) -> bool {
     let to = original.destination;
     let left = |serving: &Vec<Serving>| !serving.iter().any(|serving| serving.contains(&reply.source));
     if let Some(serving) = frontends.get(&Frontend::Address(to)) {

@@ -14,11 +14,11 @@ use super::info::EndpointInfo;
 use crate::Avoided;
 
 /// An endpoint's IP and port.
-pub type Target = (IpAddr, u16);
+pub(crate) type Target = (IpAddr, u16);
 
 /// The endpoints of a Service port for each traffic policy, sorted and deduplicated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SelectedEndpoints {
+pub(crate) struct SelectedEndpoints {
     /// Endpoints for the `Cluster` traffic policy.
     pub cluster: Vec<Target>,
     /// Endpoints for the `Local` traffic policy.
@@ -30,7 +30,7 @@ pub struct SelectedEndpoints {
 }
 
 /// An endpoint with its port.
-pub type Candidate<'a> = (&'a EndpointInfo, u16);
+pub(crate) type Candidate<'a> = (&'a EndpointInfo, u16);
 
 /// The topology hints that apply to `Cluster` traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ enum Topology {
 }
 
 /// Selects the endpoints for a node in `zone`.
-pub fn choose(candidates: &[Candidate<'_>], zone: Option<&str>, avoided: &Avoided) -> SelectedEndpoints {
+pub(crate) fn choose(candidates: &[Candidate<'_>], zone: Option<&str>, avoided: &Avoided) -> SelectedEndpoints {
     let is_ending = |endpoint: &EndpointInfo| !endpoint.ready && endpoint.serving && endpoint.terminating;
     let usable = || candidates.iter().filter(|(it, _)| it.ready || is_ending(it));
     // A terminating endpoint is better than an unreachable one, but not than a degraded one.

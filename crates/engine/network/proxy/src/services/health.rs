@@ -20,7 +20,7 @@ use crate::desired::Owner;
 use crate::http::{self, CONNECTIONS_MAX, Response};
 
 /// The open health check ports.
-pub struct HealthPorts {
+pub(crate) struct HealthPorts {
     node_ports: NodePorts,
     addresses: Vec<IpAddr>,
     open: BTreeMap<Owner, OpenPort>,
@@ -45,7 +45,7 @@ struct HealthStatus {
 
 impl HealthPorts {
     /// Opens no port yet. Ports will listen on the NodePort addresses; `addresses` holds this node's.
-    pub fn new(node_ports: NodePorts, addresses: Vec<IpAddr>) -> Self {
+    pub(crate) fn new(node_ports: NodePorts, addresses: Vec<IpAddr>) -> Self {
         Self {
             node_ports,
             addresses,
@@ -56,7 +56,7 @@ impl HealthPorts {
 
     /// Opens the ports of these Services, closes all others, and updates the responses. `healthy` is true if the
     /// Service rules are in sync. Must be called in a tokio runtime.
-    pub fn open(&mut self, wanted: &BTreeMap<Owner, Health>, healthy: bool) {
+    pub(crate) fn open(&mut self, wanted: &BTreeMap<Owner, Health>, healthy: bool) {
         self.open
             .retain(|name, open| wanted.get(name).is_some_and(|health| health.port == open.port));
         for (name, health) in wanted {

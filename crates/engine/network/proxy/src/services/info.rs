@@ -18,7 +18,7 @@ const AFFINITY: Duration = Duration::from_secs(3 * 60 * 60);
 
 /// A Service with a cluster IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServiceInfo {
+pub(crate) struct ServiceInfo {
     /// `namespace/name`
     pub name: Owner,
     /// Creation time, in seconds since the Unix epoch.
@@ -47,7 +47,7 @@ pub struct ServiceInfo {
 
 /// A port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServicePort {
+pub(crate) struct ServicePort {
     pub name: String,
     pub protocol: Protocol,
     pub port: u16,
@@ -56,7 +56,7 @@ pub struct ServicePort {
 
 /// An EndpointSlice.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SliceInfo {
+pub(crate) struct SliceInfo {
     /// `namespace/name`
     pub name: Owner,
     /// The owning Service, as `namespace/name`.
@@ -67,7 +67,7 @@ pub struct SliceInfo {
 
 /// An endpoint of a slice. It serves all ports of the slice.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EndpointInfo {
+pub(crate) struct EndpointInfo {
     pub address: IpAddr,
     /// True if the endpoint is on this node.
     pub local: bool,
@@ -82,7 +82,7 @@ pub struct EndpointInfo {
 
 /// The local Node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NodeInfo {
+pub(crate) struct NodeInfo {
     pub name: Owner,
     pub addresses: Vec<IpAddr>,
     /// `topology.kubernetes.io/zone`
@@ -260,17 +260,17 @@ fn addresses(texts: Option<Vec<String>>) -> Vec<IpAddr> {
 }
 
 /// Parses a CIDR, or a bare IP as a single-address CIDR.
-pub fn read_net(text: &str) -> Option<IpNet> {
+pub(crate) fn read_net(text: &str) -> Option<IpNet> {
     let text = text.trim();
     text.parse()
         .ok()
         .or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
 
-pub fn read_protocol(text: Option<&str>) -> Option<Protocol> {
+pub(crate) fn read_protocol(text: Option<&str>) -> Option<Protocol> {
     text.unwrap_or("TCP").parse().ok()
 }
 
-pub fn read_port(port: i32) -> Option<u16> {
+pub(crate) fn read_port(port: i32) -> Option<u16> {
     u16::try_from(port).ok().filter(|&port| port != 0)
 }

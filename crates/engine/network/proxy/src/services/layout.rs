@@ -35,7 +35,7 @@ const MASQUERADE: u32 = 0x4000;
 
 /// The options that shape the table.
 #[derive(Debug, Clone)]
-pub struct Layout {
+pub(crate) struct Layout {
     pub pods: Vec<IpNet>,
     pub node_ports: NodePorts,
 }
@@ -78,7 +78,7 @@ pub(super) fn rule(version: Version, steps: impl IntoIterator<Item = Expression>
 
 impl Layout {
     /// Returns the base chains and sets, which exist even without Services.
-    pub fn nft_objects(&self) -> Vec<NftObject> {
+    pub(crate) fn nft_objects(&self) -> Vec<NftObject> {
         let sets = Version::ALL.into_iter().flat_map(|version| self.sets(version));
         let chains = self
             .chains()
@@ -255,7 +255,7 @@ impl Layout {
     }
 
     /// Returns the chain that DNATs cluster IP traffic to an endpoint.
-    pub fn inner(&self, choice: EndpointPicker) -> Chain {
+    pub(crate) fn inner(&self, choice: EndpointPicker) -> Chain {
         let version = choice.version;
         // Masquerade clients outside the pod CIDRs: a remote endpoint would not route its replies through this node.
         let outsiders = self.pods(version).map(|pods| {
@@ -270,7 +270,7 @@ impl Layout {
     /// With `local` (`externalTrafficPolicy: Local`), traffic from outside stays on this node and keeps its source IP.
     /// Pods and the node itself still reach all endpoints, as if their traffic had left and returned through another
     /// node.
-    pub fn outer(&self, cluster: EndpointPicker, local: Option<Option<EndpointPicker>>) -> Vec<Chain> {
+    pub(crate) fn outer(&self, cluster: EndpointPicker, local: Option<Option<EndpointPicker>>) -> Vec<Chain> {
         let version = cluster.version;
         let go = |choice: &EndpointPicker| verdict(Verdict::Goto(choice.name().into()));
         let mut chains = vec![Chain::new(cluster.name(), cluster.rules())];
@@ -356,7 +356,7 @@ fn by_address(version: Version, map: &str) -> Rule {
 }
 
 /// Returns the name of the chain that enforces `loadBalancerSourceRanges`, with its set and the chain itself.
-pub fn guard(version: Version, allowed: &[Range]) -> (String, [NftObject; 2]) {
+pub(crate) fn guard(version: Version, allowed: &[Range]) -> (String, [NftObject; 2]) {
     let set = format!("allowed-{}-{version}", ranges::digest(allowed));
     let name = format!("only-{set}");
     let source = version.load(Side::Source, FIRST);
@@ -373,7 +373,7 @@ pub fn guard(version: Version, allowed: &[Range]) -> (String, [NftObject; 2]) {
 }
 
 /// Builds a verdict map element.
-pub fn verdict_element(key: &[Value], verdict: Verdict, comment: &str) -> Element {
+pub(crate) fn verdict_element(key: &[Value], verdict: Verdict, comment: &str) -> Element {
     Element::new(engenho_nft::join(key))
         .with_verdict(verdict)
         .comment(comment)

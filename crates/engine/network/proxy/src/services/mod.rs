@@ -1,11 +1,11 @@
 //! Service proxy (kube-proxy): translates Services and EndpointSlices into nftables DNAT rules.
 
-pub mod budget;
+pub(crate) mod budget;
 mod conntrack;
 mod endpoints;
-pub mod health;
-pub mod info;
-pub mod layout;
+pub(crate) mod health;
+pub(crate) mod info;
+pub(crate) mod layout;
 mod picker;
 mod plan;
 mod release;
@@ -14,10 +14,10 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use plan::LocalNode;
-pub use release::release;
-pub use run::{Worker, run};
-pub use state::{Change, Services};
+pub(crate) use plan::LocalNode;
+pub(crate) use release::release;
+pub(crate) use run::{Worker, run};
+pub(crate) use state::{Change, Services};
 
 /// Name of the nftables table.
-pub const TABLE: &str = "engenho-services";
+pub(crate) const TABLE: &str = "engenho-services";

@@ -31,7 +31,7 @@ const SESSIONS_MAX: u32 = 1 << 18;
 
 /// The kind of Service frontend that traffic is addressed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FrontendKind {
+pub(crate) enum FrontendKind {
     /// A cluster IP.
     Service,
     /// An external IP or load balancer IP.
@@ -42,14 +42,14 @@ pub enum FrontendKind {
 
 /// A traffic policy: all endpoints, or only local ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub(crate) enum Scope {
     Cluster,
     Local,
 }
 
 impl Scope {
     /// Returns the name of the map from a Service key and an index to an endpoint.
-    pub fn endpoints(self, version: Version, has_affinity: bool) -> Name {
+    pub(crate) fn endpoints(self, version: Version, has_affinity: bool) -> Name {
         self.map_name(
             if has_affinity {
                 "affinity-endpoints"
@@ -61,7 +61,7 @@ impl Scope {
     }
 
     /// Returns the name of the map of the endpoints that sessions may still use.
-    pub fn members(self, version: Version) -> Name {
+    pub(crate) fn members(self, version: Version) -> Name {
         self.map_name("members", version)
     }
 
@@ -78,7 +78,7 @@ fn sessions(version: Version) -> Name {
 }
 
 /// Returns the maps of the pickers.
-pub fn maps(version: Version) -> Vec<Set> {
+pub(crate) fn maps(version: Version) -> Vec<Set> {
     let address = version.field();
     let padded_service = [Field::Protocol, address, Field::Protocol, Field::Port];
     let padded_endpoint = [Field::Protocol, address, Field::Port];
@@ -135,7 +135,7 @@ impl RegisterLayout {
 
 /// Parameters of a chain that picks one of `count` endpoints, with session affinity if `affinity` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EndpointPicker {
+pub(crate) struct EndpointPicker {
     pub version: Version,
     pub frontend: FrontendKind,
     pub scope: Scope,
@@ -145,7 +145,7 @@ pub struct EndpointPicker {
 
 impl EndpointPicker {
     /// Returns the chain's name, such as `cluster-3-of-service-4` or `local-1-of-port-6-for-10800`.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let scope = match self.scope {
             Scope::Cluster => "cluster",
             Scope::Local => "local",
@@ -163,7 +163,7 @@ impl EndpointPicker {
     }
 
     /// Returns the chain's rules.
-    pub fn rules(&self) -> Vec<Rule> {
+    pub(crate) fn rules(&self) -> Vec<Rule> {
         let version = self.version;
         let registers = RegisterLayout::new(version);
         let endpoints = self.scope.endpoints(version, self.affinity.is_some());

@@ -18,7 +18,7 @@ use crate::{Avoided, ranges};
 
 /// The properties of the local node that Service rules depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LocalNode {
+pub(crate) struct LocalNode {
     /// The node's own addresses.
     pub addresses: Vec<IpAddr>,
     /// Service IPs that the node serves itself while the Service has no endpoints.
@@ -30,7 +30,7 @@ pub struct LocalNode {
 }
 
 /// The inputs for one Service's rules: the Service, its EndpointSlices, the table layout and the local node.
-pub struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     layout: &'a Layout,
     local_node: &'a LocalNode,
     reserved: &'a Reserved,
@@ -42,7 +42,7 @@ pub struct Plan<'a> {
 
 /// The rules of one Service.
 #[derive(Debug, Default)]
-pub struct Planned {
+pub(crate) struct Planned {
     pub nft_objects: Vec<NftObject>,
     pub udp_ports: Vec<UdpPort>,
     /// The first frontend that was left out because its port is reserved.
@@ -53,7 +53,7 @@ pub struct Planned {
 
 impl Planned {
     /// Returns the Service's share of its namespace's limits. `size` is its [`Plan::size`].
-    pub fn cost(&self, size: usize) -> Cost {
+    pub(crate) fn cost(&self, size: usize) -> Cost {
         let (mut elements, mut chains) = (0, BTreeSet::new());
         for nft_object in &self.nft_objects {
             match nft_object {
@@ -92,7 +92,7 @@ fn of_version(addresses: &[IpAddr], version: Version) -> Vec<IpAddr> {
 
 impl<'a> Plan<'a> {
     /// Indexes the inputs, in time proportional to their size.
-    pub fn new(
+    pub(crate) fn new(
         layout: &'a Layout,
         local_node: &'a LocalNode,
         reserved: &'a Reserved,
@@ -120,7 +120,7 @@ impl<'a> Plan<'a> {
 
     /// Returns the number of endpoints and frontends of all ports, plus the source ranges. The time and memory of
     /// [`build`](Self::build) are proportional to it.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let count = |slices: &Vec<(&SliceInfo, u16)>| slices.iter().map(|(slice, _)| slice.endpoints.len()).sum();
         let endpoints: BTreeMap<_, usize> = self.serving.iter().map(|(key, slices)| (*key, count(slices))).collect();
         let mut size = self.service.allowed.len();
@@ -135,7 +135,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the rules of a Service that exceeds a limit. They refuse connections to its cluster IPs.
-    pub fn refuse(&self) -> Planned {
+    pub(crate) fn refuse(&self) -> Planned {
         let mut planned = Planned::default();
         for address in &self.service.cluster_ips {
             if !self.local_node.served.contains(address) && !self.reserved.is_member_address(*address) {
@@ -148,7 +148,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns all rules of the Service.
-    pub fn build(&self) -> Planned {
+    pub(crate) fn build(&self) -> Planned {
         let mut planned = self.refuse();
         for address in &self.service.cluster_ips {
             let version = Version::of(*address);
@@ -193,7 +193,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the number of ready local endpoints, for health checks. A dual-stack endpoint counts once.
-    pub fn local_ready(&self) -> usize {
+    pub(crate) fn local_ready(&self) -> usize {
         let version = self.service.cluster_ips.first().copied().map(Version::of);
         let endpoints = self.slices.iter().flat_map(|slice| &slice.endpoints);
         let ready = endpoints

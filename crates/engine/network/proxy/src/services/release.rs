@@ -9,7 +9,7 @@ use engenho_nft::reserved::{Holder, Reserved};
 use engenho_nft::{Batch, Error, Netlink, Table, Value, Version, join};
 
 /// Deletes the frontends that the proxy would not create with these reserved ports. Blocking.
-pub fn release(reserved: &Reserved) -> Result<(), Error> {
+pub(crate) fn release(reserved: &Reserved) -> Result<(), Error> {
     let (mut netlink, table) = (Netlink::open()?, Table::inet(super::TABLE));
     let is_taken = |holder: Holder| matches!(holder, Holder::Member | Holder::Host);
     let (mut frontends, mut ports, mut addresses) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());

@@ -17,7 +17,7 @@ use crate::syncer::TableSyncer;
 use crate::ticker::{ResyncTicker, Wakeup};
 
 /// The Service cache and the syncer of its table.
-pub struct Worker {
+pub(crate) struct Worker {
     pub services: Services,
     pub syncer: TableSyncer,
     pub stats: Arc<SharedStats>,
@@ -25,7 +25,7 @@ pub struct Worker {
 }
 
 /// Runs until `stop`. The rules stay in the kernel.
-pub async fn run(
+pub(crate) async fn run(
     mut worker: Worker,
     mut changes: Receiver<Change>,
     mut ports: HealthPorts,

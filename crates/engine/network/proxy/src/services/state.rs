@@ -24,7 +24,7 @@ const API: &str = "default/kubernetes";
 
 /// A change to the cache.
 #[derive(Debug)]
-pub enum Change {
+pub(crate) enum Change {
     Service(Update<ServiceInfo>),
     Slice(Update<SliceInfo>),
     Node(Update<NodeInfo>),
@@ -36,7 +36,7 @@ pub enum Change {
 
 /// The state of a Service's `healthCheckNodePort`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Health {
+pub(crate) struct Health {
     pub port: u16,
     /// Number of ready endpoints on this node.
     pub endpoints: usize,
@@ -44,7 +44,7 @@ pub struct Health {
 
 /// All Services of the cluster, in the form that this node's proxy needs.
 #[derive(Debug)]
-pub struct Services {
+pub(crate) struct Services {
     layout: Layout,
     /// True if the base chains and sets are claimed.
     laid_out: bool,
@@ -79,7 +79,7 @@ pub struct Services {
 
 impl Services {
     /// Creates an empty cache.
-    pub fn new(layout: Layout, local_node: LocalNode) -> Self {
+    pub(crate) fn new(layout: Layout, local_node: LocalNode) -> Self {
         Self {
             layout,
             laid_out: false,
@@ -105,7 +105,7 @@ impl Services {
     }
 
     /// Applies a change.
-    pub fn apply(&mut self, change: Change) {
+    pub(crate) fn apply(&mut self, change: Change) {
         let changed = &mut self.changed;
         match change {
             Change::Service(update) => {
@@ -163,7 +163,7 @@ impl Services {
     }
 
     /// Returns the avoided endpoints, if an endpoint's rank has changed since the last call.
-    pub fn take_avoided(&mut self) -> Option<Arc<Avoided>> {
+    pub(crate) fn take_avoided(&mut self) -> Option<Arc<Avoided>> {
         take(&mut self.is_reranked).then(|| self.local_node.avoided.clone())
     }
 
@@ -203,12 +203,12 @@ impl Services {
     }
 
     /// Returns whether all initial lists have completed. Rules generated earlier would be wrong.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.seen == [true; 3]
     }
 
     /// Regenerates the claims of the Services that have changed.
-    pub fn claim(&mut self, desired: &mut DesiredState) {
+    pub(crate) fn claim(&mut self, desired: &mut DesiredState) {
         if !self.laid_out {
             desired.claim(&Owner::default(), i64::MIN, self.layout.nft_objects());
             self.laid_out = true;
@@ -306,7 +306,7 @@ impl Services {
     }
 
     /// Returns the problems that are new since the last call.
-    pub fn take_warnings(&mut self) -> Vec<Warning> {
+    pub(crate) fn take_warnings(&mut self) -> Vec<Warning> {
         take(&mut self.warnings)
     }
 
@@ -331,7 +331,7 @@ impl Services {
     }
 
     /// Returns the UDP frontends that changed since the last call, with their current endpoints.
-    pub fn take_moved(&mut self) -> Frontends {
+    pub(crate) fn take_moved(&mut self) -> Frontends {
         let mut moved: Frontends = take(&mut self.moved)
             .into_iter()
             .map(|frontend| (frontend, Vec::new()))
@@ -349,22 +349,22 @@ impl Services {
     }
 
     /// Returns whether a conntrack entry points to an endpoint that no longer serves.
-    pub fn is_stale(&self, moved: &Frontends, flow: &Flow) -> bool {
+    pub(crate) fn is_stale(&self, moved: &Frontends, flow: &Flow) -> bool {
         conntrack::is_stale(moved, &self.local_node.addresses, flow.original, flow.reply)
     }
 
     /// Returns the Services that have a `healthCheckNodePort`.
-    pub fn health(&self) -> &BTreeMap<Owner, Health> {
+    pub(crate) fn health(&self) -> &BTreeMap<Owner, Health> {
         &self.health
     }
 
     /// Returns whether load balancers should send traffic to this node.
-    pub fn is_node_eligible(&self) -> bool {
+    pub(crate) fn is_node_eligible(&self) -> bool {
         self.nodes.values().any(|node| node.is_eligible)
     }
 
     /// Returns the number of Services with a cluster IP.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.services.len()
     }
 }

@@ -17,7 +17,7 @@ type Frames = Pin<Box<dyn Stream<Item = Result<Frame<Bytes>, Infallible>> + Send
 
 /// Objects by resource and name.
 #[derive(Clone)]
-pub struct Api {
+pub(crate) struct Api {
     state: Arc<Mutex<State>>,
     changed: watch::Sender<usize>,
 }
@@ -32,7 +32,7 @@ struct State {
 }
 
 impl Api {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             state: Arc::default(),
             changed: watch::Sender::new(0),
@@ -40,7 +40,7 @@ impl Api {
     }
 
     /// Creates or updates objects. Their `kind` selects the resource.
-    pub fn put(&self, objects: impl IntoIterator<Item = Value>) {
+    pub(crate) fn put(&self, objects: impl IntoIterator<Item = Value>) {
         let mut state = self.state.lock().unwrap();
         for mut object in objects {
             let (resource, version) = resource(object["kind"].as_str().unwrap());
@@ -55,7 +55,7 @@ impl Api {
     }
 
     /// Deletes an object by kind and `namespace/name`.
-    pub fn remove(&self, kind: &str, name: &str) {
+    pub(crate) fn remove(&self, kind: &str, name: &str) {
         let mut state = self.state.lock().unwrap();
         let (resource, _) = resource(kind);
         let object = state
@@ -69,11 +69,11 @@ impl Api {
     }
 
     /// Starts or ends an outage for new requests.
-    pub fn away(&self, away: bool) {
+    pub(crate) fn away(&self, away: bool) {
         self.state.lock().unwrap().away = away;
     }
 
-    pub fn client(&self) -> kube::Client {
+    pub(crate) fn client(&self) -> kube::Client {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             let api = api.clone();

@@ -12,7 +12,7 @@ use crate::it::netns::{Netns, eventually};
 
 /// `10.1.1.1` and `10.1.1.2` are pods of node `one`, `10.1.2.1` is a pod of node `two`, each also as `fd01:...`. The
 /// nodes are `192.0.2.1` and `192.0.2.2`, the client `192.0.2.9`.
-pub struct Testbed {
+pub(crate) struct Testbed {
     pub api: Api,
     pub client: Netns,
     pub one: Netns,
@@ -23,7 +23,7 @@ pub struct Testbed {
 }
 
 /// A proxy with its own runtime.
-pub struct Running {
+pub(crate) struct Running {
     pub proxy: Proxy,
     runtime: Runtime,
     stop: CancellationToken,
@@ -31,13 +31,13 @@ pub struct Running {
 
 impl Running {
     /// Stops the proxy as the daemon does. The rules stay in the kernel.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         self.stop.cancel();
         self.runtime.block_on(self.proxy.stopped());
     }
 
     /// Waits for a pod's NetworkPolicies, as the runtime does before it starts containers.
-    pub fn isolate(&self, name: &str, address: &str) {
+    pub(crate) fn isolate(&self, name: &str, address: &str) {
         let addresses = [address.parse::<IpAddr>().unwrap()];
         let isolated = self.proxy.isolate("default", name, &addresses);
         let isolated = async { tokio::time::timeout(std::time::Duration::from_secs(10), isolated).await };
@@ -47,7 +47,7 @@ impl Running {
 
 impl Testbed {
     /// Creates the topology. Prints the reason and returns `None` if network namespaces are unavailable.
-    pub fn new() -> Option<Self> {
+    pub(crate) fn new() -> Option<Self> {
         let netns = || Netns::new().map_err(|reason| println!("skipped: {reason}")).ok();
         let testbed = Self {
             api: Api::new(),
@@ -113,7 +113,7 @@ impl Testbed {
     }
 
     /// Starts the proxy of a node.
-    pub fn start(&self, node: &str) -> Running {
+    pub(crate) fn start(&self, node: &str) -> Running {
         let (netns, address) = match node {
             "one" => (&self.one, "192.0.2.1"),
             _ => (&self.two, "192.0.2.2"),
@@ -138,7 +138,7 @@ impl Testbed {
 }
 
 /// Builds a running pod with the IP `10.1.{address}`.
-pub fn pod(name: &str, node: &str, address: &str) -> Value {
+pub(crate) fn pod(name: &str, node: &str, address: &str) -> Value {
     let ip = format!("10.1.{address}");
     let ips = json!([{"ip": ip}, {"ip": format!("fd01::{}", address.replace('.', ":"))}]);
     json!({
@@ -149,7 +149,7 @@ pub fn pod(name: &str, node: &str, address: &str) -> Value {
 }
 
 /// Builds a Service with TCP and UDP port 80.
-pub fn service(name: &str, addresses: &[&str], more: Value) -> Value {
+pub(crate) fn service(name: &str, addresses: &[&str], more: Value) -> Value {
     let mut spec = json!({"clusterIPs": addresses, "ports": [
         {"name": "tcp", "port": 80, "nodePort": 30080}, {"name": "udp", "port": 80, "protocol": "UDP", "nodePort": 30080}]});
     spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -157,7 +157,7 @@ pub fn service(name: &str, addresses: &[&str], more: Value) -> Value {
 }
 
 /// Builds an EndpointSlice from pairs of node and pod IP, all of one IP family.
-pub fn slice(service: &str, endpoints: &[(&str, &str)]) -> Value {
+pub(crate) fn slice(service: &str, endpoints: &[(&str, &str)]) -> Value {
     let version = if endpoints.iter().any(|(_, address)| address.contains(':')) {
         "IPv6"
     } else {
@@ -173,17 +173,17 @@ pub fn slice(service: &str, endpoints: &[(&str, &str)]) -> Value {
 }
 
 /// Connects over TCP until the reply is `answer`. A timeout counts as `none`.
-pub fn expect(from: &Netns, to: &str, answer: &str) {
+pub(crate) fn expect(from: &Netns, to: &str, answer: &str) {
     eventually(&answer.to_owned(), || outcome(from.ask(to)));
 }
 
 /// Like [`expect`], over UDP.
-pub fn expect_udp(from: &Netns, to: &str, answer: &str) {
+pub(crate) fn expect_udp(from: &Netns, to: &str, answer: &str) {
     eventually(&answer.to_owned(), || outcome(from.ask_udp(to)));
 }
 
 /// Returns the reply, `refused` for a rejected connection, or `none` for any other error.
-pub fn outcome(answer: std::io::Result<String>) -> String {
+pub(crate) fn outcome(answer: std::io::Result<String>) -> String {
     answer.unwrap_or_else(|error| match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "refused".to_owned(),
         _ => "none".to_owned(),

@@ -54,7 +54,7 @@ fn refused(error: Error) -> Refused {
 }
 
 impl Volume {
-    pub fn open_device(self: &Arc<Self>) -> Response<Device> {
+    pub(crate) fn open_device(self: &Arc<Self>) -> Response<Device> {
         let _turn = self.turn(&self.device_turn)?;
         let not_ready =
             |reason: &str| Refusal::NotReady.because(format!("volume {} is not ready: {reason}", self.name));
@@ -117,7 +117,7 @@ impl Volume {
         Ok(self.primary.lock().device.clone().unwrap_or(described))
     }
 
-    pub fn close_device(&self) -> Response<()> {
+    pub(crate) fn close_device(&self) -> Response<()> {
         let _turn = self.turn(&self.device_turn)?;
         self.host.frontend.detach(&self.name).map_err(refused)?;
         self.drive(|driver| {
@@ -128,7 +128,7 @@ impl Volume {
         Ok(())
     }
 
-    pub fn cut_off_device(&self) {
+    pub(crate) fn cut_off_device(&self) {
         self.fail_device(&mut self.primary.lock());
     }
 

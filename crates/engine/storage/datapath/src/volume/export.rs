@@ -35,7 +35,7 @@ pub(crate) fn remove_view(host: &Host, device: &Device) -> Response<()> {
 }
 
 impl Volume {
-    pub fn take_export(&self, id: &str, may_be_device: bool) -> Response<()> {
+    pub(crate) fn take_export(&self, id: &str, may_be_device: bool) -> Response<()> {
         let mut views = self.turn(&self.views)?;
         let size = self.turn(&self.replica)?.as_ref().map(|it| it.disk().view_bytes(id));
         // The device of a view that was given up has cached its blocks.
@@ -68,7 +68,7 @@ impl Volume {
         taken.map_err(failed_to("start a temporary snapshot"))
     }
 
-    pub fn export(self: &Arc<Self>, id: &str) -> Response<Option<PathBuf>> {
+    pub(crate) fn export(self: &Arc<Self>, id: &str) -> Response<Option<PathBuf>> {
         let mut views = self.turn(&self.views)?;
         let size_bytes = match self.turn(&self.replica)?.as_ref().map(|machine| machine.disk()) {
             Some(disk) if disk.has_view(id) => disk.view_bytes(id).map_err(failed_to("keep a temporary snapshot"))?,
@@ -90,7 +90,7 @@ impl Volume {
         Ok(views.get(id).map(|device| device.path.clone()))
     }
 
-    pub fn drop_export(&self, id: &str) -> Response<()> {
+    pub(crate) fn drop_export(&self, id: &str) -> Response<()> {
         let mut views = self.turn(&self.views)?;
         let closed = self.close_view(&mut views, id);
         if let Some(machine) = &mut *self.turn(&self.replica)? {

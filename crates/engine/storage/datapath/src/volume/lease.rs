@@ -27,14 +27,14 @@ pub(super) struct LeaseStatus {
 }
 
 impl LeaseStatus {
-    pub fn problem(self) -> Option<String> {
+    pub(crate) fn problem(self) -> Option<String> {
         self.has_stopped_pods.then(|| STOPPED.to_owned())
     }
 }
 
 impl Leases {
     /// `until_ms` is the end of an inherited device's lease.
-    pub fn new(until_ms: u64) -> Self {
+    pub(crate) fn new(until_ms: u64) -> Self {
         Self {
             own: Lease::resume(until_ms),
             grants: Grants::new(lease_time_ms()),
@@ -43,31 +43,31 @@ impl Leases {
     }
 
     /// Call it before the node's record is replaced.
-    pub fn leave_record(&mut self, record: &Record, node: &str) {
+    pub(crate) fn leave_record(&mut self, record: &Record, node: &str) {
         self.grants.leave_record(record, node, lease_time_ms());
     }
 }
 
 impl Volume {
     /// Returns the peers that this node must ask for the lease.
-    pub fn grantors(&self) -> Vec<(String, Peer)> {
+    pub(crate) fn grantors(&self) -> Vec<(String, Peer)> {
         let record = self.record();
         let peers =
             Lease::grantors(&record, &self.host.config.node).filter_map(|node| record.nodes.get_key_value(node));
         peers.map(|(node, peer)| (node.clone(), peer.clone())).collect()
     }
 
-    pub fn note_grant(&self, node: &str, asked_ms: u64) {
+    pub(crate) fn note_grant(&self, node: &str, asked_ms: u64) {
         self.leases.lock().own.note_grant(node, asked_ms);
     }
 
-    pub fn renew_lease(&self, asked_ms: u64) {
+    pub(crate) fn renew_lease(&self, asked_ms: u64) {
         self.leases.lock().own.note_renewal(asked_ms.min(lease_time_ms()));
         self.review_lease();
     }
 
     /// Answers the request of the peer with this key.
-    pub fn grant_lease(&self, key: &PublicKey) -> bool {
+    pub(crate) fn grant_lease(&self, key: &PublicKey) -> bool {
         // The record is read under the lock, so that no grant follows the confirmation of a later record's fencing.
         let mut leases = self.leases.lock();
         let record = self.record();
@@ -84,7 +84,7 @@ impl Volume {
     }
 
     /// Brings the lease up to date. Returns the device, if its pods must be stopped.
-    pub fn review_lease(&self) -> Option<PathBuf> {
+    pub(crate) fn review_lease(&self) -> Option<PathBuf> {
         // In this order, because a device is opened under its turn, and only if the record then allows it.
         let record = self.record();
         let is_opening = self.device_turn.is_locked();

@@ -65,7 +65,7 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             caller: None,
             connections: 0,
@@ -222,7 +222,7 @@ impl Volume {
     }
 
     /// Tells a remote primary that this process stops, and serves it until it has gone on without this replica.
-    pub fn announce_stop(&self) {
+    pub(crate) fn announce_stop(&self) {
         let Some(caller) = self.incoming.lock().caller.clone() else {
             return;
         };
@@ -244,7 +244,7 @@ impl Volume {
         Some((primary.clone(), record.nodes.get(primary)?.key.clone()))
     }
 
-    pub fn admits(&self, key: &PublicKey) -> bool {
+    pub(crate) fn admits(&self, key: &PublicKey) -> bool {
         self.remote_primary()
             .is_some_and(|(_, admitted)| admitted == key.to_string())
     }
@@ -278,7 +278,7 @@ impl Volume {
     }
 
     /// Passes the requests of an accepted link to the replica, until the link ends.
-    pub fn serve_link(self: &Arc<Self>, mut link: Link) {
+    pub(crate) fn serve_link(self: &Arc<Self>, mut link: Link) {
         let Some(caller) = self.admit(&link) else {
             return hello::refuse(link);
         };

@@ -57,7 +57,7 @@ pub(crate) struct Volume {
 
 impl Volume {
     /// Starts the threads, with the record and the device of the last process. Does no I/O.
-    pub fn start(
+    pub(crate) fn start(
         host: &Arc<Host>,
         name: &str,
         assignment: Option<io::Result<(Record, VolumeOptions)>>,
@@ -105,7 +105,7 @@ impl Volume {
     }
 
     /// Stores and applies a record. An older one is ignored: the report then shows the planner that it was rewound.
-    pub fn assign(self: &Arc<Self>, record: Record) -> Response<()> {
+    pub(crate) fn assign(self: &Arc<Self>, record: Record) -> Response<()> {
         let mut threads = self.turn(&self.assignment_turn)?;
         if record.supersedes(&self.record()) {
             self.resume(&mut threads)?;
@@ -119,7 +119,7 @@ impl Volume {
     }
 
     /// Stores and applies the options, beside the record.
-    pub fn configure(self: &Arc<Self>, options: VolumeOptions) -> Response<()> {
+    pub(crate) fn configure(self: &Arc<Self>, options: VolumeOptions) -> Response<()> {
         let mut threads = self.turn(&self.assignment_turn)?;
         let record = self.record();
         if record.revision == 0 {
@@ -148,7 +148,7 @@ impl Volume {
         });
     }
 
-    pub fn status(&self) -> VolumeStatus {
+    pub(crate) fn status(&self) -> VolumeStatus {
         // The primary applies a record first, so its part is read last.
         let replica = self.replica_status.lock().clone();
         let driver = self.primary.lock();
@@ -174,7 +174,7 @@ impl Volume {
     }
 
     /// Removes the assignment, closes the images and ends the threads.
-    pub fn retire(&self) -> Response<()> {
+    pub(crate) fn retire(&self) -> Response<()> {
         // The peers forget the volume too, so its I/O would wait for ever. This also ends a stalled close.
         self.fail_device(&mut self.primary.lock());
         let _turns = (self.turn(&self.device_turn)?, self.turn(&self.assignment_turn)?);
@@ -195,7 +195,7 @@ impl Volume {
     }
 
     /// Fails and removes the device, and syncs the replica, before the process exits.
-    pub fn shut_down(&self) {
+    pub(crate) fn shut_down(&self) {
         self.fail_device(&mut self.primary.lock());
         let _ = self.close_device();
         self.close_views(&mut self.views.lock());

@@ -37,7 +37,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub fn new(node: &str, resumed: Option<u64>) -> io::Result<Self> {
+    pub(crate) fn new(node: &str, resumed: Option<u64>) -> io::Result<Self> {
         let mut machine = Primary::new(node, random()?, resumed, Tuning::default());
         machine.connected(node);
         Ok(Self {
@@ -56,7 +56,7 @@ impl Driver {
     }
 
     /// Replaces the machine of a volume without a device by that of a new process.
-    pub fn renew(&mut self, node: &str) -> io::Result<()> {
+    pub(crate) fn renew(&mut self, node: &str) -> io::Result<()> {
         *self = Self {
             last_id: self.last_id,
             ..Self::new(node, None)?
@@ -65,12 +65,12 @@ impl Driver {
     }
 
     /// Returns a new number for a request or a dialler.
-    pub fn next_id(&mut self) -> u64 {
+    pub(crate) fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
-    pub fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         match self.machine.device() {
             DeviceState::Failed(failure) if self.device.is_some() => {
                 Some(format!("the block device has failed: {failure}"))

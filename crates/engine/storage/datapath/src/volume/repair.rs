@@ -51,7 +51,7 @@ impl std::fmt::Debug for Peers {
 }
 
 impl Peers {
-    pub fn new(host: &Arc<Host>) -> Self {
+    pub(crate) fn new(host: &Arc<Host>) -> Self {
         Self {
             host: host.clone(),
             failures: BTreeMap::new(),
@@ -181,7 +181,7 @@ impl Volume {
     }
 
     /// Returns whether the key is that of a node which the record trusts with the volume's data.
-    pub fn admits_repair(&self, key: &PublicKey) -> bool {
+    pub(crate) fn admits_repair(&self, key: &PublicKey) -> bool {
         let record = self.record();
         let key = key.to_string();
         let holders = record.snapshots.values().flat_map(|snapshot| &snapshot.holders);
@@ -190,7 +190,7 @@ impl Volume {
     }
 
     /// Answers another holder's request for a region of a snapshot. A suspended volume stays so.
-    pub fn serve_repair(&self, mut link: Link) {
+    pub(crate) fn serve_repair(&self, mut link: Link) {
         if !self.admits_repair(&link.peer) {
             return hello::refuse(link);
         }

@@ -177,7 +177,7 @@ impl Volume {
     }
 
     /// Shortens the comparison of the replicas in the next process.
-    pub fn clear_spare_marks(&self) {
+    pub(crate) fn clear_spare_marks(&self) {
         if let Some(machine) = self.replica.lock().as_mut() {
             machine.disk_mut().clear_spare_marks();
         }

@@ -47,7 +47,7 @@ impl Volume {
     }
 
     /// Resumes the volume if it is suspended, and delays its next suspension.
-    pub fn keep_running(self: &Arc<Self>) -> Response<()> {
+    pub(crate) fn keep_running(self: &Arc<Self>) -> Response<()> {
         // A volume in use does not wait for the turn, which a slow disk can hold.
         if !self.is_unused() && !self.is_suspended() {
             return Ok(());

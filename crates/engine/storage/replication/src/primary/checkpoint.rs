@@ -28,7 +28,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub fn note_written(&mut self, regions: Range<u64>) {
+    pub(crate) fn note_written(&mut self, regions: Range<u64>) {
         self.clean = false;
         for region in regions {
             if !self.hot.contains(region) {
@@ -39,16 +39,16 @@ impl Checkpoints {
     }
 
     /// Returns true if no region is marked.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.clean
     }
 
-    pub fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         self.flushing = None;
         self.request();
     }
 
-    pub fn request(&mut self) {
+    pub(crate) fn request(&mut self) {
         self.clean = false;
     }
 

@@ -102,7 +102,7 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    pub fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         Verdict {
             scrub: self.finished_scrub,
             repaired: self.repaired.clone(),
@@ -110,25 +110,25 @@ impl Copies {
         }
     }
 
-    pub fn blocking_region(&self) -> Option<u64> {
+    pub(crate) fn blocking_region(&self) -> Option<u64> {
         self.resyncs.values().find_map(|resync| resync.blocking.iter().next())
     }
 
-    pub fn locks(&self, regions: &Range<u64>) -> bool {
+    pub(crate) fn locks(&self, regions: &Range<u64>) -> bool {
         self.locked.iter().any(|region| regions.contains(region))
     }
 
-    pub fn suspect(&mut self, regions: impl Iterator<Item = u64>) {
+    pub(crate) fn suspect(&mut self, regions: impl Iterator<Item = u64>) {
         self.suspect.extend(regions);
     }
 
-    pub fn copy_again(&mut self, regions: Range<u64>) {
+    pub(crate) fn copy_again(&mut self, regions: Range<u64>) {
         self.resyncs
             .values_mut()
             .for_each(|resync| resync.left.extend(regions.clone()));
     }
 
-    pub fn put_back(&mut self, job: &Job) {
+    pub(crate) fn put_back(&mut self, job: &Job) {
         self.jobs -= 1;
         if job.suspect {
             self.suspect.insert(job.region);
@@ -136,7 +136,7 @@ impl Copies {
         self.resyncs_of(job).for_each(|resync| resync.left.insert(job.region));
     }
 
-    pub fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         self.locked.clear();
         self.surveying = false;
     }

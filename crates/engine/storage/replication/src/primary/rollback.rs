@@ -25,11 +25,11 @@ pub(super) struct History {
 }
 
 impl History {
-    pub fn confirm(&mut self) {
+    pub(crate) fn confirm(&mut self) {
         self.confirmed = self.stamp;
     }
 
-    pub fn note_answer(&mut self, node: &str, id: u64) {
+    pub(crate) fn note_answer(&mut self, node: &str, id: u64) {
         match self.answered.get_mut(node) {
             Some(last) => *last = id,
             None => drop(self.answered.insert(node.to_owned(), id)),
@@ -37,7 +37,7 @@ impl History {
     }
 
     /// Returns true if the member is known to have every change that it has answered.
-    pub fn is_kept_by(&self, member: &Member) -> bool {
+    pub(crate) fn is_kept_by(&self, member: &Member) -> bool {
         let applied = member.opened.as_ref().map(|opened| &opened.applied);
         member.is_intact() && (applied >= self.answered.get(&member.node) || mutated!("trust-answers"))
     }

@@ -19,7 +19,7 @@ pub(super) struct Image {
 
 impl Image {
     /// Opens an image whose sync has failed. Like one on a rebooted host, it no longer has any writer's unflushed data.
-    pub fn reopen(disk: &mut impl Disk) -> Result<(), DiskError> {
+    pub(crate) fn reopen(disk: &mut impl Disk) -> Result<(), DiskError> {
         disk.reopen(&|stored| match wire::decode(&stored) {
             Ok(metadata) if !mutated!("reopen-intact") => wire::encode(&Metadata {
                 holds: None,
@@ -29,7 +29,7 @@ impl Image {
         })
     }
 
-    pub fn load(disk: &mut impl Disk, boot_id: &str) -> Result<Option<Self>, DiskError> {
+    pub(crate) fn load(disk: &mut impl Disk, boot_id: &str) -> Result<Option<Self>, DiskError> {
         let Some(bytes) = disk.load()? else { return Ok(None) };
         let mut metadata: Metadata = wire::decode(&bytes)
             .map_err(|error| DiskError::Io(format!("failed to read the replica's metadata: {error}")))?;
@@ -49,7 +49,7 @@ impl Image {
     }
 
     /// Changes the metadata, and returns once it is durable.
-    pub fn update(&mut self, disk: &mut impl Disk, change: impl FnOnce(&mut Metadata)) -> Result<(), DiskError> {
+    pub(crate) fn update(&mut self, disk: &mut impl Disk, change: impl FnOnce(&mut Metadata)) -> Result<(), DiskError> {
         let mut next = self.metadata.clone();
         change(&mut next);
         if self.unsaved || next != self.metadata {
@@ -61,7 +61,7 @@ impl Image {
         Ok(())
     }
 
-    pub fn mark(&mut self, disk: &mut impl Disk, regions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
+    pub(crate) fn mark(&mut self, disk: &mut impl Disk, regions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
         let new: Regions = regions.filter(|region| !self.marked.contains(*region)).collect();
         if !new.is_empty() && !mutated!("volatile-bitmap") {
             disk.mark(&new)?;
@@ -71,7 +71,7 @@ impl Image {
     }
 
     /// Flushes the data. A failed flush loses writes like a power cut, although the next one may succeed.
-    pub fn flush(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
+    pub(crate) fn flush(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
         let result = disk.flush();
         if result.is_err() && !mutated!("retry-flush") {
             self.metadata.holds = None;
@@ -82,7 +82,7 @@ impl Image {
     }
 
     /// Keeps the flushed content of a complete image. Call it before the image is saved as incomplete.
-    pub fn keep_fallback(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
+    pub(crate) fn keep_fallback(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
         // After a failed save the disk may know the image as incomplete, and the old fallback as its only whole state.
         self.update(disk, |_| {})?;
         if !mutated!("reuse-fallback") {
@@ -97,7 +97,7 @@ impl Image {
     }
 
     /// Deletes the fallback of a complete image, and notes whether an incomplete one still has its own.
-    pub fn review_fallback(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
+    pub(crate) fn review_fallback(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
         self.has_fallback = disk.has_fallback();
         if self.has_fallback && self.metadata.complete && !mutated!("reuse-fallback") {
             self.update(disk, |_| {})?;
@@ -108,7 +108,7 @@ impl Image {
     }
 
     /// Undoes an unfinished resync. That has changed neither the stamp nor the write set of the last active epoch.
-    pub fn revert(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
+    pub(crate) fn revert(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
         self.update(disk, |metadata| metadata.holds = None)?;
         if !mutated!("skip-revert") {
             let reverted = disk.revert();
@@ -122,7 +122,7 @@ impl Image {
         Ok(())
     }
 
-    pub fn checkpoint(&mut self, disk: &mut impl Disk, keep: &Regions, degraded: bool) -> Result<(), DiskError> {
+    pub(crate) fn checkpoint(&mut self, disk: &mut impl Disk, keep: &Regions, degraded: bool) -> Result<(), DiskError> {
         let clean = self.marked.without(keep);
         self.update(disk, |metadata| {
             if metadata.complete && !mutated!("never-confirm") {

@@ -52,7 +52,7 @@ pub(super) enum Layout {
 
 impl Layout {
     /// Returns the directories of a node.
-    pub fn on(&self, node: &str) -> &[String] {
+    pub(crate) fn on(&self, node: &str) -> &[String] {
         match self {
             Self::Shared(path) => std::slice::from_ref(path),
             Self::PerNode(nodes) => nodes
@@ -63,7 +63,7 @@ impl Layout {
     }
 
     /// Returns whether any node has a directory.
-    pub fn lists(&self, path: &str) -> bool {
+    pub(crate) fn lists(&self, path: &str) -> bool {
         matches!(self, Self::PerNode(nodes) if nodes.values().flatten().any(|own| own == path))
     }
 }

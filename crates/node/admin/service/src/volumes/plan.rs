@@ -8,15 +8,15 @@ use engenho_volume_api::{ALLOW_RESTART, TOPOLOGY_KEY, Volume};
 use serde_json::{Value, json};
 
 /// Node annotations that announce a `leave` or `expel`, and a `drain`, until a time in Unix milliseconds.
-pub const LEAVING_UNTIL: &str = "storage.engenho.io/leaving-until";
-pub const DRAINING_UNTIL: &str = "storage.engenho.io/draining-until";
+pub(crate) const LEAVING_UNTIL: &str = "storage.engenho.io/leaving-until";
+pub(crate) const DRAINING_UNTIL: &str = "storage.engenho.io/draining-until";
 const WARNINGS_MAX: usize = 10;
 const SAVE_SNAPSHOTS: &str = "snapshots cannot move, so restore those that you need into new claims, and delete them";
 
 /// Names of the members that are alive.
 type Alive = BTreeSet<String>;
 
-pub fn row(volume: &Volume, alive: &Alive) -> VolumeRow {
+pub(crate) fn row(volume: &Volume, alive: &Alive) -> VolumeRow {
     let (spec, record) = (&volume.spec, volume.spec.record.clone().unwrap_or_default());
     let verdict = record.scrubbed.clone().unwrap_or_default();
     let snapshots = record.snapshot_scrub.clone().unwrap_or_default();
@@ -74,7 +74,7 @@ pub fn row(volume: &Volume, alive: &Alive) -> VolumeRow {
 }
 
 /// Returns the warnings for `engenho status`, the worst first.
-pub fn warnings(rows: &[VolumeRow]) -> Vec<String> {
+pub(crate) fn warnings(rows: &[VolumeRow]) -> Vec<String> {
     let mut found = Vec::new();
     for row in rows {
         let mut warn = |rank: u8, text: String| found.push((rank, format!("volume {} {text}", row.title())));
@@ -161,7 +161,7 @@ fn refuse(node: &str, titles: &[String], advice: &str) -> Result<(), String> {
     }
 }
 
-pub fn check_restart(volumes: &[Volume], node: &str, alive: &Alive) -> Result<(), String> {
+pub(crate) fn check_restart(volumes: &[Volume], node: &str, alive: &Alive) -> Result<(), String> {
     let advice = format!(
         "wait until `engenho volume status` shows another copy in sync, or annotate the Volume with {ALLOW_RESTART}=true"
     );
@@ -169,7 +169,7 @@ pub fn check_restart(volumes: &[Volume], node: &str, alive: &Alive) -> Result<()
 }
 
 /// Returns the claims of the PersistentVolumes whose directory is on a node. Those that are being deleted do not count.
-pub fn local_volumes(persistent_volumes: &[Value], name: &str, node: Option<&Value>) -> Vec<String> {
+pub(crate) fn local_volumes(persistent_volumes: &[Value], name: &str, node: Option<&Value>) -> Vec<String> {
     let hostname = node.and_then(|node| node["metadata"]["labels"][TOPOLOGY_KEY].as_str());
     let only_here = json!([hostname.unwrap_or(name)]);
     let is_here = |term: &Value| {
@@ -196,7 +196,7 @@ pub fn local_volumes(persistent_volumes: &[Value], name: &str, node: Option<&Val
 }
 
 /// The members as a removal sees them.
-pub struct Members {
+pub(crate) struct Members {
     alive: Alive,
     /// The live members whose copies it cannot count on, because they are being taken out too.
     departing: BTreeSet<String>,
@@ -204,7 +204,13 @@ pub struct Members {
 
 impl Members {
     /// A drained member is about to go down, but keeps its data. So it matters only to another drain.
-    pub fn new(alive: Alive, nodes: &[Value], drained: BTreeSet<String>, removal: Removal<'_>, now_ms: u64) -> Self {
+    pub(crate) fn new(
+        alive: Alive,
+        nodes: &[Value],
+        drained: BTreeSet<String>,
+        removal: Removal<'_>,
+        now_ms: u64,
+    ) -> Self {
         let is_drain = matches!(removal, Removal::Drain(_));
         let departs = |name: &&String| {
             // The Node of a member that has just left can go before gossip says so.
@@ -223,7 +229,7 @@ impl Members {
 }
 
 /// Checks the removal of `node`, which has the `local` volumes.
-pub fn check_removal(
+pub(crate) fn check_removal(
     volumes: &[Volume],
     local: &[String],
     node: &str,
@@ -275,7 +281,7 @@ pub fn check_removal(
 }
 
 /// Returns the named volume if it has data, and the former volumes of its claim that still have snapshots.
-pub fn scrubbed_with<'a>(volumes: &'a [Volume], name: &str) -> Vec<&'a Volume> {
+pub(crate) fn scrubbed_with<'a>(volumes: &'a [Volume], name: &str) -> Vec<&'a Volume> {
     let claim_of = |volume: &'a Volume| volume.spec.claim.as_ref().map(|claim| (&claim.namespace, &claim.name));
     let Some(named) = volumes.iter().find(|volume| volume.name() == name) else {
         return Vec::new();
@@ -292,7 +298,7 @@ pub fn scrubbed_with<'a>(volumes: &'a [Volume], name: &str) -> Vec<&'a Volume> {
     volumes.iter().filter(is_scrubbed).collect()
 }
 
-pub fn scrub(volume: &Volume, now_ms: u64) -> Value {
+pub(crate) fn scrub(volume: &Volume, now_ms: u64) -> Value {
     // Only a higher number starts a scrub, and the leader's clock may be ahead.
     let last = volume.spec.record.as_ref().map_or(0, |record| {
         let of_snapshots = record.snapshot_scrub.as_ref().map_or(0, |snapshots| snapshots.scrub);
@@ -301,7 +307,7 @@ pub fn scrub(volume: &Volume, now_ms: u64) -> Value {
     json!({"scrubMs": now_ms.max(last.saturating_add(1))})
 }
 
-pub fn recover(volume: &Volume, node: &str, epoch: u64, alive: &Alive) -> Result<Value, String> {
+pub(crate) fn recover(volume: &Volume, node: &str, epoch: u64, alive: &Alive) -> Result<Value, String> {
     let row = row(volume, alive);
     let refusal = |why: &str| {
         Err(format!(
@@ -337,7 +343,7 @@ pub fn recover(volume: &Volume, node: &str, epoch: u64, alive: &Alive) -> Result
     }
 }
 
-pub fn evacuate(volume: &Volume, node: &str, cancel: bool) -> Option<Value> {
+pub(crate) fn evacuate(volume: &Volume, node: &str, cancel: bool) -> Option<Value> {
     let mut evict = volume.spec.evict.clone();
     let applies = if cancel {
         evict.remove(node)
@@ -349,7 +355,7 @@ pub fn evacuate(volume: &Volume, node: &str, cancel: bool) -> Option<Value> {
 }
 
 /// Fails if the evacuation of `node`, which moves `moving` replicas, leaves data there that exists nowhere else.
-pub fn check_evacuation(volumes: &[Volume], node: &str, alive: &Alive, moving: usize) -> Result<(), String> {
+pub(crate) fn check_evacuation(volumes: &[Volume], node: &str, alive: &Alive, moving: usize) -> Result<(), String> {
     let mut titles = Vec::new();
     let mut remedies = BTreeSet::new();
     for volume in volumes {

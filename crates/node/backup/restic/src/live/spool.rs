@@ -42,7 +42,7 @@ enum Kind {
 }
 
 impl Spooled {
-    pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+    pub(crate) fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         let Kind::Part { offset, length } = self.kind else {
             return Ok(Box::new(SparseReader::new(
                 self.file.try_clone()?,
@@ -74,7 +74,7 @@ fn unnamed_in(directory: &File) -> io::Result<File> {
 }
 
 impl Spool {
-    pub fn new(root: &File, scratch: &Path) -> Self {
+    pub(crate) fn new(root: &File, scratch: &Path) -> Self {
         // Each large file takes a descriptor. If there are too few, the backup fails with that cause.
         let mut descriptors = getrlimit(Resource::Nofile);
         descriptors.current = descriptors.maximum;
@@ -117,13 +117,13 @@ impl Spool {
     }
 
     /// Frees the outdated copies.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.outdated.clear();
     }
 
     /// Returns a time that is later than that of every write so far, and not later than that of any further write.
     /// Returns `None` if the spool is on another file system than the volume.
-    pub fn next_tick(&mut self, volume: &Volume) -> Result<Option<Time>> {
+    pub(crate) fn next_tick(&mut self, volume: &Volume) -> Result<Option<Time>> {
         if self.near.is_none() {
             return Ok(None);
         }
@@ -152,7 +152,7 @@ impl Spool {
     }
 
     /// Copies the first `length` bytes of a file. It shares their blocks if it can, and else updates an earlier copy.
-    pub fn copy(
+    pub(crate) fn copy(
         &mut self,
         volume: &Volume,
         path: &Path,

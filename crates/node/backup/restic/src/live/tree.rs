@@ -42,7 +42,7 @@ pub(super) enum Body {
 }
 
 impl Entry {
-    pub fn root() -> Self {
+    pub(crate) fn root() -> Self {
         Self::new(".".into())
     }
 
@@ -56,7 +56,7 @@ impl Entry {
         }
     }
 
-    pub fn children(&self) -> &[Self] {
+    pub(crate) fn children(&self) -> &[Self] {
         match &self.body {
             Body::Directory(children, _) => children,
             _ => &[],
@@ -64,7 +64,7 @@ impl Entry {
     }
 
     /// Records that a pass has stored the pending files, except those that it missed.
-    pub fn mark_stored(&mut self, missed: &Missed) {
+    pub(crate) fn mark_stored(&mut self, missed: &Missed) {
         match &mut self.body {
             Body::Directory(children, _) => children.iter_mut().for_each(|child| child.mark_stored(missed)),
             Body::Pending(_) | Body::Stored => match missed.contains(&(self.status.device, self.status.inode)) {
@@ -76,7 +76,7 @@ impl Entry {
     }
 
     /// Makes every spooled file pending again.
-    pub fn distrust_copies(&mut self) {
+    pub(crate) fn distrust_copies(&mut self) {
         match &mut self.body {
             Body::Directory(children, _) => children.iter_mut().for_each(Self::distrust_copies),
             Body::Spooled(_) => self.make_pending(),
@@ -118,7 +118,7 @@ pub(super) struct Found {
 
 impl Found {
     /// Returns whether the tree was already that of the directory.
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.changed.is_none() && self.pending_files == 0
     }
 }

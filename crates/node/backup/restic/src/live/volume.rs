@@ -65,7 +65,7 @@ pub(super) fn may_be_dirty(status: &Status) -> bool {
 }
 
 impl Volume {
-    pub fn new(root: Arc<File>, request: &BackupRequest) -> io::Result<Self> {
+    pub(crate) fn new(root: Arc<File>, request: &BackupRequest) -> io::Result<Self> {
         let status = Status::of(&root)?;
         let magic = fstatfs(&*root)?.f_type as u32;
         let times = if PROMPT.contains(&magic) {
@@ -88,7 +88,7 @@ impl Volume {
     }
 
     /// Fails if the backup was cancelled, or the pause is over.
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         match self.deadline {
             _ if self.is_cancelled.load(Ordering::Relaxed) => Err(Error::Cancelled),
             Some((end, limit)) if Instant::now() >= end => Err(Unsteady::TooSlow(limit).into()),
@@ -97,20 +97,20 @@ impl Volume {
     }
 
     /// Waits until a write gets another time than those that the latest scan saw.
-    pub fn await_tick(&self) {
+    pub(crate) fn await_tick(&self) {
         std::thread::sleep(self.tick);
     }
 
     /// Makes every later write change the status that the latest scan saw. A write to a mapped page that is already
     /// dirty changes no time, so the files are synced, here or in [`Self::open`].
-    pub fn settle(&mut self, found: &Found) -> Result<()> {
+    pub(crate) fn settle(&mut self, found: &Found) -> Result<()> {
         self.await_tick();
         self.is_synced = found.pending_dirty > FILE_SYNCS_MAX;
         if self.is_synced { self.sync() } else { Ok(()) }
     }
 
     /// Makes the times show the writes so far.
-    pub fn expose_mapped_writes(&self) -> Result<()> {
+    pub(crate) fn expose_mapped_writes(&self) -> Result<()> {
         match self.times {
             Times::Deferred => self.sync(),
             Times::Prompt | Times::Unreliable => Ok(()),
@@ -123,7 +123,7 @@ impl Volume {
     }
 
     /// Opens the file `name`, or returns `None` if that is no longer the inode with this status.
-    pub fn open(&self, directory: &File, name: &OsStr, status: &Status) -> io::Result<Option<File>> {
+    pub(crate) fn open(&self, directory: &File, name: &OsStr, status: &Status) -> io::Result<Option<File>> {
         let Some(handle) = if_there(pin(directory, name))? else {
             return Ok(None);
         };

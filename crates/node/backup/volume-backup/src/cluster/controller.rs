@@ -37,7 +37,7 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    pub fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME).client().clone(),

@@ -93,7 +93,7 @@ pub(super) struct SecretRef {
 }
 
 impl SecretRef {
-    pub fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         storage_key::namespaced(storage_key::SECRETS, &self.namespace, &self.name)
     }
 }
@@ -125,12 +125,12 @@ pub(super) struct Unavailable {
 
 impl RepositoryStatus {
     /// Returns a sentence on the first node that cannot use the repository.
-    pub fn describe_unavailability(&self) -> Option<String> {
+    pub(crate) fn describe_unavailability(&self) -> Option<String> {
         let Unavailable { node, error, .. } = self.unavailable.first()?;
         Some(format!("node {node} cannot use it: {error}"))
     }
 
-    pub fn describe_prune_error(&self) -> Option<String> {
+    pub(crate) fn describe_prune_error(&self) -> Option<String> {
         Some(format!("the latest prune failed: {}", self.prune_error.as_ref()?))
     }
 }
@@ -219,7 +219,7 @@ pub(super) struct RestoreStatus {
 }
 
 impl<Spec: DeserializeOwned, Own: Default + Serialize + DeserializeOwned> Object<Spec, Own> {
-    pub fn parse(plural: &'static str, stored: Value) -> serde_json::Result<Self> {
+    pub(crate) fn parse(plural: &'static str, stored: Value) -> serde_json::Result<Self> {
         Ok(Self {
             metadata: ObjectMeta::deserialize(&stored["metadata"])?,
             spec: Spec::deserialize(&stored["spec"])?,
@@ -230,7 +230,7 @@ impl<Spec: DeserializeOwned, Own: Default + Serialize + DeserializeOwned> Object
     }
 
     /// Returns the object to store, if its status has changed.
-    pub fn changed(&self) -> Option<Value> {
+    pub(crate) fn changed(&self) -> Option<Value> {
         let status = compact(json!(self.status));
         (status != self.stored["status"]).then(|| {
             let mut object = self.stored.clone();
@@ -241,31 +241,31 @@ impl<Spec: DeserializeOwned, Own: Default + Serialize + DeserializeOwned> Object
 }
 
 impl<Spec, Own> Object<Spec, Own> {
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.metadata.name.as_deref().unwrap_or_default()
     }
 
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         self.metadata.namespace.as_deref().unwrap_or_default()
     }
 
-    pub fn path(&self) -> String {
+    pub(crate) fn path(&self) -> String {
         format!("{}/{}", collection(self.plural, self.namespace()), self.name())
     }
 
-    pub fn created_ms(&self) -> u64 {
+    pub(crate) fn created_ms(&self) -> u64 {
         unix_ms(self.metadata.creation_timestamp.as_ref())
     }
 
     /// Returns the name of a claim in the object's namespace.
-    pub fn claim(&self, name: &str) -> ClaimName {
+    pub(crate) fn claim(&self, name: &str) -> ClaimName {
         ClaimName {
             namespace: self.namespace().to_owned(),
             name: name.to_owned(),
         }
     }
 
-    pub fn reference(&self) -> ObjectReference {
+    pub(crate) fn reference(&self) -> ObjectReference {
         ObjectReference {
             api_version: Some(API_VERSION.to_owned()),
             kind: self.stored["kind"].as_str().map(str::to_owned),
@@ -277,21 +277,21 @@ impl<Spec, Own> Object<Spec, Own> {
     }
 
     /// Returns the node of the object's unfinished task, and the task's name.
-    pub fn running(&self) -> Option<(String, String)> {
+    pub(crate) fn running(&self) -> Option<(String, String)> {
         let task = self.status.task.as_ref().filter(|task| task.outcome.is_none())?;
         let name = format!("{}.{}.{}.{}", self.plural, self.namespace(), self.name(), task.id);
         Some((task.node.clone(), name))
     }
 
-    pub fn ready(&self) -> Option<&Condition> {
+    pub(crate) fn ready(&self) -> Option<&Condition> {
         self.status.conditions.iter().find(|condition| condition.type_ == READY)
     }
 
-    pub fn message(&self) -> &str {
+    pub(crate) fn message(&self) -> &str {
         self.ready().map_or("", |ready| &ready.message)
     }
 
-    pub fn set_ready(&mut self, is_ready: bool, reason: &str, message: &str, now_ms: u64) {
+    pub(crate) fn set_ready(&mut self, is_ready: bool, reason: &str, message: &str, now_ms: u64) {
         let status = if is_ready { "True" } else { "False" };
         let since = self.ready().filter(|ready| ready.status == status);
         let ready = Condition {

@@ -49,7 +49,7 @@ pub(super) struct Failure {
 
 impl Summary {
     /// Reads the annotation. An invalid one is empty.
-    pub fn of(namespace: &Namespace) -> Option<Self> {
+    pub(crate) fn of(namespace: &Namespace) -> Option<Self> {
         let text = namespace.annotations().get(ANNOTATION)?;
         Some(serde_json::from_str(text).unwrap_or_default())
     }

@@ -61,37 +61,37 @@ pub(super) struct Bound<'a> {
 }
 
 impl Bound<'_> {
-    pub fn opts_out(&self) -> bool {
+    pub(crate) fn opts_out(&self) -> bool {
         opts_out(self.claim) || opts_out(self.volume)
     }
 
     /// Returns the reason why no schedule backs the volume up yet, if it is being imported.
-    pub fn pending_import(&self) -> Option<&'static str> {
+    pub(crate) fn pending_import(&self) -> Option<&'static str> {
         let is_pending = self.volume.annotations().contains_key(IMPORT_PENDING);
         is_pending.then_some("the import of its volume has not finished: run `engenho import finish`")
     }
 }
 
 impl View {
-    pub fn is_ready(&self, node: &str) -> bool {
+    pub(crate) fn is_ready(&self, node: &str) -> bool {
         self.peers.iter().any(|peer| peer.name == node && peer.is_ready)
     }
 
     /// Returns the PersistentVolume that is bound to a claim.
-    pub fn volume_of(&self, claim: &PersistentVolumeClaim) -> Option<&PersistentVolume> {
+    pub(crate) fn volume_of(&self, claim: &PersistentVolumeClaim) -> Option<&PersistentVolume> {
         let name = claim.spec.as_ref()?.volume_name.as_ref()?;
         let volume: &PersistentVolume = self.persistent_volumes.get(name)?;
         (volume.spec.as_ref()?.claim_ref.as_ref()?.uid == claim.metadata.uid).then_some(volume)
     }
 
     /// Returns whether a claim was bound, and its PersistentVolume is now gone or is that of another claim.
-    pub fn is_lost(&self, claim: &PersistentVolumeClaim) -> bool {
+    pub(crate) fn is_lost(&self, claim: &PersistentVolumeClaim) -> bool {
         let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
         matches!(phase, Some("Bound" | "Lost")) && self.volume_of(claim).is_none()
     }
 
     /// Returns whether a claim's StorageClass has a built-in provisioner, or has been deleted.
-    pub fn may_be_built_in(&self, claim: &PersistentVolumeClaim) -> bool {
+    pub(crate) fn may_be_built_in(&self, claim: &PersistentVolumeClaim) -> bool {
         let name = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
         name.filter(|name| !name.is_empty()).is_some_and(|name| {
             let provisioner = self.classes.get(name).map(|class| class.provisioner.as_str());
@@ -100,7 +100,7 @@ impl View {
     }
 
     /// Returns a claim with its volume, unless it is missing, is not bound or has never been used.
-    pub fn bound(&self, name: &ClaimName) -> Option<Bound<'_>> {
+    pub(crate) fn bound(&self, name: &ClaimName) -> Option<Bound<'_>> {
         let claim = self.claims.get(name)?;
         let volume = self.volume_of(claim)?;
         // A volume that has had backups to make was used, even if it is marked as new again.

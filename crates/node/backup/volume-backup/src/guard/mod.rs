@@ -63,7 +63,7 @@ pub(crate) struct Guard(BufReader<tokio::net::UnixStream>);
 
 impl Guard {
     /// Starts a guard. Returns once it is at work, with the time that it has left.
-    pub async fn start(order: &Order) -> Result<(Self, Duration)> {
+    pub(crate) async fn start(order: &Order) -> Result<(Self, Duration)> {
         let mut command = HELPER.command();
         command.arg(serde_json::to_string(order)?);
         let (own, theirs) = UnixStream::pair()?;
@@ -77,7 +77,7 @@ impl Guard {
     }
 
     /// Ends the guard's work, unless its limit has.
-    pub async fn finish(mut self) -> Result<Report> {
+    pub(crate) async fn finish(mut self) -> Result<Report> {
         // A guard that has ended has left its report.
         let _ = self.0.write_all(b"\n").await;
         self.receive(REPLY_DEADLINE).await

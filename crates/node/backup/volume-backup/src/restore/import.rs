@@ -72,7 +72,7 @@ pub(super) struct ImportLock {
 
 impl ImportLock {
     /// Returns `None` if another process has the lock.
-    pub fn take(directory: PathBuf) -> Result<Option<Self>> {
+    pub(crate) fn take(directory: PathBuf) -> Result<Option<Self>> {
         let file = File::create(directory.join("lock"))?;
         Ok(file.try_lock().is_ok().then(|| Self { directory, file }))
     }

@@ -72,7 +72,7 @@ impl KeptData {
     }
 
     /// [`filesystem::require_space`], with the kept data in its error. Blocks.
-    pub fn require_space(&self, directory: &Path, needed_bytes: u64, reserve_bytes: u64) -> Result<()> {
+    pub(crate) fn require_space(&self, directory: &Path, needed_bytes: u64, reserve_bytes: u64) -> Result<()> {
         match filesystem::require_space(directory, needed_bytes, reserve_bytes) {
             Err(error) if !self.0.is_empty() => Err(anyhow!("{error:#}; this node keeps {}", self.0.join(", "))),
             result => result,

@@ -41,7 +41,7 @@ pub(crate) enum Target {
 
 impl Target {
     /// Returns the directory in which the data is put together. Blocks.
-    pub fn work_directory(&self, data_dir: &Path) -> Result<PathBuf> {
+    pub(crate) fn work_directory(&self, data_dir: &Path) -> Result<PathBuf> {
         Ok(match self {
             Self::Directory { path } => {
                 let name = path.file_name().context("the volume's path has no name")?;

@@ -33,7 +33,7 @@ pub(super) struct Scratch {
 }
 
 impl Scratch {
-    pub fn record(&self, lock: &ImportLock) -> Result<()> {
+    pub(crate) fn record(&self, lock: &ImportLock) -> Result<()> {
         Ok(FORMAT.write(&lock.directory.join(FILE), self)?)
     }
 }

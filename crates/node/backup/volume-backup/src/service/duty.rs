@@ -22,7 +22,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub fn of(node: &Node) -> Self {
+    pub(crate) fn of(node: &Node) -> Self {
         let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let records = node.annotations().get(NODE_ANNOTATION);
         let has_service = !node.annotations().contains_key(NO_RUNTIME) && !node.labels().contains_key(FAKE);
@@ -42,7 +42,7 @@ impl Peer {
     }
 
     /// Returns the interval of the member's schedule, if it has one.
-    pub fn interval_seconds(&self) -> Option<u64> {
+    pub(crate) fn interval_seconds(&self) -> Option<u64> {
         let of_records = self.records.iter().map(|record| record.interval_seconds).max();
         let interval = match self.notice.interval_seconds {
             0 => of_records?,
@@ -52,7 +52,7 @@ impl Peer {
     }
 
     /// Returns whether it runs an older release, whose schedule has used a repository at an unknown location.
-    pub fn has_unnamed_repository(&self) -> bool {
+    pub(crate) fn has_unnamed_repository(&self) -> bool {
         let is_used = |record: &VolumeBackup| record.interval_seconds > 0 && record.last.is_some();
         self.notice.repository.is_none() && self.records.iter().any(is_used)
     }

@@ -46,7 +46,7 @@ pub(super) struct HookFailure {
 
 impl HookFailure {
     /// Returns the failure of a hook whose pod runs on a node that cannot back the volume up.
-    pub fn remote(hook: Hook, node: &str, cause: &str) -> Self {
+    pub(crate) fn remote(hook: Hook, node: &str, cause: &str) -> Self {
         let message = format!("a hook of pod {} cannot run, because its node {node} {cause}", hook.pod);
         Self {
             hook,
@@ -56,7 +56,7 @@ impl HookFailure {
     }
 
     /// Returns the refusal of a hook that would freeze the file system of a local-path volume.
-    pub fn freezing(hook: Hook) -> Self {
+    pub(crate) fn freezing(hook: Hook) -> Self {
         let message = format!(
             "refusing to run the hook of pod {}, because fsfreeze on a local-path volume would freeze the host's file \
              system; a backup needs no such hook",

@@ -52,7 +52,7 @@ pub(super) struct Paused<'a> {
 
 impl Paused<'_> {
     /// Lets the pods go on. Returns the course of the pause and its length.
-    pub async fn end(self) -> Result<(Pause, Duration)> {
+    pub(crate) async fn end(self) -> Result<(Pause, Duration)> {
         let (course, length) = match self.guard {
             None => (Pause::Held, Duration::ZERO),
             Some(guard) => match guard.finish().await? {

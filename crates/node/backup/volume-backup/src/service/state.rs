@@ -97,7 +97,7 @@ pub(super) struct FairQueue(BTreeMap<String, Instant>);
 
 impl FairQueue {
     /// Accounts for a backup, and forgets the namespaces without volumes.
-    pub fn charge(&mut self, state: &State, record: &VolumeBackup, started: Instant, ended: Instant) {
+    pub(crate) fn charge(&mut self, state: &State, record: &VolumeBackup, started: Instant, ended: Instant) {
         let known = BTreeSet::from_iter(state.volumes.values().map(|entry| namespace(&entry.record)));
         self.0.retain(|name, _| known.contains(name.as_str()));
         self.0.insert(namespace(record).to_owned(), ended + (ended - started));
@@ -110,7 +110,7 @@ fn namespace(record: &VolumeBackup) -> &str {
 
 impl State {
     /// Reads the file. A damaged one must not stop the backups, so every volume then counts as new.
-    pub fn load(data_dir: &Path) -> Result<Self, Error> {
+    pub(crate) fn load(data_dir: &Path) -> Result<Self, Error> {
         match FORMAT.read(&data_dir.join(FILE_NAME)) {
             Ok(state) => Ok(state.unwrap_or_default()),
             Err(newer @ Error::Version { .. }) => Err(newer),
@@ -122,7 +122,7 @@ impl State {
     }
 
     /// Returns a volume's entry. It is a new one if the volume had another claim.
-    pub fn entry(&mut self, node: &str, volume: &str, claim: &str, now_ms: u64) -> &mut Entry {
+    pub(crate) fn entry(&mut self, node: &str, volume: &str, claim: &str, now_ms: u64) -> &mut Entry {
         let entry = self.volumes.entry(volume.to_owned()).or_default();
         if entry.record.claim != claim {
             *entry = Entry::default();
@@ -135,7 +135,7 @@ impl State {
     }
 
     /// Returns this member's knowledge of the repository of its schedule.
-    pub fn identity_of(&self, config: &RepositoryConfig) -> Identity {
+    pub(crate) fn identity_of(&self, config: &RepositoryConfig) -> Identity {
         let location = config.address();
         let known = self.identity.clone().filter(|known| known.location == location);
         known.unwrap_or_else(|| Identity {
@@ -146,7 +146,7 @@ impl State {
         })
     }
 
-    pub fn set_identity(&mut self, identity: Identity) {
+    pub(crate) fn set_identity(&mut self, identity: Identity) {
         if self.identity.as_ref().is_some_and(|known| known.id != identity.id) {
             (self.damage, self.check, self.is_suspect) = (None, None, false);
         }
@@ -154,7 +154,7 @@ impl State {
     }
 
     /// Records the result of a check or a rehearsal. `is_own` is true for the repository of the schedule.
-    pub fn add_findings(&mut self, cluster: &str, is_own: bool, findings: Findings) {
+    pub(crate) fn add_findings(&mut self, cluster: &str, is_own: bool, findings: Findings) {
         if let Some(is_intact) = findings.is_intact.filter(|_| is_own) {
             self.damage = (!is_intact).then(|| "the repository had damaged data when it was last read".to_owned());
             self.is_suspect = !is_intact;
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// Replaces each last backup that is damaged with its volume's entry in `remaining`. The schedule then retries.
-    pub fn discount(&mut self, damaged: &[String], mut remaining: BTreeMap<String, LastBackup>) {
+    pub(crate) fn discount(&mut self, damaged: &[String], mut remaining: BTreeMap<String, LastBackup>) {
         for (volume, entry) in &mut self.volumes {
             if let Some(last) = entry.record.last.take_if(|last| damaged.contains(&last.id)) {
                 entry.damaged = Some(last);
@@ -196,7 +196,7 @@ impl State {
     }
 
     /// Drops all mention of deleted backups. A volume's entry in `remaining` replaces its last, and the schedule retries.
-    pub fn forget(&mut self, ids: &[String], mut remaining: BTreeMap<String, LastBackup>) {
+    pub(crate) fn forget(&mut self, ids: &[String], mut remaining: BTreeMap<String, LastBackup>) {
         self.verified.retain(|known| !ids.contains(&known.backup));
         self.damaged.retain(|id| !ids.contains(id));
         for (volume, entry) in &mut self.volumes {
@@ -207,19 +207,19 @@ impl State {
         }
     }
 
-    pub fn records(&self) -> Vec<VolumeBackup> {
+    pub(crate) fn records(&self) -> Vec<VolumeBackup> {
         latest_by_claim(self.volumes.values().map(|entry| entry.record.clone()).collect())
     }
 
     /// Returns the longest-waiting due volume of the namespace that is first in the queue.
-    pub fn next_due(&self, queue: &FairQueue, interval: Duration, now_ms: u64) -> Option<VolumeBackup> {
+    pub(crate) fn next_due(&self, queue: &FairQueue, interval: Duration, now_ms: u64) -> Option<VolumeBackup> {
         let due = self.volumes.values().filter(|entry| entry.is_due(interval, now_ms));
         let next = due.min_by_key(|entry| (queue.0.get(namespace(&entry.record)), entry.turn_ms))?;
         Some(next.record.clone())
     }
 
     /// Returns the value of the Node's annotation. If not all records fit, the oldest are kept.
-    pub fn annotation(&self) -> Option<String> {
+    pub(crate) fn annotation(&self) -> Option<String> {
         let mut records = self.records();
         records.sort_by_key(|record| record.since_ms);
         let mut bytes = 1;
@@ -236,7 +236,7 @@ impl State {
 
 impl Entry {
     /// Returns whether this member's schedule has been backing the volume up.
-    pub fn had_backups(&self) -> bool {
+    pub(crate) fn had_backups(&self) -> bool {
         self.turn_ms.is_some() && (self.record.last.is_some() || self.damaged.is_some()) && !self.record.excluded
     }
 

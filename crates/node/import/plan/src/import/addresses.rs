@@ -9,7 +9,7 @@ use crate::decision::Edit;
 use crate::object::balanced_addresses;
 
 /// Reports the addresses in the status that no load balancer will keep, unless a Node has them here.
-pub fn report_lost(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn report_lost(plan: &Plan, edit: &mut Edit<'_>) {
     let is_of_node = |address: &str| {
         let nodes = plan.nodes.expected.iter();
         let mut all = nodes.flat_map(|node| items(at(node, "status.addresses")));

@@ -15,7 +15,7 @@ use crate::survey::{Survey, cidrs};
 const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/12";
 const DEFAULT_DOMAIN: &str = "cluster.local";
 
-pub fn check(survey: &Survey, target: Option<&Target>, version: KubernetesVersion, report: &mut Report) {
+pub(crate) fn check(survey: &Survey, target: Option<&Target>, version: KubernetesVersion, report: &mut Report) {
     let create = if target.is_some() {
         "create the engenho cluster again"
     } else {
@@ -70,7 +70,7 @@ pub fn check(survey: &Survey, target: Option<&Target>, version: KubernetesVersio
     }
 }
 
-pub fn upgrade_remedy() -> String {
+pub(crate) fn upgrade_remedy() -> String {
     format!(
         "run `engenho upgrade kubernetes {}` before the import",
         KubernetesVersion::DEFAULT
@@ -78,7 +78,7 @@ pub fn upgrade_remedy() -> String {
 }
 
 /// Returns whether the target is known to have a pod range of the source.
-pub fn keeps_pod_range(target: Option<&Target>, range: &IpNet) -> bool {
+pub(crate) fn keeps_pod_range(target: Option<&Target>, range: &IpNet) -> bool {
     let ours = cidrs(target.iter().flat_map(|target| &target.pod_cidrs).map(String::as_str));
     ours.iter().any(|ours| ours.contains(range) || range.contains(ours))
 }

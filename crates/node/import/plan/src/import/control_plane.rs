@@ -17,7 +17,7 @@ const API_PORT: u16 = 6443;
 const METRICS_PORT: u16 = 7445;
 const ETCD_METRICS_PORT: u16 = 2381;
 
-pub fn report(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn report(plan: &Plan, edit: &mut Edit<'_>) {
     let mut addresses = Vec::new();
     match edit.resource.group_kind() {
         // Calico's pods take their environment from it.

@@ -85,7 +85,7 @@ impl Part {
     }
 }
 
-pub fn check_pod_spec(edit: &mut Edit<'_>, spec: &Value) {
+pub(crate) fn check_pod_spec(edit: &mut Edit<'_>, spec: &Value) {
     let paths = items(&spec["volumes"])
         .iter()
         .map(|volume| text(&volume["hostPath"]["path"]));

@@ -20,7 +20,7 @@ const RECLASSED: Reason = reason(
 );
 
 /// Hands an object of the distribution's ingress controller to the built-in gateway.
-pub fn take_over(edit: &mut Edit<'_>) {
+pub(crate) fn take_over(edit: &mut Edit<'_>) {
     match edit.resource.kind.as_str() {
         "IngressClass" => {
             edit.put("spec", "controller", OUR_GATEWAY.into(), TAKEN_OVER);
@@ -40,7 +40,7 @@ pub fn take_over(edit: &mut Edit<'_>) {
 }
 
 /// Returns whether the built-in gateway gets the Ingresses that name no class.
-pub fn serves_default(survey: &Survey) -> bool {
+pub(crate) fn serves_default(survey: &Survey) -> bool {
     let (classes, defaults) = (&survey.ingress_classes, &survey.default_ingress_classes);
     let mut candidates = classes
         .iter()
@@ -48,7 +48,7 @@ pub fn serves_default(survey: &Survey) -> bool {
     classes.is_empty() && !survey.has_ingress_controller() || candidates.any(|(_, is_ours)| *is_ours)
 }
 
-pub fn ingress(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn ingress(plan: &Plan, edit: &mut Edit<'_>) {
     let class = at(edit.object, "spec.ingressClassName").as_str();
     let class = class.unwrap_or(annotation(edit.object, INGRESS_CLASS)).to_owned();
     let is_served = match plan.survey.ingress_classes.get(&class) {
@@ -101,7 +101,7 @@ pub fn ingress(plan: &Plan, edit: &mut Edit<'_>) {
     }
 }
 
-pub fn traefik_object(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn traefik_object(plan: &Plan, edit: &mut Edit<'_>) {
     if !plan.runs(Software::Traefik) && !plan.survey.components.keeps_traefik() {
         edit.warn(
             "needs-traefik",

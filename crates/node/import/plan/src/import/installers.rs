@@ -15,7 +15,7 @@ const NO_REINSTALL: Reason = reason(
 );
 
 /// Returns whether an object is a CRD of the Helm controller inside the source, or part of one of its runs.
-pub fn is_of_helm_controller(plan: &Plan, edit: &Edit<'_>) -> bool {
+pub(crate) fn is_of_helm_controller(plan: &Plan, edit: &Edit<'_>) -> bool {
     let object = &*edit.object;
     !plan.runs(Software::HelmController)
         && (edit.resource.group_kind() == CRD && object["spec"]["group"] == HELM
@@ -24,7 +24,7 @@ pub fn is_of_helm_controller(plan: &Plan, edit: &Edit<'_>) -> bool {
             || !label(object, "helm.engenho.io/chart").is_empty())
 }
 
-pub fn helm_chart(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn helm_chart(plan: &Plan, edit: &mut Edit<'_>) {
     let is_packaged = plan.survey.components.is_packaged(edit.resource, edit.object);
     if is_packaged && edit.resource.kind == "HelmChart" && name(edit.object) == "traefik" {
         edit.note(
@@ -56,7 +56,7 @@ pub fn helm_chart(plan: &Plan, edit: &mut Edit<'_>) {
 
 /// Returns the patches that approve k3s's packaged charts, so that a later change of a HelmChartConfig takes effect.
 /// The value changes with their settings, because only a new one approves.
-pub fn approvals(plan: &Plan) -> impl Iterator<Item = (String, Value)> {
+pub(crate) fn approvals(plan: &Plan) -> impl Iterator<Item = (String, Value)> {
     let value = format!("import-{:x}", plan.survey.packaged_settings);
     plan.survey.components.kept_charts().map(move |name| {
         (
@@ -66,7 +66,7 @@ pub fn approvals(plan: &Plan) -> impl Iterator<Item = (String, Value)> {
     })
 }
 
-pub fn release(edit: &mut Edit<'_>) {
+pub(crate) fn release(edit: &mut Edit<'_>) {
     if label(edit.object, "owner") == "helm" && label(edit.object, "status").starts_with("pending-") {
         edit.warn(
             "release-pending",
@@ -77,7 +77,7 @@ pub fn release(edit: &mut Edit<'_>) {
 }
 
 /// Reports the user's file in a manifests folder that an object comes from.
-pub fn report_manifest(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn report_manifest(plan: &Plan, edit: &mut Edit<'_>) {
     let stack = label(edit.object, K0S_STACK);
     let folder = match plan.distribution() {
         _ if edit.resource.kind == "HelmChart" && plan.survey.components.is_packaged(edit.resource, edit.object) => {
@@ -97,7 +97,7 @@ pub fn report_manifest(plan: &Plan, edit: &mut Edit<'_>) {
 }
 
 /// Reports the settings that the user made in an object of a replaced component.
-pub fn report_lost_settings(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn report_lost_settings(plan: &Plan, edit: &mut Edit<'_>) {
     match (edit.resource.group_kind(), name(edit.object)) {
         ((HELM, "HelmChartConfig"), _) => edit.warn(
             "ingress-settings",

@@ -11,7 +11,7 @@ use crate::object::*;
 use crate::software::Software;
 use crate::survey::cidrs;
 
-pub const NEW_ADDRESS: Reason = reason(
+pub(crate) const NEW_ADDRESS: Reason = reason(
     "address-reset",
     "its status loses the address of the source's load balancer",
 );
@@ -25,11 +25,11 @@ const STILL_PENDING: Reason = reason(
 );
 const NODE_LOAD_BALANCER: &str = "engenho.io/node-load-balancer";
 
-pub fn has_other_load_balancer(plan: &Plan, service: &Value) -> bool {
+pub(crate) fn has_other_load_balancer(plan: &Plan, service: &Value) -> bool {
     plan.survey.has_load_balancer() || service["spec"]["loadBalancerClass"].is_string()
 }
 
-pub fn namespace(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn namespace(plan: &Plan, edit: &mut Edit<'_>) {
     if name(edit.object) == SYSTEM
         && plan.survey.has_load_balancer()
         && annotation(edit.object, NODE_LOAD_BALANCER).is_empty()
@@ -38,7 +38,7 @@ pub fn namespace(plan: &Plan, edit: &mut Edit<'_>) {
     }
 }
 
-pub fn service(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn service(plan: &Plan, edit: &mut Edit<'_>) {
     if !has_other_load_balancer(plan, edit.object) {
         check_balanced_ports(plan, edit);
     }
@@ -107,7 +107,7 @@ fn check_balanced_ports(plan: &Plan, edit: &mut Edit<'_>) {
     }
 }
 
-pub fn endpoints(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn endpoints(plan: &Plan, edit: &mut Edit<'_>) {
     let is_lock = !annotation(edit.object, "control-plane.alpha.kubernetes.io/leader").is_empty();
     if edit.resource.kind == "Endpoints" && !is_lock && !plan.survey.manual_services.contains(&key(edit.object)) {
         edit.warn(
@@ -133,7 +133,7 @@ pub fn endpoints(plan: &Plan, edit: &mut Edit<'_>) {
     }
 }
 
-pub fn policy(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn policy(plan: &Plan, edit: &mut Edit<'_>) {
     let peers = |rules: &str, field: &str| {
         let rules = items(at(edit.object, rules)).iter();
         Vec::from_iter(rules.flat_map(|rule| items(&rule[field])).cloned())
@@ -170,7 +170,7 @@ pub fn policy(plan: &Plan, edit: &mut Edit<'_>) {
     }
 }
 
-pub fn calico_policy(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn calico_policy(plan: &Plan, edit: &mut Edit<'_>) {
     if !plan.runs(Software::Calico) {
         edit.warn(
             "calico-policy",

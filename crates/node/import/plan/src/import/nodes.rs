@@ -21,7 +21,7 @@ const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const MANUAL_CONTROL_PLANE: &str = "engenho.io/manual-control-plane-label";
 
 #[derive(Default)]
-pub struct Nodes {
+pub(crate) struct Nodes {
     pub successors: BTreeMap<String, String>,
     pub patches: Vec<(String, Value)>,
     /// The Nodes after the import. Without a target, each of the source's machines is taken to join.
@@ -29,7 +29,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    pub fn new(source: &[Value], target: Option<&Target>, report: &mut Report) -> Self {
+    pub(crate) fn new(source: &[Value], target: Option<&Target>, report: &mut Report) -> Self {
         let mut nodes = Self::default();
         let Some(target) = target else {
             nodes.expected = source.to_vec();
@@ -137,7 +137,7 @@ fn fix_role(old: &Value, new: &mut Value, patch: &mut Value) {
 
 /// Returns whether a pod spec tolerates a Node's taints, other than those of its conditions and that of
 /// `--runtime none`, with which members wait beside the source.
-pub fn is_tolerated(spec: &Value, node: &Value) -> bool {
+pub(crate) fn is_tolerated(spec: &Value, node: &Value) -> bool {
     items(&node["spec"]["taints"]).iter().all(|taint| {
         let tolerates = |toleration: &Value| {
             let fits = |field: &str| text(&toleration[field]).is_empty() || toleration[field] == taint[field];
@@ -152,7 +152,7 @@ pub fn is_tolerated(spec: &Value, node: &Value) -> bool {
 }
 
 /// Returns whether a Node satisfies a pod spec's `nodeSelector` and required node affinity.
-pub fn is_selected(spec: &Value, node: &Value) -> bool {
+pub(crate) fn is_selected(spec: &Value, node: &Value) -> bool {
     let labels = &node["metadata"]["labels"];
     let terms = items(at(
         spec,

@@ -1,7 +1,7 @@
 //! Rules for StorageClasses, CSI volumes and snapshots. Local volumes are left to the caller's rule.
 
 use engenho_apimachinery::json::{at, fields, text};
-pub use engenho_volume_api::local_path::MICROK8S;
+pub(crate) use engenho_volume_api::local_path::MICROK8S;
 use engenho_volume_api::local_path::{self, CONFIG_MAP, CONFIG_NAMESPACES, Config, DEFAULT_ROOT, PATTERN};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ const UNSUPPORTED_TYPES: &str = "iscsi fc flexVolume rbd cephfs glusterfs awsEla
 const IN_CLUSTER_DRIVERS: &str = "driver.longhorn.io rook-ceph.* *.openebs.io io.openebs.* topolvm.* \
     linstor.csi.linbit.com hostpath.csi.k8s.io";
 
-pub fn class(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn class(plan: &Plan, edit: &mut Edit<'_>) {
     let provisioner = text(at(edit.object, "provisioner")).to_owned();
     if plan.replaces_provisioner(&provisioner) {
         check_parameters(edit, &provisioner);
@@ -78,14 +78,14 @@ fn note_if_doomed(edit: &mut Edit<'_>, path: &str) {
 }
 
 /// Returns whether an object is the ConfigMap that the built-in local-path provisioner reads.
-pub fn is_config(edit: &Edit<'_>) -> bool {
+pub(crate) fn is_config(edit: &Edit<'_>) -> bool {
     edit.resource.group_kind() == ("", "ConfigMap")
         && name(edit.object) == CONFIG_MAP
         && CONFIG_NAMESPACES.contains(&namespace(edit.object))
 }
 
 /// Reports the parts of `local-path-config` that have another effect here.
-pub fn check_config(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn check_config(plan: &Plan, edit: &mut Edit<'_>) {
     if !is_config(edit) || !plan.replaces_provisioner(RANCHER_LOCAL_PATH) {
         return;
     }
@@ -122,11 +122,11 @@ pub fn check_config(plan: &Plan, edit: &mut Edit<'_>) {
     }
 }
 
-pub fn unsupported_type(source: &Value) -> Option<&'static str> {
+pub(crate) fn unsupported_type(source: &Value) -> Option<&'static str> {
     UNSUPPORTED_TYPES.split(' ').find(|field| source[field].is_object())
 }
 
-pub fn check_type(edit: &mut Edit<'_>, unsupported: Option<&str>) {
+pub(crate) fn check_type(edit: &mut Edit<'_>, unsupported: Option<&str>) {
     if let Some(field) = unsupported {
         let problem = format!("volumes of the type {field} do not mount here");
         edit.warn(
@@ -148,7 +148,7 @@ fn keeps_machines(plan: &Plan) -> bool {
     !plan.survey.nodes.is_empty() && plan.survey.nodes.iter().all(is_kept)
 }
 
-pub fn volume(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn volume(plan: &Plan, edit: &mut Edit<'_>) {
     check_type(edit, unsupported_type(at(edit.object, "spec")));
     if at(edit.object, "spec.nfs").is_object() {
         edit.note(
@@ -183,7 +183,7 @@ pub fn volume(plan: &Plan, edit: &mut Edit<'_>) {
     }
 }
 
-pub fn snapshot(edit: &mut Edit<'_>) {
+pub(crate) fn snapshot(edit: &mut Edit<'_>) {
     if at(edit.object, "spec.driver") == OUR_DRIVER {
         edit.warn(
             "snapshot-data",

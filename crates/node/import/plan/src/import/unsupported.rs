@@ -50,7 +50,7 @@ const IMAGES: &[(&str, Advice)] = &[
 ];
 
 /// Returns the reason to skip an object that would upgrade the source's distribution, and with it drain or reboot machines.
-pub fn skip(edit: &mut Edit<'_>) -> Option<Reason> {
+pub(crate) fn skip(edit: &mut Edit<'_>) -> Option<Reason> {
     let is_upgrade = match edit.resource.group_kind() {
         ("upgrade.cattle.io", "Plan") => ["spec.prepare.image", "spec.upgrade.image"]
             .iter()
@@ -72,7 +72,7 @@ pub fn skip(edit: &mut Edit<'_>) -> Option<Reason> {
 }
 
 /// Reports an object of such software.
-pub fn report(edit: &mut Edit<'_>) {
+pub(crate) fn report(edit: &mut Edit<'_>) {
     let mut found = Vec::from_iter(of_kind(edit.resource.group_kind()));
     let spec = pod_spec(edit.resource, edit.object);
     for container in containers(spec).filter(|_| !is_finished(edit.object)) {

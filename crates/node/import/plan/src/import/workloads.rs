@@ -19,7 +19,7 @@ const UNBOUND: Reason = reason(
 const NOT_READY: Reason = reason("status-reset", "its status no longer counts the source's pods");
 const DEALLOCATED: Reason = reason("devices-released", "its devices are allocated again");
 
-pub fn pod(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn pod(plan: &Plan, edit: &mut Edit<'_>) {
     if is_finished(edit.object) {
         // Pod garbage collection deletes the pods of a Node that does not exist.
         set_node(edit, None, UNBOUND);
@@ -49,7 +49,7 @@ fn set_node(edit: &mut Edit<'_>, node: Option<&str>, reason: Reason) {
 }
 
 /// Removes the readiness from a status, which would satisfy `kubectl wait` before any pod runs. Revisions stay.
-pub fn replicas(edit: &mut Edit<'_>) {
+pub(crate) fn replicas(edit: &mut Edit<'_>) {
     edit.remove("status", "readyReplicas", NOT_READY);
     for field in ["availableReplicas", "numberReady", "numberAvailable"] {
         if int(&at(edit.object, "status")[field]) > 0 {
@@ -65,7 +65,7 @@ pub fn replicas(edit: &mut Edit<'_>) {
 }
 
 /// Reports a running pod of a workflow engine or the like, whose owner may not create it again.
-pub fn check_skipped_pod(edit: &mut Edit<'_>) {
+pub(crate) fn check_skipped_pod(edit: &mut Edit<'_>) {
     let is_of_operator = controller(edit.object).is_some_and(|owner| text(&owner["apiVersion"]).contains('.'));
     if is_of_operator && at(edit.object, "spec.restartPolicy") == "Never" && !is_finished(edit.object) {
         edit.warn(
@@ -76,7 +76,7 @@ pub fn check_skipped_pod(edit: &mut Edit<'_>) {
     }
 }
 
-pub fn job(edit: &mut Edit<'_>) {
+pub(crate) fn job(edit: &mut Edit<'_>) {
     let is_running = at(edit.object, "status.startTime").is_string() && *at(edit.object, "spec.suspend") != true;
     if is_running && !is_finished(edit.object) {
         // Without a start time, the pause does not count against `activeDeadlineSeconds`.
@@ -93,7 +93,7 @@ fn warn_of_rerun(edit: &mut Edit<'_>) {
     );
 }
 
-pub fn cron_job(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn cron_job(plan: &Plan, edit: &mut Edit<'_>) {
     if *at(edit.object, "spec.suspend") != true {
         edit.note(
             "missed-run",
@@ -114,14 +114,14 @@ pub fn cron_job(plan: &Plan, edit: &mut Edit<'_>) {
     }
 }
 
-pub fn resource_claim(edit: &mut Edit<'_>) {
+pub(crate) fn resource_claim(edit: &mut Edit<'_>) {
     edit.remove("status", "*", DEALLOCATED);
     let is_protection = |finalizer: &Value| finalizer == "resource.kubernetes.io/delete-protection";
     edit.remove_items("metadata", "finalizers", &is_protection, DEALLOCATED);
 }
 
 /// Reports the needs of a workload's pods that this cluster may not meet.
-pub fn check_pod_spec(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn check_pod_spec(plan: &Plan, edit: &mut Edit<'_>) {
     let spec = pod_spec(edit.resource, edit.object);
     if spec.is_null() || is_finished(edit.object) {
         return;

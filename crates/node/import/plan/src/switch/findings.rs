@@ -11,7 +11,7 @@ use crate::object::*;
 use crate::report::Severity::{Note, Warning};
 use crate::report::{Finding, Report};
 
-pub const ADDRESS_SETTINGS: &str = "kube-system/engenho-addresses";
+pub(crate) const ADDRESS_SETTINGS: &str = "kube-system/engenho-addresses";
 const NGINX: &str = "nginx.ingress.kubernetes.io/";
 const SETTINGS: &str = "the ConfigMap kube-system/engenho-gateway";
 

@@ -16,7 +16,7 @@ fn export(text: &str) -> (Export, BTreeMap<String, Value>) {
     (export, objects)
 }
 
-pub const OBJECTS: &str = "
+pub(crate) const OBJECTS: &str = "
 -bootstrap ServiceAccount a/default
 copy ServiceAccount b/default automountServiceAccountToken: false
 -built-in ClusterRole system:engenho:control

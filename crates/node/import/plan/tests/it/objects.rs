@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{import, target};
 
-pub const DEFAULTS: &str = "
+pub(crate) const DEFAULTS: &str = "
 -bootstrap ClusterRole view
 copy ClusterRole edit annotations: {rbac.authorization.kubernetes.io/autoupdate: 'false'}
 copy ClusterRole admin managedFields: [{manager: kubectl-edit}]
@@ -31,7 +31,7 @@ fn default_objects_are_skipped_unless_the_user_changed_them() {
     );
 }
 
-pub const WORKLOADS: &str = "
+pub(crate) const WORKLOADS: &str = "
 unread Node old
 -derived Pod a/web-0 ownerReferences: [{controller: true}]
 -derived PersistentVolumeClaim a/web-0-tmp ownerReferences: [{kind: Pod, uid: Pod-web-0, controller: true}]
@@ -81,7 +81,7 @@ copy!terminating Secret a/held deletionTimestamp: t, finalizers: [example.org/op
     import("v1.36.1", None, text);
 }
 
-pub const NETWORK: &str = "
+pub(crate) const NETWORK: &str = "
 unread Node n1 spec: {podCIDRs: [10.42.0.0/24]}
 copy!node-port Service a/web spec: {selector: {app: web}, ports: [{nodePort: 8080}, {nodePort: 30080}]}
 -derived Endpoints a/web

@@ -3,8 +3,8 @@
 //! Their configurations stay as they are, and every call is made. Until a webhook's Service has had a ready pod, a
 //! failed call is waived for that Service's own pods, and for the workloads that the user has named. Other pods wait.
 
-pub mod named;
-pub mod plan;
+pub(crate) mod named;
+pub(crate) mod plan;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ use crate::transaction::Transaction;
 use crate::wire::Phase;
 
 /// Time after the finish at which all waivers end.
-pub const WAIVER_MS_MAX: u64 = 24 * 3_600_000;
+pub(crate) const WAIVER_MS_MAX: u64 = 24 * 3_600_000;
 /// Time after the finish at which pods no longer wait for a webhook that fails open.
-pub const FAIL_OPEN_WAIT_MS: u64 = 300_000;
+pub(crate) const FAIL_OPEN_WAIT_MS: u64 = 300_000;
 
 /// Returns the Services, as `NAMESPACE/NAME`, whose pods serve a webhook that may be awaited this long after the finish.
-pub fn services(server: &Loopback, elapsed_ms: u64) -> Result<Vec<String>, Status> {
+pub(crate) fn services(server: &Loopback, elapsed_ms: u64) -> Result<Vec<String>, Status> {
     let mut services = BTreeSet::new();
     for configuration in server.list(storage_key::ADMISSION_GROUP)? {
         for webhook in items(&configuration?["webhooks"]) {
@@ -48,7 +48,7 @@ pub fn services(server: &Loopback, elapsed_ms: u64) -> Result<Vec<String>, Statu
 }
 
 /// Sets the Services to wait for, and the phase that follows from them.
-pub fn set_awaited(state: &mut State, services: Vec<String>) {
+pub(crate) fn set_awaited(state: &mut State, services: Vec<String>) {
     let progress = &mut state.progress;
     progress.phase = if services.is_empty() {
         Phase::Finished
@@ -59,7 +59,7 @@ pub fn set_awaited(state: &mut State, services: Vec<String>) {
 }
 
 /// The admission plugin that waives failed calls.
-pub struct Waiver;
+pub(crate) struct Waiver;
 
 impl Waiver {
     fn decide(&self, write: &Write<'_>, call: &FailedCall<'_>) -> Result<bool, Status> {

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use crate::state::refusal;
 
 /// Maximum number of recorded workloads.
-pub const WORKLOADS_MAX: usize = 1_000;
+pub(crate) const WORKLOADS_MAX: usize = 1_000;
 
 /// Returns the [`fingerprint`] of each Deployment, StatefulSet and DaemonSet that is called `NAMESPACE/NAME`.
-pub fn find(server: &Loopback, name: &str) -> Result<Vec<String>, Status> {
+pub(crate) fn find(server: &Loopback, name: &str) -> Result<Vec<String>, Status> {
     let mut found = Vec::new();
     if let Some((namespace, name)) = name.split_once('/') {
         for plural in ["deployments", "statefulsets", "daemonsets"] {
@@ -31,7 +31,7 @@ pub fn find(server: &Loopback, name: &str) -> Result<Vec<String>, Status> {
 }
 
 /// Returns the [`fingerprint`] of a workload, or of the controller of a pod.
-pub fn identify(server: &Loopback, namespace: &str, written: &Value) -> Result<String, Status> {
+pub(crate) fn identify(server: &Loopback, namespace: &str, written: &Value) -> Result<String, Status> {
     match controller(written) {
         Some(owner) if written["spec"]["template"].is_null() => {
             let plural = format!("{}s", text(&owner["kind"]).to_lowercase());

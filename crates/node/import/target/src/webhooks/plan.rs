@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// The part that a write has in starting the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
+pub(crate) enum Need {
     /// Nodes, pods or Services cannot work without it, and it starts no workload.
     Infrastructure,
     /// A controller starts a workload, which may be a webhook's.
@@ -18,7 +18,7 @@ pub enum Need {
 }
 
 /// Classifies a write. `is_held` is true until the finish.
-pub fn need(user: &Identity, info: &RequestInfo, is_held: bool) -> Need {
+pub(crate) fn need(user: &Identity, info: &RequestInfo, is_held: bool) -> Need {
     let account = user.user.strip_prefix("system:serviceaccount:");
     let namespace = account.and_then(|account| Some(account.split_once(':')?.0));
     // Unlike a pod's token, the identity of a built-in controller has no uid.
@@ -61,13 +61,13 @@ pub fn need(user: &Identity, info: &RequestInfo, is_held: bool) -> Need {
 
 /// Returns whether a write creates a pod that can wait for a webhook that fails open. The webhook's own pods may need
 /// those of the system, such as a network plugin's.
-pub fn can_wait(info: &RequestInfo, pod: &Value) -> bool {
+pub(crate) fn can_wait(info: &RequestInfo, pod: &Value) -> bool {
     let is_system = info.namespace == "kube-system" || pod["spec"]["hostNetwork"] == true;
     (&*info.verb, &*info.resource, &*info.subresource) == ("create", "pods", "") && !is_system
 }
 
 /// Returns whether a Service selects an object, or the pods of its template.
-pub fn selects(service: &Value, object: &Value) -> bool {
+pub(crate) fn selects(service: &Value, object: &Value) -> bool {
     let labels = &object.pointer("/spec/template").unwrap_or(object)["metadata"]["labels"];
     let mut selector = fields(&service["spec"]["selector"]).peekable();
     selector.peek().is_some() && selector.all(|(name, value)| labels[name] == *value)

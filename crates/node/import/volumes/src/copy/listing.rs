@@ -28,12 +28,12 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub fn kind(&self) -> FileType {
+    pub(crate) fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }
 
     /// Returns the metadata that a copy has too.
-    pub fn portable(&self) -> (u32, (u32, u32), u64, i64) {
+    pub(crate) fn portable(&self) -> (u32, (u32, u32), u64, i64) {
         (
             self.mode,
             self.owner,

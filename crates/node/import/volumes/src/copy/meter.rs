@@ -21,7 +21,7 @@ pub(crate) struct Meter<'a> {
 }
 
 impl<'a> Meter<'a> {
-    pub fn new(title: String, progress: Progress<'a>) -> Self {
+    pub(crate) fn new(title: String, progress: Progress<'a>) -> Self {
         Self {
             title,
             progress,
@@ -30,13 +30,13 @@ impl<'a> Meter<'a> {
         }
     }
 
-    pub fn say(&mut self, text: &str) {
+    pub(crate) fn say(&mut self, text: &str) {
         self.reported = Instant::now();
         (self.progress)(&clean(&format!("{}: {text}", self.title)));
     }
 
     /// Reports progress from time to time, and fails if the disk of `directory` is almost full.
-    pub fn tick(&mut self, directory: &Path, done_bytes: u64, percent: u64) -> Result<()> {
+    pub(crate) fn tick(&mut self, directory: &Path, done_bytes: u64, percent: u64) -> Result<()> {
         if self.reported.elapsed() >= REPORT_INTERVAL {
             self.say(&format!("{} ({}%)", bytes(done_bytes), percent.min(100)));
         }

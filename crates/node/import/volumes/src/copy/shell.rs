@@ -40,7 +40,7 @@ fn quote(word: &str) -> String {
 }
 
 impl Shell {
-    pub fn local(directory: &Path) -> Self {
+    pub(crate) fn local(directory: &Path) -> Self {
         Self {
             access: Access::Local,
             directory: directory.to_owned(),
@@ -83,7 +83,7 @@ impl Shell {
     }
 
     /// Returns the output of a script that must succeed.
-    pub async fn text(&self, script: &str) -> Result<String> {
+    pub(crate) async fn text(&self, script: &str) -> Result<String> {
         let (bytes, exit) = output(self.command(script)).await?;
         exit.require(&[0])?;
         Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
@@ -107,7 +107,7 @@ pub(super) struct Exit {
 }
 
 impl Exit {
-    pub fn require(&self, codes: &[i32]) -> Result<()> {
+    pub(crate) fn require(&self, codes: &[i32]) -> Result<()> {
         let code = self.code.context("the program was killed")?;
         ensure!(codes.contains(&code), "{} (exit code {code})", self.errors);
         Ok(())

@@ -38,7 +38,7 @@ impl fmt::Display for Source {
 }
 
 impl Source {
-    pub async fn open(route: &Route, pass: &Pass, volume: &Imported) -> Result<Self> {
+    pub(crate) async fn open(route: &Route, pass: &Pass, volume: &Imported) -> Result<Self> {
         match &route.transport {
             Transport::Directory(given) => Self::directory(&local_directory(route, given, volume)?).await,
             Transport::Ssh(login) => Self::ssh(login, route.subject.is_some(), pass, volume).await,
@@ -57,7 +57,7 @@ impl Source {
         }
     }
 
-    pub async fn directory(path: &Path) -> Result<Self> {
+    pub(crate) async fn directory(path: &Path) -> Result<Self> {
         let resolved = path
             .canonicalize()
             .with_context(|| format!("failed to read {}", path.display()))?;
@@ -113,12 +113,12 @@ impl Source {
     }
 
     /// Returns the resolved directory, if it is on this machine.
-    pub fn local_path(&self) -> Option<&Path> {
+    pub(crate) fn local_path(&self) -> Option<&Path> {
         matches!(self.shell.access, Access::Local).then_some(&self.shell.directory)
     }
 
     /// Refuses a copy that would erase an earlier copy, or fill the disk.
-    pub async fn check(&mut self, staging: &Staging, meter: &mut Meter<'_>) -> Result<()> {
+    pub(crate) async fn check(&mut self, staging: &Staging, meter: &mut Meter<'_>) -> Result<()> {
         let size = disk_usage(&self.shell).await?;
         let mut missing = size;
         if let Some(previous) = staging.previous() {
@@ -140,7 +140,7 @@ impl Source {
 
     /// Brings the staged data up to date, and describes a difference that remains. The last pass compares checksums of
     /// all files.
-    pub async fn copy(
+    pub(crate) async fn copy(
         &self,
         staging: &Staging,
         is_last: bool,

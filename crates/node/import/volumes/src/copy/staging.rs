@@ -46,7 +46,7 @@ fn resolve(path: &Path) -> Result<PathBuf> {
 
 impl Staging {
     /// Locks a volume, unless its destination is in use, or overlaps the resolved directory `source`.
-    pub fn lock(inventory: &Inventory, volume: &Imported, source: Option<&Path>) -> Result<Self> {
+    pub(crate) fn lock(inventory: &Inventory, volume: &Imported, source: Option<&Path>) -> Result<Self> {
         let (name, destination) = (volume.name(), &volume.record.destination);
         ensure!(
             rustix::process::geteuid().is_root(),
@@ -90,13 +90,13 @@ impl Staging {
     }
 
     /// Returns the directory of the previous pass, if there was one.
-    pub fn previous(&self) -> Option<&Path> {
+    pub(crate) fn previous(&self) -> Option<&Path> {
         [&*self.destination, &self.data].into_iter().find(|path| path.is_dir())
     }
 
     /// Refuses an existing destination, unless it has this fingerprint. The cluster's state cannot show that no pod has
     /// written there, because the restore of a snapshot takes it back.
-    pub fn require_unchanged(&self, fingerprint: Option<&str>) -> Result<()> {
+    pub(crate) fn require_unchanged(&self, fingerprint: Option<&str>) -> Result<()> {
         let is_unchanged = match fingerprint {
             _ if !self.destination.try_exists()? => true,
             Some(fingerprint) => Summary::of(&self.destination)?.fingerprint() == fingerprint,
@@ -111,12 +111,12 @@ impl Staging {
     }
 
     /// Returns the fingerprint of the copy, which must be stored before that is published.
-    pub fn fingerprint(&self) -> Result<String> {
+    pub(crate) fn fingerprint(&self) -> Result<String> {
         Ok(Summary::of(&self.data)?.fingerprint())
     }
 
     /// Creates `data`. A published copy is taken back, so that no pod can get it while it changes.
-    pub fn open(&self) -> Result<()> {
+    pub(crate) fn open(&self) -> Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.data)?;
         if self.destination.exists() {
             let renamed = foundation::file::rename(&self.destination, &self.data);
@@ -127,7 +127,7 @@ impl Staging {
     }
 
     /// Makes the copy durable, and then the volume's directory.
-    pub fn publish(&self) -> Result<()> {
+    pub(crate) fn publish(&self) -> Result<()> {
         rustix::fs::syncfs(File::open(&self.data)?).context("failed to sync the copy")?;
         let renamed = foundation::file::rename(&self.data, &self.destination);
         renamed.with_context(|| format!("failed to create {}", self.destination.display()))?;

@@ -16,7 +16,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    pub fn of(root: &Path) -> Result<Self> {
+    pub(crate) fn of(root: &Path) -> Result<Self> {
         let (mut summary, mut waiting) = (Self::default(), vec![root.to_owned()]);
         while let Some(directory) = waiting.pop() {
             let failed = || format!("failed to read {}", directory.display());
@@ -36,7 +36,7 @@ impl Summary {
         Ok(summary)
     }
 
-    pub fn fingerprint(&self) -> String {
+    pub(crate) fn fingerprint(&self) -> String {
         format!("{:016x}", self.sum)
     }
 }

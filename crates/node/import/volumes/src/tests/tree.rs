@@ -11,9 +11,9 @@ use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 /// Older kernels have no `user` attributes on tmpfs.
 const ATTRIBUTE: &str = "trusted.colour";
 const ACL: &str = "system.posix_acl_access";
-pub const LARGE_BYTES: u64 = 1 << 20;
+pub(crate) const LARGE_BYTES: u64 = 1 << 20;
 
-pub fn is_skipped() -> bool {
+pub(crate) fn is_skipped() -> bool {
     let can_run = rustix::process::geteuid().is_root() && Command::new("rsync").arg("--version").output().is_ok();
     if !can_run {
         println!("skipped: needs root and rsync");
@@ -21,7 +21,7 @@ pub fn is_skipped() -> bool {
     !can_run
 }
 
-pub fn sh(directory: &Path, script: &str) {
+pub(crate) fn sh(directory: &Path, script: &str) {
     assert!(
         Command::new("sh")
             .args(["-ec", script])
@@ -32,7 +32,7 @@ pub fn sh(directory: &Path, script: &str) {
     );
 }
 
-pub fn fill(root: &Path) {
+pub(crate) fn fill(root: &Path) {
     sh(
         root,
         r#"mkdir -p dir/empty ../outside; head -c 1048576 /dev/urandom >large; echo a >dir/file; ln dir/file linked
@@ -48,7 +48,7 @@ pub fn fill(root: &Path) {
 }
 
 /// Changes types, links and attributes, and the content of a file whose size and time stay.
-pub fn change(root: &Path) {
+pub(crate) fn change(root: &Path) {
     sh(
         root,
         "rm gone link; mkdir link; echo f >link/file; rmdir dir/empty; ln -s nowhere dir/empty; ln linked again
@@ -58,7 +58,7 @@ pub fn change(root: &Path) {
 }
 
 #[track_caller]
-pub fn assert_equal(source: &Path, copy: &Path) {
+pub(crate) fn assert_equal(source: &Path, copy: &Path) {
     assert_eq!(describe(source), describe(copy));
     assert!(copy.join("sparse").metadata().unwrap().blocks() * 512 < 4 << 20);
     assert_eq!(fs::read_dir(source.join("../outside")).unwrap().count(), 0);

@@ -27,14 +27,14 @@ const RETRY_PERIOD: Duration = Duration::from_millis(250);
 const PROBES_PER_MEMBER: usize = 10;
 
 /// A member that runs a pod of the application.
-pub struct Node {
+pub(crate) struct Node {
     pub name: String,
     pub data_dir: PathBuf,
     pub address: IpAddr,
 }
 
 /// State that the requests share with the loop that watches the members.
-pub struct DemoClient {
+pub(crate) struct DemoClient {
     http: engenho_http::Client,
     kubeconfig: PathBuf,
     /// API addresses of the members that are running and ready.
@@ -47,7 +47,7 @@ pub struct DemoClient {
 
 impl DemoClient {
     /// Creates a client with the credentials in `kubeconfig`.
-    pub fn new(kubeconfig: PathBuf) -> Result<Self> {
+    pub(crate) fn new(kubeconfig: PathBuf) -> Result<Self> {
         let access = Document::parse(&input::read(&kubeconfig, input::MIB)?)?.access(None)?;
         Ok(Self {
             http: crate::commands::forward::client(&access)?,
@@ -60,7 +60,7 @@ impl DemoClient {
     }
 
     /// Runs the demo, without the application if there are no `nodes`. Returns only if it fails to start.
-    pub async fn run(&self, nodes: &[Node], executable: &Path) -> Result<()> {
+    pub(crate) async fn run(&self, nodes: &[Node], executable: &Path) -> Result<()> {
         self.create(NAMESPACE, json!({"apiVersion": "v1", "kind": "Namespace"}))
             .await?;
         let counter = format!("{NAMESPACE}/configmaps/writes");

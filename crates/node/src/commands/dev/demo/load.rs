@@ -11,11 +11,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 const PERIOD: Duration = Duration::from_millis(200);
 /// A slower request has failed. This also bounds the number of open requests.
-pub const DEADLINE: Duration = Duration::from_secs(5);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
 /// The results of one kind of request.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub(crate) struct Tally {
     pub sent: u64,
     ok: u64,
     failed: u64,
@@ -43,7 +43,7 @@ impl fmt::Display for Tally {
 }
 
 /// Sends numbered requests forever, each once. The rate does not depend on the responses, so an outage counts in full.
-pub async fn run(tally: &RefCell<Tally>, request: impl AsyncFn(u64) -> Result<()>) {
+pub(crate) async fn run(tally: &RefCell<Tally>, request: impl AsyncFn(u64) -> Result<()>) {
     let attempt = async |number| {
         let started = Instant::now();
         let result = timeout(DEADLINE, request(number)).await;

@@ -40,7 +40,7 @@ pub(super) struct Demo {
 
 impl Demo {
     /// Fails if the flags disable a component that the application needs.
-    pub fn new(args: &DevArgs) -> Result<Self, CommandError> {
+    pub(crate) fn new(args: &DevArgs) -> Result<Self, CommandError> {
         use Component::{Controllers, CoreControllers, Proxy, Scheduler};
         if let Some(needed) = args
             .disable
@@ -61,7 +61,7 @@ impl Demo {
     }
 
     /// Runs the demo on a cluster whose members have started. Returns only on an error.
-    pub async fn run(&mut self, cluster: &mut DevCluster, spawn: &SpawnOptions) -> Result<(), CommandError> {
+    pub(crate) async fn run(&mut self, cluster: &mut DevCluster, spawn: &SpawnOptions) -> Result<(), CommandError> {
         let failed = |error: anyhow::Error| {
             CommandError::failed(
                 format!("failed to start the demo: {error:#}"),
@@ -89,7 +89,7 @@ impl Demo {
     }
 
     /// Returns a line for each kind of request that has been sent.
-    pub fn counts(&self) -> Vec<String> {
+    pub(crate) fn counts(&self) -> Vec<String> {
         let all = self.client.iter().flat_map(|client| tallies(client));
         all.filter(|(_, tally)| tally.borrow().sent > 0)
             .map(|(kind, tally)| format!("{kind}s: {}", tally.borrow()))

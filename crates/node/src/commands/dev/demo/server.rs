@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
-pub const COMMAND: &str = "demo-server";
+pub(crate) const COMMAND: &str = "demo-server";
 pub(super) const PORT: u16 = 8080;
 /// Variable with the text of every response.
 pub(super) const GREETING: &str = "GREETING";
@@ -20,7 +20,7 @@ const REQUEST_BYTES_MAX: u64 = 64 * 1024;
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Serves until SIGTERM.
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime.and_then(|runtime| runtime.block_on(serve())) {
         Ok(()) => ExitCode::SUCCESS,

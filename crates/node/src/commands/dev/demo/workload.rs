@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 use super::super::os::shared_libraries;
 use super::server;
 
-pub const NAMESPACE: &str = "/api/v1/namespaces/engenho-demo";
-pub const DAEMON_SET: &str = "/apis/apps/v1/namespaces/engenho-demo/daemonsets/hello";
+pub(crate) const NAMESPACE: &str = "/api/v1/namespaces/engenho-demo";
+pub(crate) const DAEMON_SET: &str = "/apis/apps/v1/namespaces/engenho-demo/daemonsets/hello";
 const NOBODY: u32 = 65534;
 
 /// Writes the image into `dir` in the format of `docker save`, and returns its name.
-pub fn write_image(dir: &Path) -> Result<String> {
+pub(crate) fn write_image(dir: &Path) -> Result<String> {
     let libraries = shared_libraries();
     let mut layer = tar::Builder::new(Vec::new());
     layer.mode(tar::HeaderMode::Deterministic);
@@ -51,7 +51,7 @@ fn name_in_layer(path: &Path) -> PathBuf {
 }
 
 /// Returns a DaemonSet with a pod on each of these members, and none on simulated nodes.
-pub fn daemon_set(image: &str, executable: &Path, members: &[&str]) -> Result<Value> {
+pub(crate) fn daemon_set(image: &str, executable: &Path, members: &[&str]) -> Result<Value> {
     let file = fs::metadata(executable).with_context(|| format!("failed to read {}", executable.display()))?;
     // After a build with a strict umask, only the owner can run the file.
     let user = if file.mode() & 0o001 == 0 { file.uid() } else { NOBODY };
@@ -84,7 +84,7 @@ pub fn daemon_set(image: &str, executable: &Path, members: &[&str]) -> Result<Va
 }
 
 /// Returns the NodePort Service in front of the pods.
-pub fn service() -> Value {
+pub(crate) fn service() -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service",
         "spec": {"type": "NodePort", "selector": {"app": "hello"}, "ports": [{"port": 80, "targetPort": server::PORT}]},

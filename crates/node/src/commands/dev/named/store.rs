@@ -61,7 +61,7 @@ pub(super) struct Store {
 
 impl Store {
     /// Returns `--data-dir` if it is set, or else the user's default directory.
-    pub fn new(data_dir: &Path, flags: &EffectiveConfig) -> Result<Self, CommandError> {
+    pub(crate) fn new(data_dir: &Path, flags: &EffectiveConfig) -> Result<Self, CommandError> {
         let is_members = holds_member(data_dir);
         let is_default = match flags.origin("data-dir") {
             Origin::Flag if is_members => {
@@ -86,19 +86,19 @@ impl Store {
     }
 
     /// Returns root's clusters, if this user may have created one with sudo and then left sudo out.
-    pub fn of_root(&self) -> Option<Self> {
+    pub(crate) fn of_root(&self) -> Option<Self> {
         (self.is_default && !rustix::process::geteuid().is_root()).then(|| Self {
             dir: SYSTEM_DIR.into(),
             is_default: true,
         })
     }
 
-    pub fn cluster(&self, name: &str) -> Named {
+    pub(crate) fn cluster(&self, name: &str) -> Named {
         Named::at(&self.dir.join(name))
     }
 
     /// Returns the clusters, sorted by name.
-    pub fn clusters(&self) -> Result<Vec<Named>> {
+    pub(crate) fn clusters(&self) -> Result<Vec<Named>> {
         let entries = match fs::read_dir(&self.dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             listed => listed.with_context(|| format!("failed to read {}", self.dir.display()))?,
@@ -110,7 +110,7 @@ impl Store {
     }
 
     /// Creates a cluster's directory if it is missing, and locks it.
-    pub async fn reserve(&self, cluster: &Named) -> Result<File> {
+    pub(crate) async fn reserve(&self, cluster: &Named) -> Result<File> {
         let create = |dir: &Path, mode: u32| match fs::DirBuilder::new().mode(mode).create(dir) {
             // The umask must not keep a sudo user from the kubeconfig.
             Ok(()) => fs::set_permissions(dir, Permissions::from_mode(mode)),
@@ -136,7 +136,7 @@ impl Store {
     }
 
     /// Removes the default directory if it is empty.
-    pub fn prune(&self) {
+    pub(crate) fn prune(&self) {
         if self.is_default {
             let _ = fs::remove_dir(&self.dir);
         }
@@ -150,45 +150,45 @@ pub(super) struct Named {
 }
 
 impl Named {
-    pub fn at(dir: &Path) -> Self {
+    pub(crate) fn at(dir: &Path) -> Self {
         Self {
             name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             dir: dir.to_owned(),
         }
     }
 
-    pub fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.dir.join(RECORD_FILE).exists()
     }
 
-    pub fn context(&self) -> String {
+    pub(crate) fn context(&self) -> String {
         format!("engenho-dev-{}", self.name)
     }
 
     /// Returns the user's kubeconfig. It has a directory of its own, because `kubectl config` creates a lock file there.
-    pub fn kubeconfig(&self) -> PathBuf {
+    pub(crate) fn kubeconfig(&self) -> PathBuf {
         self.dir.join("access/kubeconfig")
     }
 
     /// Returns the supervisor's log.
-    pub fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.dir.join("dev.log")
     }
 
-    pub fn record(&self) -> Result<Record> {
+    pub(crate) fn record(&self) -> Result<Record> {
         let path = self.dir.join(RECORD_FILE);
         let read = || anyhow::Ok(serde_json::from_slice::<Record>(&input::read(&path, input::MIB)?)?);
         read().with_context(|| format!("failed to read {}", path.display()))
     }
 
-    pub fn save(&self, record: &Record) -> Result<()> {
+    pub(crate) fn save(&self, record: &Record) -> Result<()> {
         let path = self.dir.join(RECORD_FILE);
         let saved = file::replace(&path, serde_json::to_vec_pretty(record)?, file::PRIVATE);
         saved.with_context(|| format!("failed to write {}", path.display()))
     }
 
     /// Waits until no other command changes the cluster. Returns `None` if its directory is gone.
-    pub async fn lock(&self) -> Result<Option<File>> {
+    pub(crate) async fn lock(&self) -> Result<Option<File>> {
         let lock = match File::open(&self.dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             opened => opened.with_context(|| format!("failed to open {}", self.dir.display()))?,
@@ -199,12 +199,12 @@ impl Named {
     }
 
     /// Returns whether an open directory is still the cluster's.
-    pub fn is_in(&self, dir: &File) -> bool {
+    pub(crate) fn is_in(&self, dir: &File) -> bool {
         matches!((dir.metadata(), fs::metadata(&self.dir)), (Ok(open), Ok(now)) if open.ino() == now.ino())
     }
 
     /// Returns whether a command is changing the cluster.
-    pub fn is_locked(&self) -> bool {
+    pub(crate) fn is_locked(&self) -> bool {
         File::open(&self.dir).is_ok_and(|dir| dir.try_lock_shared().is_err())
     }
 }

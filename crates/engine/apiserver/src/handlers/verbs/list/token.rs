@@ -16,7 +16,7 @@ pub(super) struct Token {
 
 impl Token {
     /// Returns the token of the page that starts after `key`.
-    pub fn after(key: &[u8], prefix: &str, revision: u64) -> Self {
+    pub(crate) fn after(key: &[u8], prefix: &str, revision: u64) -> Self {
         let rest = key.get(prefix.len()..).unwrap_or_default();
         Self {
             start: format!("{}\0", String::from_utf8_lossy(rest)),
@@ -24,7 +24,7 @@ impl Token {
         }
     }
 
-    pub fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let rv = self.revision.map_or(json!(-1), |r| json!(r));
         base64::encode_url(
             json!({"v": "meta.k8s.io/v1", "rv": rv, "start": self.start})
@@ -33,7 +33,7 @@ impl Token {
         )
     }
 
-    pub fn decode(text: &str) -> Result<Self, Status> {
+    pub(crate) fn decode(text: &str) -> Result<Self, Status> {
         let refuse = |what: String| Status::bad_request(format!("invalid continue token: {what}"));
         let bytes = base64::decode_url(text).map_err(|at| {
             refuse(format!(

@@ -112,7 +112,7 @@ impl<'a> PodContext<'a> {
     }
 
     /// Validates the regular containers.
-    pub fn containers(&self, path: &Path, errors: &mut Errors) {
+    pub(crate) fn containers(&self, path: &Path, errors: &mut Errors) {
         let containers = self.list("containers");
         if containers.is_empty() {
             errors.required(path, "");
@@ -132,7 +132,7 @@ impl<'a> PodContext<'a> {
     }
 
     /// Validates the init containers.
-    pub fn init_containers(&self, path: &Path, errors: &mut Errors) {
+    pub(crate) fn init_containers(&self, path: &Path, errors: &mut Errors) {
         let mut names: HashSet<&str> = self.list("containers").iter().map(|c| text(&c["name"])).collect();
         for (i, container) in self.list("initContainers").iter().enumerate() {
             let (item, name) = (path.index(i), text(&container["name"]));
@@ -162,7 +162,7 @@ impl<'a> PodContext<'a> {
     }
 
     /// Validates the ephemeral containers.
-    pub fn ephemeral_containers(&self, path: &Path, errors: &mut Errors) {
+    pub(crate) fn ephemeral_containers(&self, path: &Path, errors: &mut Errors) {
         let others: HashSet<&str> = ["containers", "initContainers"]
             .iter()
             .flat_map(|list| self.list(list))

@@ -44,7 +44,7 @@ pub(crate) struct Options {
 
 impl Options {
     /// Returns the options for a create.
-    pub fn new(is_pod: bool) -> Self {
+    pub(crate) fn new(is_pod: bool) -> Self {
         Self {
             is_pod,
             ..Self::default()
@@ -52,7 +52,7 @@ impl Options {
     }
 
     /// Returns the options for an update of an object with this metadata and pod spec.
-    pub fn replacing(is_pod: bool, old_metadata: &Value, old: &Value) -> Self {
+    pub(crate) fn replacing(is_pod: bool, old_metadata: &Value, old: &Value) -> Self {
         let cost = optional_text(&old_metadata["annotations"][DELETION_COST]);
         Self {
             is_pod,

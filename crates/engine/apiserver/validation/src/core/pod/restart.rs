@@ -21,7 +21,7 @@ pub(crate) struct Restarts {
 
 impl Restarts {
     /// Returns the features that a stored pod spec uses, and may therefore keep.
-    pub fn used_by(spec: &Value) -> Self {
+    pub(crate) fn used_by(spec: &Value) -> Self {
         let (regular, init) = (items(&spec["containers"]), items(&spec["initContainers"]));
         let init_uses_rules = |c: &Value| !rules(c).is_empty() || !matches!(text(&c["restartPolicy"]), "" | "Always");
         let is_sidecar_with_rules = |c: &Value| c["restartPolicy"] == "Always" && !rules(c).is_empty();
@@ -32,7 +32,7 @@ impl Restarts {
     }
 
     /// Returns true if containers may have their own restart policy and rules.
-    pub fn allows_rules(self, features: Features) -> bool {
+    pub(crate) fn allows_rules(self, features: Features) -> bool {
         self.rules || features.enabled(Feature::ContainerRestartRules)
     }
 
@@ -41,7 +41,7 @@ impl Restarts {
     }
 
     /// Validates the restart policy and rules of a regular container.
-    pub fn container(self, container: &Value, path: &Path, errors: &mut Errors) {
+    pub(crate) fn container(self, container: &Value, path: &Path, errors: &mut Errors) {
         if self.allows_rules(errors.features()) {
             self.policy_and_rules(container, path, errors);
         } else if given(&container["restartPolicy"]) {
@@ -50,7 +50,7 @@ impl Restarts {
     }
 
     /// Validates the restart policy and rules of an init container.
-    pub fn init_container(self, container: &Value, path: &Path, errors: &mut Errors) {
+    pub(crate) fn init_container(self, container: &Value, path: &Path, errors: &mut Errors) {
         let (field, has_rules) = (path.child("restartPolicy"), !rules(container).is_empty());
         match optional_text(&container["restartPolicy"]) {
             None if has_rules => errors.required(field, POLICY_REQUIRED),

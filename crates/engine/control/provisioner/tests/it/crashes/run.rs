@@ -24,7 +24,7 @@ const DEADLINE: Duration = Duration::from_secs(150);
 
 /// An operation on the claim `default/c`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// A move from a local-path directory to the class `sized`.
     MoveDirectory,
     /// A move from the class `sized` to `replicated`.
@@ -42,7 +42,7 @@ pub enum Operation {
 
 /// An event at the time of the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Disturbance {
+pub(crate) enum Disturbance {
     None,
     /// A StatefulSet is scaled up. It creates a pod, and the claim whenever that is missing.
     Workload,
@@ -51,7 +51,7 @@ pub enum Disturbance {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     pub operation: Operation,
     /// The fault, and the number of the controllers' writes before it.
     pub fault: Option<(Fault, usize)>,
@@ -60,7 +60,7 @@ pub struct Schedule {
     pub command_writes: usize,
 }
 
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// The number of the controllers' writes.
     pub writes: usize,
     /// Whether the claim has the new data.
@@ -83,11 +83,11 @@ struct Run {
 }
 
 impl Operation {
-    pub fn is_move(self) -> bool {
+    pub(crate) fn is_move(self) -> bool {
         !matches!(self, Self::Rebind | Self::Revert | Self::Undelete)
     }
 
-    pub fn has_command(self) -> bool {
+    pub(crate) fn has_command(self) -> bool {
         self.is_move() || self == Self::Rebind
     }
 }
@@ -101,7 +101,7 @@ fn text(value: &Value) -> &str {
 }
 
 /// Runs a schedule. The error names the invariant that was broken.
-pub async fn run(schedule: Schedule) -> Result<Outcome, String> {
+pub(crate) async fn run(schedule: Schedule) -> Result<Outcome, String> {
     let mut run = Box::pin(Run::new(schedule)).await;
     let result = Box::pin(run.drive()).await;
     run.cluster.end_term().await;

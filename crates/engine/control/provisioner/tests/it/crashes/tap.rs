@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 /// The fault at a write of the controllers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The leader ends before the write. The next one starts without its memory.
     Crash,
     /// The write is delayed while everything else goes on, so that it rests on stale reads.
@@ -21,7 +21,7 @@ pub enum Fault {
 
 /// The data of an operation, by the names of its Volumes or directories.
 #[derive(Default)]
-pub struct Data {
+pub(crate) struct Data {
     pub old: String,
     /// A prefix, since a revert chooses the rest.
     pub new: String,
@@ -30,7 +30,7 @@ pub struct Data {
 }
 
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     /// `None` while the operation is being set up.
     pub data: Option<Data>,
     /// The fault, and the number of writes before it.
@@ -45,14 +45,14 @@ pub struct State {
 }
 
 #[derive(Default)]
-pub struct Tap {
+pub(crate) struct Tap {
     pub state: Mutex<State>,
     /// Set when the fault is over.
     pub is_over: watch::Sender<bool>,
 }
 
 /// Returns the name of a PersistentVolume's Volume or directory.
-pub fn data_of(volume: &Value) -> &str {
+pub(crate) fn data_of(volume: &Value) -> &str {
     let spec = &volume["spec"];
     let directory = spec["local"]["path"].as_str().and_then(|path| path.rsplit('/').next());
     spec["csi"]["volumeHandle"].as_str().or(directory).unwrap_or_default()

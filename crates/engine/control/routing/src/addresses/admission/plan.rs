@@ -12,14 +12,14 @@ use serde_json::Value;
 use crate::addresses::pool::Pool;
 
 /// The annotation of a Namespace that grants addresses to its Services.
-pub const GRANT: &str = "engenho.io/external-ips";
+pub(crate) const GRANT: &str = "engenho.io/external-ips";
 /// The name of all Nodes' addresses in a grant.
 const NODES: &str = "nodes";
 /// kube-vip announces whatever this asks for. The annotations of other load balancers select from a pool.
 const KUBE_VIP_ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Address {
+pub(crate) enum Address {
     Ip(IpAddr),
     /// The addresses of all Nodes.
     Nodes,
@@ -28,7 +28,7 @@ pub enum Address {
 }
 
 impl Address {
-    pub fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         match text.trim().parse::<IpAddr>() {
             Ok(ip) => Self::Ip(ip.to_canonical()),
             Err(_) => Self::Invalid(text.to_owned()),
@@ -37,14 +37,14 @@ impl Address {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Port {
+pub(crate) struct Port {
     number: u16,
     protocol: &'static str,
 }
 
 impl Port {
     /// Reads the number in `field` of a Service's or a container's port.
-    pub fn of(port: &Value, field: &str) -> Option<Self> {
+    pub(crate) fn of(port: &Value, field: &str) -> Option<Self> {
         let number = u16::try_from(int(&port[field])).ok().filter(|number| *number != 0)?;
         Self::new(number, port["protocol"].as_str().unwrap_or("TCP"))
     }
@@ -57,7 +57,7 @@ impl Port {
 
 /// An address and a port, written as `192.0.2.1:80/TCP` or `nodes:80/TCP`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Frontend {
+pub(crate) struct Frontend {
     pub address: Address,
     pub port: Port,
 }
@@ -90,13 +90,13 @@ impl fmt::Display for Frontend {
 
 /// The value of [`GRANT`]: frontends, and addresses in the form of a pool. An invalid entry grants nothing.
 #[derive(Debug, Default)]
-pub struct Granted {
+pub(crate) struct Granted {
     frontends: BTreeSet<Frontend>,
     ranges: Vec<Pool>,
 }
 
 impl Granted {
-    pub fn parse(list: &str) -> Self {
+    pub(crate) fn parse(list: &str) -> Self {
         let mut granted = Self::default();
         for entry in list.split(',').map(str::trim) {
             granted.frontends.extend(Frontend::parse(entry));
@@ -108,7 +108,7 @@ impl Granted {
 
 /// The way in which a Service gets an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub(crate) enum Source {
     /// `spec.externalIPs`
     External,
     /// A request to the Service's load balancer.
@@ -119,7 +119,7 @@ pub enum Source {
 
 /// The load balancer that serves a Service of that type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Balancer {
+pub(crate) enum Balancer {
     Nodes,
     /// It hands out only free addresses of the pool.
     Pool,
@@ -128,13 +128,13 @@ pub enum Balancer {
 
 /// A Service's frontends besides its cluster IPs and node ports: each address with each port.
 #[derive(Debug, Default)]
-pub struct Exposure {
+pub(crate) struct Exposure {
     addresses: BTreeSet<(Source, Address)>,
     ports: BTreeSet<Port>,
 }
 
 impl Exposure {
-    pub fn of(service: &Value, balancer: Balancer) -> Self {
+    pub(crate) fn of(service: &Value, balancer: Balancer) -> Self {
         let spec = &service["spec"];
         let mut exposure = Self::default();
         // No proxy forwards these.
@@ -165,12 +165,12 @@ impl Exposure {
     }
 
     /// Adds the addresses that the same Service has with another load balancer.
-    pub fn extend(&mut self, other: Self) {
+    pub(crate) fn extend(&mut self, other: Self) {
         self.addresses.extend(other.addresses);
     }
 
     /// Returns the frontends that `old` lacks.
-    pub fn beyond(&self, old: &Self) -> impl Iterator<Item = (Source, Frontend)> {
+    pub(crate) fn beyond(&self, old: &Self) -> impl Iterator<Item = (Source, Frontend)> {
         let all = Vec::from_iter(self.ports.iter().copied());
         let added = Vec::from_iter(self.ports.difference(&old.ports).copied());
         self.addresses.iter().flat_map(move |entry| {
@@ -183,7 +183,7 @@ impl Exposure {
     }
 
     /// Returns the addresses to which traffic is sent now.
-    pub fn served(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn served(&self) -> impl Iterator<Item = IpAddr> {
         self.addresses.iter().filter_map(|entry| match entry {
             (Source::External | Source::Assigned, Address::Ip(ip)) => Some(*ip),
             _ => None,
@@ -193,7 +193,7 @@ impl Exposure {
 
 /// The reason that a tenant may not have a frontend. It names no other namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     #[error("its address belongs to no Node and is not in --lb-pool")]
     Outside,
     #[error("its address is in use outside this namespace")]
@@ -206,7 +206,7 @@ pub enum Refusal {
 
 /// The cluster's addresses, and the namespaces that use them.
 #[derive(Debug, Default)]
-pub struct Addresses {
+pub(crate) struct Addresses {
     pub nodes: BTreeSet<IpAddr>,
     pool: Option<Pool>,
     /// The namespaces of each virtual IP's users. The API and the Ingresses count as a namespace without a name.
@@ -222,7 +222,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    pub fn new(pool: Option<Pool>) -> Self {
+    pub(crate) fn new(pool: Option<Pool>) -> Self {
         Self {
             pool,
             ..Self::default()
@@ -230,7 +230,7 @@ impl Addresses {
     }
 
     /// Adds a Service. `nodes` must be complete.
-    pub fn add_service(&mut self, service: &Value) {
+    pub(crate) fn add_service(&mut self, service: &Value) {
         let namespace = object::namespace(service);
         let exposure = Exposure::of(service, Balancer::Pool);
         for ip in exposure.served() {
@@ -245,7 +245,7 @@ impl Addresses {
         self.add_ports_of_nodes(namespace, &service["spec"]["ports"], "nodePort");
     }
 
-    pub fn add_pod(&mut self, pod: &Value) {
+    pub(crate) fn add_pod(&mut self, pod: &Value) {
         if matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed") {
             return;
         }
@@ -265,7 +265,7 @@ impl Addresses {
 
     /// Checks a frontend that a tenant adds to a Service in `namespace`. Only a grant of exactly this frontend lets her
     /// take what another namespace uses.
-    pub fn check(
+    pub(crate) fn check(
         &self,
         namespace: &str,
         granted: &Granted,

@@ -9,12 +9,17 @@ use crate::translate::reader::{Constants, Reader, header_name, header_names, hea
 use crate::translate::references::References;
 use crate::translate::tls::TlsOptions;
 
-pub const ALLOWLISTS: [&str; 2] = ["allowlist-source-range", "whitelist-source-range"];
+pub(crate) const ALLOWLISTS: [&str; 2] = ["allowlist-source-range", "whitelist-source-range"];
 const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 const BURST_MULTIPLIER: u32 = 5;
 
 /// Adds the guards to the rule.
-pub fn read(reader: &mut Reader<'_>, references: &References<'_>, constants: &Constants, settings: &mut Settings) {
+pub(crate) fn read(
+    reader: &mut Reader<'_>,
+    references: &References<'_>,
+    constants: &Constants,
+    settings: &mut Settings,
+) {
     let globals = &references.context.globals;
     let is_global = reader.flag("enable-global-auth") != Some(false)
         && !reader.has("auth-url")

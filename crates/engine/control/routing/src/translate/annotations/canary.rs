@@ -6,7 +6,7 @@ use crate::translate::budget::Meter;
 use crate::translate::reader::{Reader, header_value};
 
 /// Returns the alternatives of a canary: by header, then by cookie, then by weight. `never` excludes the later ones.
-pub fn read(reader: &mut Reader<'_>, meter: &Meter) -> Option<Vec<Match>> {
+pub(crate) fn read(reader: &mut Reader<'_>, meter: &Meter) -> Option<Vec<Match>> {
     let condition = |name: &str, value: String, is_regex| ValueMatch {
         name: name.to_owned(),
         value,

@@ -8,7 +8,7 @@ use crate::translate::guards;
 use crate::translate::report::Problem;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Support {
+pub(crate) enum Support {
     Yes,
     /// The gateway always behaves as with this value. Any other is ignored.
     Only(&'static str),
@@ -31,7 +31,7 @@ const GUARDS: [&str; 7] = [
 
 /// Names separated by spaces, their support, and a note.
 #[rustfmt::skip]
-pub const ANNOTATIONS: &[(&str, Support, &str)] = &[
+pub(crate) const ANNOTATIONS: &[(&str, Support, &str)] = &[
     ("use-regex app-root", Yes, ""),
     ("rewrite-target", Yes, "A path with `$1` to `$9`, or a URL to redirect to"),
     ("server-alias", Yes, "Up to 8 names for the first host; no regular expressions"),
@@ -87,7 +87,7 @@ pub const ANNOTATIONS: &[(&str, Support, &str)] = &[
 ];
 
 /// Returns the names of the annotations that have an effect.
-pub fn supported() -> &'static BTreeSet<&'static str> {
+pub(crate) fn supported() -> &'static BTreeSet<&'static str> {
     static NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
         let rows = ANNOTATIONS.iter().filter(|(_, support, _)| *support == Yes);
         rows.flat_map(|(names, ..)| names.split(' ')).collect()
@@ -95,12 +95,12 @@ pub fn supported() -> &'static BTreeSet<&'static str> {
     &NAMES
 }
 
-pub fn is_supported(name: &str) -> bool {
+pub(crate) fn is_supported(name: &str) -> bool {
     supported().contains(name)
 }
 
 /// Returns the warning, or else the refusal, for an annotation that nothing has read.
-pub fn judge(name: &str, value: &str) -> Result<Option<Problem>, Problem> {
+pub(crate) fn judge(name: &str, value: &str) -> Result<Option<Problem>, Problem> {
     let key = format!("{PREFIX}{name}");
     let row = ANNOTATIONS
         .iter()

@@ -8,7 +8,7 @@ use super::{PREFIX, Settings};
 use crate::translate::reader::present;
 
 /// Basic or forward authentication.
-pub struct Login {
+pub(crate) struct Login {
     /// The hosts of `auth-url` and `auth-signin`, except for a Service and the Ingress's own hosts.
     pub names: Vec<String>,
     /// The namespace of the Service in `auth-url`.
@@ -26,7 +26,7 @@ fn host_of(url: &str) -> Option<&str> {
 impl Login {
     /// Returns the login, also of an Ingress that is refused, so that a mistake does not release its names. `global` has
     /// the annotations of the cluster-wide login.
-    pub fn of(
+    pub(crate) fn of(
         annotations: &BTreeMap<String, String>,
         global: &BTreeMap<String, String>,
         settings: &Settings,

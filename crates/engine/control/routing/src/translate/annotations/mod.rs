@@ -5,7 +5,7 @@
 
 mod access;
 mod canary;
-pub mod catalog;
+pub(crate) mod catalog;
 mod login;
 mod next_upstream;
 mod proxy;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use engenho_gateway_config::{Filter, Match, Rule};
 
-pub use self::login::Login;
+pub(crate) use self::login::Login;
 use self::url::{Url, is_host_name};
 use super::backends::BackendId;
 use super::budget::weight;
@@ -26,13 +26,13 @@ use super::report::Problem;
 use super::rules::check_path;
 use super::tls::TlsOptions;
 
-pub const PREFIX: &str = crate::guards::NGINX;
+pub(crate) const PREFIX: &str = crate::guards::NGINX;
 /// Aliases of one host. The data plane indexes all paths of the host for each.
 const ALIASES_MAX: usize = 8;
 
 /// The meaning of an Ingress's annotations.
 #[derive(Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// The filters, timeouts and protocol of every rule.
     pub rule: Rule,
     /// The backends that `rule` refers to.
@@ -57,7 +57,7 @@ pub struct Settings {
 
 impl Settings {
     /// Returns whether only some client addresses are served.
-    pub fn has_ranges(&self) -> bool {
+    pub(crate) fn has_ranges(&self) -> bool {
         self.rule
             .filters
             .iter()
@@ -65,12 +65,12 @@ impl Settings {
     }
 
     /// Returns whether some clients are kept out.
-    pub fn is_guarded(&self) -> bool {
+    pub(crate) fn is_guarded(&self) -> bool {
         self.has_ranges() || self.rule.guards.is_some()
     }
 
     /// Returns whether every request gets a redirect.
-    pub fn redirects(&self) -> bool {
+    pub(crate) fn redirects(&self) -> bool {
         self.rule
             .options
             .as_ref()
@@ -83,12 +83,12 @@ impl Settings {
     }
 
     /// Returns whether `rewrite-target` applies to a path, which it does not if they are equal.
-    pub fn rewrites(&self, path: &str) -> bool {
+    pub(crate) fn rewrites(&self, path: &str) -> bool {
         self.rewrite_target.as_ref().is_some_and(|target| target != path)
     }
 
     /// Returns the charge for each copy of [`Settings::rule`].
-    pub fn rule_bytes(&self) -> usize {
+    pub(crate) fn rule_bytes(&self) -> usize {
         if self.refusals.is_empty() {
             weight(&self.rule)
                 + size_of::<Rule>()
@@ -109,12 +109,12 @@ fn is_set(annotations: &BTreeMap<String, String>, name: &str) -> bool {
     })
 }
 
-pub fn is_canary(annotations: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_canary(annotations: &BTreeMap<String, String>) -> bool {
     is_set(annotations, "canary")
 }
 
 /// Returns the settings of an Ingress that exceeds a limit.
-pub fn refused(annotations: &BTreeMap<String, String>, problem: &Problem) -> Settings {
+pub(crate) fn refused(annotations: &BTreeMap<String, String>, problem: &Problem) -> Settings {
     Settings {
         uses_regex: is_set(annotations, "use-regex") || annotations.contains_key(&format!("{PREFIX}rewrite-target")),
         refusals: vec![problem.clone()],
@@ -124,13 +124,17 @@ pub fn refused(annotations: &BTreeMap<String, String>, problem: &Problem) -> Set
 }
 
 /// Returns whether clients must have a certificate, even if the Ingress is refused.
-pub fn requires_certificate(annotations: &BTreeMap<String, String>) -> bool {
+pub(crate) fn requires_certificate(annotations: &BTreeMap<String, String>) -> bool {
     let own = present(annotations, PREFIX);
     let mode = own.get("auth-tls-verify-client").copied();
     own.contains_key("auth-tls-secret") && !matches!(mode, Some("off" | "optional" | "optional_no_ca"))
 }
 
-pub fn read(annotations: &BTreeMap<String, String>, constants: &Constants, references: &References<'_>) -> Settings {
+pub(crate) fn read(
+    annotations: &BTreeMap<String, String>,
+    constants: &Constants,
+    references: &References<'_>,
+) -> Settings {
     let globals = &references.context.globals;
     // An annotation has no effect without its row in the catalog.
     let (supported, mut unread): (BTreeMap<_, _>, BTreeMap<_, _>) = present(annotations, PREFIX)

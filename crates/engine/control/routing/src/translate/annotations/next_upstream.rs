@@ -8,7 +8,7 @@ use crate::translate::report::Problem;
 const CODES: [u16; 7] = [403, 404, 429, 500, 502, 503, 504];
 
 /// After an invalid value no request is sent twice, because the value may have been meant to forbid that.
-pub fn read(reader: &mut Reader<'_>, retries_non_idempotent: bool) -> NextUpstream {
+pub(crate) fn read(reader: &mut Reader<'_>, retries_non_idempotent: bool) -> NextUpstream {
     let before = reader.refusals.len();
     let (mut next, mut is_off) = reader.read("proxy-next-upstream", conditions).unwrap_or_default();
     next.non_idempotent |= retries_non_idempotent;

@@ -16,7 +16,12 @@ const CORS_HEADERS: &str =
 const CORS_MAX_AGE_S: u32 = 1_728_000;
 
 /// Adds the filters and options to the rule.
-pub fn read(reader: &mut Reader<'_>, references: &References<'_>, constants: &Constants, settings: &mut Settings) {
+pub(crate) fn read(
+    reader: &mut Reader<'_>,
+    references: &References<'_>,
+    constants: &Constants,
+    settings: &mut Settings,
+) {
     let (rule, mut options) = (&mut settings.rule, ProxyOptions::default());
     rule.filters.extend(cors(reader));
     settings.rewrite_target = reader.left.get("rewrite-target").map(|text| (*text).to_owned());
@@ -135,7 +140,7 @@ fn headers(
     }
 }
 
-pub fn tls(reader: &mut Reader<'_>, references: &References<'_>) -> TlsOptions {
+pub(crate) fn tls(reader: &mut Reader<'_>, references: &References<'_>) -> TlsOptions {
     let verifies = reader
         .choice("proxy-ssl-verify", &["on", "off"])
         .map(|word| word == "on");

@@ -3,7 +3,7 @@
 use std::net::Ipv6Addr;
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Url<'a> {
+pub(crate) struct Url<'a> {
     /// `None` for that of the request.
     pub scheme: Option<&'a str>,
     /// `None` for that of the request. An IPv6 address has brackets.
@@ -13,7 +13,7 @@ pub struct Url<'a> {
     pub target: &'a str,
 }
 
-pub fn is_host_name(text: &str) -> bool {
+pub(crate) fn is_host_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     text.len() <= 253
         && text
@@ -23,9 +23,10 @@ pub fn is_host_name(text: &str) -> bool {
 
 impl<'a> Url<'a> {
     /// The variables for the host of the request.
-    pub const OWN_HOSTS: [&'static str; 5] = ["$host", "${host}", "$http_host", "$best_http_host", "$server_name"];
+    pub(crate) const OWN_HOSTS: [&'static str; 5] =
+        ["$host", "${host}", "$http_host", "$best_http_host", "$server_name"];
 
-    pub fn parse(text: &'a str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &'a str) -> Result<Self, String> {
         let invalid =
             || format!("{text:?} is not an http:// or https:// URL whose host is a name, an address or $host");
         let (scheme, rest) = match text.split_once("://") {

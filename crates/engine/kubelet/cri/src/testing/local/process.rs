@@ -53,7 +53,7 @@ fn spawn(words: &[String], envs: &[v1::KeyValue]) -> Result<Child, RuntimeError>
 pub(super) struct Log(std::fs::File);
 
 impl Log {
-    pub fn open(path: &Path) -> Result<Self, RuntimeError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, RuntimeError> {
         let folder = path.parent().unwrap_or(path);
         let mut options = std::fs::File::options();
         std::fs::create_dir_all(folder)
@@ -86,7 +86,7 @@ pub(super) struct Process {
 
 impl Process {
     /// Starts the process. The returned future resolves to its exit code.
-    pub fn start(
+    pub(crate) fn start(
         config: &v1::ContainerConfig,
         log: Log,
     ) -> Result<(Self, impl Future<Output = i32> + Send + use<>), RuntimeError> {
@@ -132,18 +132,18 @@ impl Process {
         }
     }
 
-    pub fn reopen_log(&self, path: &Path) -> Result<(), RuntimeError> {
+    pub(crate) fn reopen_log(&self, path: &Path) -> Result<(), RuntimeError> {
         *self.log.lock().unwrap_or_else(PoisonError::into_inner) = Log::open(path)?;
         Ok(())
     }
 
     /// Kills the process and waits for it to exit.
-    pub async fn kill(&self) {
+    pub(crate) async fn kill(&self) {
         self.wanted_end.cancel();
         self.end.cancelled().await;
     }
 
-    pub fn attach(&self, request: &v1::AttachRequest) -> Session {
+    pub(crate) fn attach(&self, request: &v1::AttachRequest) -> Session {
         let (stdin, mut typed) = tokio::io::duplex(PIPE_BYTES);
         let (stdout, mut out) = tokio::io::duplex(PIPE_BYTES);
         let (stderr, mut err) = tokio::io::duplex(PIPE_BYTES);

@@ -51,7 +51,7 @@ pub(crate) struct Probes {
 
 impl Probes {
     /// Sends and answers probes at `port`, once there is a peer. Never returns.
-    pub async fn run(&self, port: u16) {
+    pub(crate) async fn run(&self, port: u16) {
         self.chosen.send_replace(BTreeMap::new());
         let mut targets = self.targets.subscribe();
         let mut suspects = self.suspects.subscribe();

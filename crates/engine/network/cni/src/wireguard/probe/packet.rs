@@ -15,35 +15,35 @@ use boringtun::x25519::{PublicKey, StaticSecret};
 use crate::wireguard::Key;
 
 /// The first bytes of every message.
-pub const MAGIC: [u8; 4] = *b"egW1";
+pub(crate) const MAGIC: [u8; 4] = *b"egW1";
 const HEADER_BYTES: usize = 24;
 const DERIVATION: &str = "engenho 2027 WireGuard endpoint probe v1";
 
 /// Identifies a sender to one receiver, without revealing its key.
-pub type SenderId = [u8; 8];
+pub(crate) type SenderId = [u8; 8];
 
 /// A request or its answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Message {
+pub(crate) struct Message {
     pub is_answer: bool,
     pub mtu: u16,
     pub serial: u64,
 }
 
 /// The secret that two members share.
-pub struct PairKey {
+pub(crate) struct PairKey {
     secret: [u8; 32],
     own_id: SenderId,
     pub peer_id: SenderId,
 }
 
 /// Returns the sender that a datagram claims to have.
-pub fn sender(datagram: &[u8]) -> Option<SenderId> {
+pub(crate) fn sender(datagram: &[u8]) -> Option<SenderId> {
     datagram.get(8..16)?.try_into().ok()
 }
 
 impl PairKey {
-    pub fn new(private_key: Key, peer: Key) -> Self {
+    pub(crate) fn new(private_key: Key, peer: Key) -> Self {
         let own = StaticSecret::from(private_key);
         let secret = blake3::derive_key(DERIVATION, own.diffie_hellman(&peer.into()).as_bytes());
         let id = |key: &Key| {
@@ -58,7 +58,7 @@ impl PairKey {
     }
 
     /// Returns the message, padded to `length` bytes.
-    pub fn encode(&self, message: Message, length: usize) -> Vec<u8> {
+    pub(crate) fn encode(&self, message: Message, length: usize) -> Vec<u8> {
         let length = length.max(HEADER_BYTES + blake3::OUT_LEN);
         let mut datagram = Vec::with_capacity(length);
         datagram.extend(MAGIC);
@@ -73,7 +73,7 @@ impl PairKey {
     }
 
     /// Returns the message, if the peer sent it with this length.
-    pub fn decode(&self, datagram: &[u8]) -> Option<Message> {
+    pub(crate) fn decode(&self, datagram: &[u8]) -> Option<Message> {
         let (header, rest) = datagram.split_first_chunk::<HEADER_BYTES>()?;
         let mac = rest.first_chunk::<{ blake3::OUT_LEN }>()?;
         if sender(header)? != self.peer_id || self.mac(header, datagram.len()) != *mac {

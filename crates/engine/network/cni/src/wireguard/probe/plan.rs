@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::wireguard::plan::is_tunnel;
 
 /// Interval between the probes of a survey.
-pub const TICK: Duration = Duration::from_millis(250);
+pub(crate) const TICK: Duration = Duration::from_millis(250);
 /// Time for which an answer counts, and that the current endpoint gets to give one.
 const WINDOW: Duration = Duration::from_secs(2);
 /// Answers within the window that keep an endpoint in use, and that make a direct one replace another.
@@ -27,7 +27,7 @@ const ANNOUNCED_MAX: usize = 4;
 
 /// The state of a peer in the plan and in the device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Facts {
+pub(crate) struct Facts {
     /// Its direct endpoints, in order of preference.
     pub announced: Vec<SocketAddr>,
     pub tunnel: Option<SocketAddr>,
@@ -44,7 +44,7 @@ struct Record {
 
 /// The probes of one peer.
 #[derive(Default)]
-pub struct Survey {
+pub(crate) struct Survey {
     facts: Facts,
     /// The source of the peer's last request. Behind NAT, only this endpoint leads to it.
     learned: Option<SocketAddr>,
@@ -58,21 +58,21 @@ pub struct Survey {
 }
 
 impl Survey {
-    pub fn update(&mut self, facts: Facts) {
+    pub(crate) fn update(&mut self, facts: Facts) {
         // The peer moves the endpoint by sending on another path.
         self.has_cause |= self.facts.current.is_some() && self.facts.current != facts.current;
         self.facts = facts;
     }
 
     /// Records the source of a request.
-    pub fn request(&mut self, from: SocketAddr) {
+    pub(crate) fn request(&mut self, from: SocketAddr) {
         if !is_tunnel(from) {
             self.learned = Some(from);
         }
     }
 
     /// Records the answer to a probe of `endpoint`.
-    pub fn answer(&mut self, endpoint: SocketAddr, now: Duration) {
+    pub(crate) fn answer(&mut self, endpoint: SocketAddr, now: Duration) {
         if !is_tunnel(endpoint) {
             self.direct_at = now;
             self.has_cause |= self.is_in_tunnel();
@@ -83,12 +83,12 @@ impl Survey {
     }
 
     /// Returns whether it needs the next tick.
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         !self.records.is_empty()
     }
 
     /// Returns the endpoints to probe now. `is_suspect` tells that packets inside WireGuard are being lost.
-    pub fn tick(&mut self, is_suspect: bool, now: Duration) -> Vec<SocketAddr> {
+    pub(crate) fn tick(&mut self, is_suspect: bool, now: Duration) -> Vec<SocketAddr> {
         if std::mem::take(&mut self.has_cause) || is_suspect || !self.facts.is_connected {
             self.until = now + SURVEY;
         }
@@ -119,7 +119,7 @@ impl Survey {
     }
 
     /// Returns the endpoint that the device should use, if the answers tell. Call it after [`Survey::tick`].
-    pub fn choice(&self, now: Duration) -> Option<SocketAddr> {
+    pub(crate) fn choice(&self, now: Duration) -> Option<SocketAddr> {
         let works = |endpoint: &SocketAddr| self.answers(*endpoint) >= ANSWERS_WORKING;
         if self.facts.current.is_some() && !self.is_in_tunnel() && !self.has_failed(now) {
             return self.facts.current.filter(works);

@@ -16,7 +16,7 @@ const UDP_HEADER_BYTES: usize = 8;
 const UDP_CHECKSUM_OFFSET: i32 = 6;
 
 /// A raw UDP socket of one IP family.
-pub struct RawUdp {
+pub(crate) struct RawUdp {
     /// Tokio's type, for its safe `recv_from`.
     socket: UdpSocket,
     is_ipv6: bool,
@@ -24,7 +24,7 @@ pub struct RawUdp {
 }
 
 impl RawUdp {
-    pub fn open(is_ipv6: bool, port: u16) -> io::Result<Self> {
+    pub(crate) fn open(is_ipv6: bool, port: u16) -> io::Result<Self> {
         let domain = if is_ipv6 { Domain::IPV6 } else { Domain::IPV4 };
         let socket = Socket::new(domain, Type::RAW.nonblocking(), Some(Protocol::UDP))?;
         socket.attach_filter(&filter(is_ipv6, port))?;
@@ -43,7 +43,7 @@ impl RawUdp {
     }
 
     /// Sends a datagram. One that cannot be sent is lost, as WireGuard's would be.
-    pub fn send(&self, payload: &[u8], mut to: SocketAddr) {
+    pub(crate) fn send(&self, payload: &[u8], mut to: SocketAddr) {
         let Ok(length) = u16::try_from(UDP_HEADER_BYTES + payload.len()) else {
             return;
         };
@@ -54,7 +54,7 @@ impl RawUdp {
     }
 
     /// Waits for a datagram. Returns its payload and its source, unless it is malformed. Cancel-safe.
-    pub async fn receive<'a>(&self, buffer: &'a mut [u8]) -> Option<(&'a [u8], SocketAddr)> {
+    pub(crate) async fn receive<'a>(&self, buffer: &'a mut [u8]) -> Option<(&'a [u8], SocketAddr)> {
         let (length, mut from) = self.socket.recv_from(buffer).await.ok()?;
         let packet = &buffer[..length];
         let start = match self.is_ipv6 {

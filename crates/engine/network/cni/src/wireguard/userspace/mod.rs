@@ -66,7 +66,7 @@ struct Peer {
 }
 
 impl Userspace {
-    pub fn open(private_key: Key, port: u16) -> io::Result<Self> {
+    pub(crate) fn open(private_key: Key, port: u16) -> io::Result<Self> {
         let context = |what: String| move |error: io::Error| io::Error::new(error.kind(), format!("{what}: {error}"));
         let secret = StaticSecret::from(private_key);
         let public = PublicKey::from(&secret);
@@ -88,16 +88,16 @@ impl Userspace {
     }
 
     /// Returns whether the device has this key and port.
-    pub fn is(&self, private_key: Key, port: u16) -> bool {
+    pub(crate) fn is(&self, private_key: Key, port: u16) -> bool {
         (self.public, self.port) == (PublicKey::from(&StaticSecret::from(private_key)), port)
     }
 
     /// Returns the files to poll for [`Userspace::encrypt`] and [`Userspace::decrypt`].
-    pub fn files(&self) -> [BorrowedFd<'_>; 2] {
+    pub(crate) fn files(&self) -> [BorrowedFd<'_>; 2] {
         [self.tun.as_fd(), self.socket.as_fd()]
     }
 
-    pub fn state(&self) -> Device {
+    pub(crate) fn state(&self) -> Device {
         let observed = |peer: &Peer| ObservedPeer {
             key: peer.key,
             ranges: peer.ranges.clone(),
@@ -111,7 +111,7 @@ impl Userspace {
         }
     }
 
-    pub fn update(&mut self, update: Update) {
+    pub(crate) fn update(&mut self, update: Update) {
         for index in update.remove.iter().filter_map(|key| self.indexes.remove(key)) {
             self.peers.remove(&index);
         }
@@ -161,7 +161,7 @@ impl Userspace {
     }
 
     /// Sends keepalives and handshakes that are due.
-    pub fn run_timers(&mut self) {
+    pub(crate) fn run_timers(&mut self) {
         self.limiter.reset_count();
         for peer in self.peers.values_mut() {
             match peer.tunnel.update_timers(&mut self.output) {
@@ -189,7 +189,7 @@ impl Userspace {
     ///
     /// # Errors
     /// The TUN device was deleted.
-    pub fn encrypt(&mut self) -> io::Result<()> {
+    pub(crate) fn encrypt(&mut self) -> io::Result<()> {
         let mut handled = 0;
         while handled < BATCH_MAX
             && let Some(packets) = self.tun.read()?
@@ -211,7 +211,7 @@ impl Userspace {
     }
 
     /// Handles pending datagrams.
-    pub fn decrypt(&mut self) {
+    pub(crate) fn decrypt(&mut self) {
         let (mut input, now, mut handled) = (std::mem::take(&mut self.input), Instant::now(), 0);
         while handled < BATCH_MAX
             && let Some((datagrams, from)) = self.socket.receive(&mut input)

@@ -20,7 +20,7 @@ const BATCH_DATAGRAMS_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 65_400;
 
 /// A UDP socket for both IP versions, or for IPv4 on a host without IPv6.
-pub struct Socket {
+pub(crate) struct Socket {
     udp: UdpSocket,
     is_ipv6: bool,
     can_segment: bool,
@@ -32,7 +32,7 @@ pub struct Socket {
 }
 
 impl Socket {
-    pub fn bind(port: u16) -> io::Result<Self> {
+    pub(crate) fn bind(port: u16) -> io::Result<Self> {
         let (socket, any) = match socket2::Socket::new(Domain::IPV6, Type::DGRAM, None) {
             Ok(socket) => {
                 socket.set_only_v6(false)?;
@@ -67,7 +67,7 @@ impl Socket {
     }
 
     /// Reads once. Returns datagrams and their sender, or `None` if nothing is pending.
-    pub fn receive<'a>(&mut self, buffer: &'a mut [u8]) -> Option<(Chunks<'a, u8>, SocketAddr)> {
+    pub(crate) fn receive<'a>(&mut self, buffer: &'a mut [u8]) -> Option<(Chunks<'a, u8>, SocketAddr)> {
         let (fd, mut slices) = (self.udp.as_raw_fd(), [IoSliceMut::new(buffer)]);
         let message = recvmsg::<SockaddrStorage>(fd, &mut slices, Some(&mut self.control), MsgFlags::empty()).ok()?;
         let (length, address) = (message.bytes, message.address?);
@@ -84,14 +84,14 @@ impl Socket {
     }
 
     /// Queues the datagram that boringtun produced, if any.
-    pub fn forward(&mut self, result: TunnResult<'_>, to: Option<SocketAddr>) {
+    pub(crate) fn forward(&mut self, result: TunnResult<'_>, to: Option<SocketAddr>) {
         if let (TunnResult::WriteToNetwork(datagram), Some(to)) = (result, to) {
             self.send(datagram, to);
         }
     }
 
     /// Queues a datagram until the next [`Socket::flush`], or until one follows that cannot join its batch.
-    pub fn send(&mut self, datagram: &[u8], to: SocketAddr) {
+    pub(crate) fn send(&mut self, datagram: &[u8], to: SocketAddr) {
         let joins = self.head.is_some_and(|(address, stride)| {
             address == to
                 && datagram.len() <= stride
@@ -106,7 +106,7 @@ impl Socket {
     }
 
     /// Sends the queued datagrams. One that cannot be sent is lost; the daemon reports peers that stay silent.
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         let Some((mut to, stride)) = self.head.take() else {
             return;
         };

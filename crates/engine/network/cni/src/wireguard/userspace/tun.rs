@@ -8,12 +8,12 @@ use tun_rs::{DeviceBuilder, GROTable, SyncDevice, VIRTIO_NET_HDR_LEN};
 use crate::wireguard::os;
 
 /// Maximum number of packets in one read or write. The interface's `gso_max_segs` must not be higher.
-pub const SEGMENTS_MAX: u16 = 64;
+pub(crate) const SEGMENTS_MAX: u16 = 64;
 /// Size of a buffer for any packet and its virtio header, in bytes. tun-rs reserves the header twice.
 const BUFFER_BYTES: usize = u16::MAX as usize + 2 * VIRTIO_NET_HDR_LEN;
 
 /// An attached TUN device. Reads and writes do not block.
-pub struct Tun {
+pub(crate) struct Tun {
     device: SyncDevice,
     unsplit: Vec<u8>,
     segments: Vec<Vec<u8>>,
@@ -26,12 +26,12 @@ pub struct Tun {
 
 impl Tun {
     /// Creates the device `name`. It outlives the process, so that its routes survive a restart.
-    pub fn create(name: &str) -> io::Result<()> {
+    pub(crate) fn create(name: &str) -> io::Result<()> {
         attach(name, false).map(drop)
     }
 
     /// Attaches to the device `name`, and creates it if necessary.
-    pub fn open(name: &str) -> io::Result<Self> {
+    pub(crate) fn open(name: &str) -> io::Result<Self> {
         Ok(Self {
             device: attach(name, true)?,
             unsplit: vec![0; BUFFER_BYTES],
@@ -47,7 +47,7 @@ impl Tun {
     ///
     /// # Errors
     /// The device was deleted.
-    pub fn read(&mut self) -> io::Result<Option<impl ExactSizeIterator<Item = &[u8]>>> {
+    pub(crate) fn read(&mut self) -> io::Result<Option<impl ExactSizeIterator<Item = &[u8]>>> {
         let (segments, lengths) = (&mut self.segments, &mut self.lengths);
         let count = match self.device.recv_multiple(&mut self.unsplit, segments, lengths, 0) {
             Ok(count) => count,
@@ -65,7 +65,7 @@ impl Tun {
     }
 
     /// Queues a packet until the next [`Tun::flush`], or until the queue is full.
-    pub fn write(&mut self, packet: &[u8]) {
+    pub(crate) fn write(&mut self, packet: &[u8]) {
         let buffer = &mut self.queue[self.queued];
         buffer.clear();
         buffer.extend_from_slice(&[0; VIRTIO_NET_HDR_LEN]);
@@ -77,7 +77,7 @@ impl Tun {
     }
 
     /// Merges the queued packets of each flow, and writes them.
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         let packets = &mut self.queue[..std::mem::take(&mut self.queued)];
         // As on any link, a packet that the kernel rejects is lost.
         let _ = self.device.send_multiple(&mut self.flows, packets, VIRTIO_NET_HDR_LEN);

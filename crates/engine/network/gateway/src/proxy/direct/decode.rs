@@ -34,7 +34,7 @@ enum Expected {
 
 /// The decoder of one response. Its methods consume their input, and return `None` if they need more.
 #[derive(Default)]
-pub struct Decoder {
+pub(crate) struct Decoder {
     expected: Expected,
     /// Bytes of the input that are known not to end the expected line or section.
     searched: usize,
@@ -47,7 +47,7 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 }
 
 impl Decoder {
-    pub fn new(answers_head: bool, keeps_alive: bool) -> Self {
+    pub(crate) fn new(answers_head: bool, keeps_alive: bool) -> Self {
         Self {
             answers_head,
             keeps_alive,
@@ -56,7 +56,7 @@ impl Decoder {
     }
 
     /// Decodes the head of the final response, and skips informational ones.
-    pub fn head(&mut self, input: &mut BytesMut) -> io::Result<Option<Response<()>>> {
+    pub(crate) fn head(&mut self, input: &mut BytesMut) -> io::Result<Option<Response<()>>> {
         loop {
             let is_first_part = self.searched == 0;
             let section = self.take_lines(input, RESPONSE_HEAD_BYTES_MAX, ends_section)?;
@@ -123,7 +123,7 @@ impl Decoder {
     }
 
     /// Decodes a part of the body. Also returns `None` at its end.
-    pub fn frame(&mut self, input: &mut BytesMut) -> io::Result<Option<Frame<Bytes>>> {
+    pub(crate) fn frame(&mut self, input: &mut BytesMut) -> io::Result<Option<Frame<Bytes>>> {
         while !input.is_empty() {
             self.expected = match &mut self.expected {
                 Expected::Head | Expected::Length(0) => break,
@@ -180,7 +180,7 @@ impl Decoder {
     }
 
     /// Takes the end of the stream. Fails if that truncates the response.
-    pub fn close(&mut self) -> io::Result<()> {
+    pub(crate) fn close(&mut self) -> io::Result<()> {
         if self.expected != Expected::UntilClose {
             let text = "connection closed before message completed";
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
@@ -190,7 +190,7 @@ impl Decoder {
     }
 
     /// Returns the length of the rest of the body, if it is known.
-    pub fn remaining(&self) -> Option<u64> {
+    pub(crate) fn remaining(&self) -> Option<u64> {
         match self.expected {
             Expected::Length(left) => Some(left),
             _ => None,
@@ -198,7 +198,7 @@ impl Decoder {
     }
 
     /// Returns true if the response has ended, and allows another request.
-    pub fn is_reusable(&self) -> bool {
+    pub(crate) fn is_reusable(&self) -> bool {
         self.keeps_alive && self.expected == Expected::Length(0)
     }
 }

@@ -29,12 +29,12 @@ const READ_BYTES_MIN: usize = 8 * 1024;
 const READ_BYTES_MAX: usize = 128 * 1024;
 
 /// A TCP or TLS stream.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> Stream for S {}
 
 /// A connection to a backend.
-pub struct Connection {
+pub(crate) struct Connection {
     stream: Box<dyn Stream>,
     /// The request while it is written, and then the undecoded part of the response.
     buffer: BytesMut,
@@ -45,7 +45,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn new(stream: Box<dyn Stream>) -> Self {
+    pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
         Self {
             stream,
             buffer: BytesMut::new(),
@@ -56,7 +56,7 @@ impl Connection {
     }
 
     /// Sends a request's head, and returns the head of the final response. [`Self::poll_frame`] reads its body.
-    pub async fn send(&mut self, request: &Request<Upload>) -> io::Result<Response<()>> {
+    pub(crate) async fn send(&mut self, request: &Request<Upload>) -> io::Result<Response<()>> {
         let is_last = self.encode(request);
         // After a failed write, the backend's refusal may still be readable. Otherwise the read fails too.
         let is_sent = self.stream.write_all(&self.buffer).await.is_ok() && self.stream.flush().await.is_ok();
@@ -100,7 +100,7 @@ impl Connection {
     }
 
     /// Returns the next part of the response's body.
-    pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if let Some(error) = self.failure.take() {
             return Poll::Ready(Some(Err(error)));
         }
@@ -126,7 +126,7 @@ impl Connection {
     }
 
     /// Returns the length of the rest of the body, if it is known.
-    pub fn remaining(&self) -> Option<u64> {
+    pub(crate) fn remaining(&self) -> Option<u64> {
         self.decoder.remaining()
     }
 
@@ -144,7 +144,7 @@ impl Connection {
 
     /// Returns true if the last response is complete and nothing has followed it, not even a close. `waker` is then
     /// woken when something does.
-    pub fn is_reusable(&mut self, waker: &Waker) -> bool {
+    pub(crate) fn is_reusable(&mut self, waker: &Waker) -> bool {
         if !self.decoder.is_reusable() || !self.buffer.is_empty() {
             return false;
         }

@@ -8,7 +8,7 @@ use crate::proxy::reply::Refusal;
 use crate::tables::ranges::Ranges;
 
 /// Refuses a client that is missing from an allow list, or is on a deny list.
-pub fn check_source(client: IpAddr, ranges: &Ranges, is_allow_list: bool) -> Result<(), Refusal> {
+pub(crate) fn check_source(client: IpAddr, ranges: &Ranges, is_allow_list: bool) -> Result<(), Refusal> {
     match ranges.contains(client) == is_allow_list {
         true => Ok(()),
         false => Err(Refusal::new(

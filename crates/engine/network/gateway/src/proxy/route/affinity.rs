@@ -11,12 +11,12 @@ use crate::proxy::upstream::Call;
 use crate::tables::backend::affinity_id;
 
 /// Returns the affinity id of the endpoint that the request's cookie names.
-pub fn preferred(affinity: &Affinity, request: &HeaderMap) -> Option<String> {
+pub(crate) fn preferred(affinity: &Affinity, request: &HeaderMap) -> Option<String> {
     headers::cookie(request, &affinity.cookie).map(str::to_owned)
 }
 
 /// Sets the cookie in the response, unless the client already has that of the endpoint that answered.
-pub fn remember(
+pub(crate) fn remember(
     affinity: &Affinity,
     options: Option<&ProxyOptions>,
     is_https: bool,

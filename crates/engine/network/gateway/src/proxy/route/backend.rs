@@ -16,20 +16,20 @@ use crate::tables::route::{BackendRef, Rule};
 use crate::tls::BackendVerifier;
 
 /// A backend, and how to connect to it.
-pub struct Destination {
+pub(crate) struct Destination {
     pub backend: Arc<Backend>,
     pub dialer: Dialer,
 }
 
 /// The part of the tables that turns a reference into a [`Destination`].
-pub struct Backends {
+pub(crate) struct Backends {
     pub frontend: Arc<Frontend>,
     pub by_key: Arc<HashMap<Key, Arc<Backend>>>,
 }
 
 impl Backends {
     /// Returns `None` if there is no such backend.
-    pub fn get(&self, rule: &Rule, key: &Key) -> Option<Destination> {
+    pub(crate) fn get(&self, rule: &Rule, key: &Key) -> Option<Destination> {
         let backend = self.by_key.get(key)?;
         Some(Destination {
             backend: Arc::clone(backend),
@@ -38,7 +38,7 @@ impl Backends {
     }
 
     /// Returns the destination of the reference that [`pick`] returned.
-    pub fn resolve(&self, rule: &Rule, picked: &BackendRef) -> Result<Destination, Refusal> {
+    pub(crate) fn resolve(&self, rule: &Rule, picked: &BackendRef) -> Result<Destination, Refusal> {
         let destination = picked.key.as_ref().and_then(|key| self.get(rule, key));
         if let Some(key) = rule
             .options
@@ -52,7 +52,7 @@ impl Backends {
     }
 
     /// Returns a backend to which the rule's protocol and timeouts do not apply.
-    pub fn auxiliary(&self, key: &Key, is_tls: bool) -> Option<Destination> {
+    pub(crate) fn auxiliary(&self, key: &Key, is_tls: bool) -> Option<Destination> {
         let backend = self.by_key.get(key)?;
         Some(Destination {
             backend: Arc::clone(backend),
@@ -62,7 +62,7 @@ impl Backends {
 }
 
 /// Picks one of the rule's backend references by weight.
-pub fn pick(rule: &Rule) -> Result<&BackendRef, Refusal> {
+pub(crate) fn pick(rule: &Rule) -> Result<&BackendRef, Refusal> {
     rule.pick().ok_or_else(invalid)
 }
 

@@ -9,7 +9,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
-pub fn is_preflight(head: &Parts) -> bool {
+pub(crate) fn is_preflight(head: &Parts) -> bool {
     head.method == Method::OPTIONS
         && head.headers.contains_key(ORIGIN)
         && head.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
@@ -18,7 +18,7 @@ pub fn is_preflight(head: &Parts) -> bool {
 /// Returns the CORS headers of the response; none if the request's origin is not allowed.
 ///
 /// An Ingress follows ingress-nginx: a lone `*` is sent as it is with every response, and a wildcard stands for one label.
-pub fn headers(policy: &Cors, head: &Parts, is_ingress: bool) -> HeaderMap {
+pub(crate) fn headers(policy: &Cors, head: &Parts, is_ingress: bool) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let is_allowed = |origin: &&HeaderValue| {
         let origin = origin.to_str().unwrap_or_default().to_ascii_lowercase();
@@ -68,7 +68,7 @@ pub fn headers(policy: &Cors, head: &Parts, is_ingress: bool) -> HeaderMap {
 }
 
 /// Replaces the CORS headers of a response with `own`.
-pub fn replace_headers(response: &mut HeaderMap, own: HeaderMap) {
+pub(crate) fn replace_headers(response: &mut HeaderMap, own: HeaderMap) {
     let stale: Vec<HeaderName> = response
         .keys()
         .filter(|name| name.as_str().starts_with("access-control-"))

@@ -25,7 +25,7 @@ use crate::usage::Usage;
 static NO_OPTIONS: LazyLock<ProxyOptions> = LazyLock::new(ProxyOptions::default);
 
 /// A request after the filters of its rule.
-pub struct Filtered {
+pub(crate) struct Filtered {
     pub head: Parts,
     pub body: Incoming,
     /// The protocol that it asks to switch to.
@@ -34,7 +34,7 @@ pub struct Filtered {
     pub verdict: Result<Option<Reply>, Refusal>,
 }
 
-pub async fn serve<'a>(
+pub(crate) async fn serve<'a>(
     client: &Arc<Client>,
     rule: &'a Rule,
     usage: &Arc<Usage>,

@@ -12,7 +12,7 @@ use crate::tables::matching::is_sampled;
 
 /// The deferred effects of a request's filters.
 #[derive(Default)]
-pub struct Effects<'a> {
+pub(crate) struct Effects<'a> {
     pub mirrors: Vec<&'a Mirror>,
     pub body_bytes_max: Option<u64>,
     response_changes: Vec<&'a Changes>,
@@ -21,7 +21,7 @@ pub struct Effects<'a> {
 
 impl<'a> Effects<'a> {
     /// Runs filters on a request. Returns the reply of the first filter that answers it.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         filters: &'a [Filter],
         head: &mut Parts,
@@ -58,7 +58,7 @@ impl<'a> Effects<'a> {
         Ok(None)
     }
 
-    pub fn change_response(self, headers: &mut HeaderMap) {
+    pub(crate) fn change_response(self, headers: &mut HeaderMap) {
         if let Some(own) = self.cors {
             cors::replace_headers(headers, own);
         }

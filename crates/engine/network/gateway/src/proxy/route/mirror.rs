@@ -20,7 +20,7 @@ const MIRROR_TIMEOUT_MS: u64 = 30_000;
 static MIRRORS: Semaphore = Semaphore::const_new(1_024);
 
 /// Sends a copy of a request, and discards the response.
-pub fn send(client: &Client, destination: Destination, request: &mut Request<Upload>) {
+pub(crate) fn send(client: &Client, destination: Destination, request: &mut Request<Upload>) {
     // Copies that came back to the gateway would multiply.
     if destination.backend.external.is_some() {
         return;

@@ -28,10 +28,10 @@ mod redirect;
 mod reentry;
 mod relocate;
 mod rewrite;
-pub mod select;
+pub(crate) mod select;
 mod subrequest;
 mod upgrade;
-pub mod validate;
+pub(crate) mod validate;
 mod variables;
 
 use std::ops::ControlFlow;
@@ -47,9 +47,9 @@ use hyper::upgrade::OnUpgrade;
 use self::backend::{Backends, Destination};
 use self::extended::Filtered;
 use self::filters::Effects;
-pub use self::guards::Presented;
+pub(crate) use self::guards::Presented;
 use self::origin::Origin;
-pub use self::outcome::Outcome;
+pub(crate) use self::outcome::Outcome;
 use self::relocate::Relocation;
 use super::body::{Download, Upload};
 use super::reply::{Refusal, Reply};
@@ -61,7 +61,7 @@ use crate::tables::policy::Policy;
 use crate::tables::route::{Route, Rule};
 
 /// The facts about a request that filters read.
-pub struct Subject<'a> {
+pub(crate) struct Subject<'a> {
     client: &'a Client,
     origin: Origin,
     is_ingress: bool,

@@ -7,7 +7,7 @@ use crate::proxy::{claims, headers};
 use crate::tables::filter::Changes;
 
 /// Applies the changes to a request. A header that is set or removed cannot pass in another spelling.
-pub fn apply_to_request(changes: &Changes, headers: &mut HeaderMap) {
+pub(crate) fn apply_to_request(changes: &Changes, headers: &mut HeaderMap) {
     let hops = headers.get(headers::HOPS).cloned();
     let names = changes.remove.iter().chain(changes.set.iter().map(|(name, _)| name));
     for name in names.filter(|name| **name != CONTENT_LENGTH) {
@@ -20,7 +20,7 @@ pub fn apply_to_request(changes: &Changes, headers: &mut HeaderMap) {
 }
 
 /// Replaces a request's header in all spellings, unless it frames the message. An empty value removes it.
-pub fn replace(headers: &mut HeaderMap, name: &HeaderName, value: Option<HeaderValue>) {
+pub(crate) fn replace(headers: &mut HeaderMap, name: &HeaderName, value: Option<HeaderValue>) {
     let is_kept = |kept: HeaderName| claims::is_same(name.as_str(), kept.as_str());
     if is_kept(CONTENT_LENGTH) || is_kept(headers::HOPS) || headers::is_hop_by_hop(name) {
         return;
@@ -32,7 +32,7 @@ pub fn replace(headers: &mut HeaderMap, name: &HeaderName, value: Option<HeaderV
 }
 
 /// Applies the changes, except to the headers that frame the message.
-pub fn apply(changes: &Changes, headers: &mut HeaderMap) {
+pub(crate) fn apply(changes: &Changes, headers: &mut HeaderMap) {
     let length = headers.get(CONTENT_LENGTH).cloned();
     for name in &changes.remove {
         headers.remove(name);

@@ -13,7 +13,7 @@ use crate::tables::ranges::Ranges;
 const PROXIES_MAX: usize = 32;
 
 #[derive(Clone, Copy)]
-pub struct Origin {
+pub(crate) struct Origin {
     pub ip: IpAddr,
     pub is_https: bool,
     /// The port that the client connected to.
@@ -23,10 +23,10 @@ pub struct Origin {
 }
 
 /// Headers that replace those which describe the connection.
-pub type Vouched = Vec<(HeaderName, HeaderValue)>;
+pub(crate) type Vouched = Vec<(HeaderName, HeaderValue)>;
 
 impl Origin {
-    pub fn of(client: &Client, edge: &Edge, headers: &HeaderMap) -> (Self, Vouched) {
+    pub(crate) fn of(client: &Client, edge: &Edge, headers: &HeaderMap) -> (Self, Vouched) {
         let mut origin = Self {
             ip: client.address.ip(),
             is_https: client.tls_listener.is_some(),
@@ -40,7 +40,7 @@ impl Origin {
         (origin, vouched)
     }
 
-    pub fn scheme(&self) -> &'static str {
+    pub(crate) fn scheme(&self) -> &'static str {
         if self.is_https { "https" } else { "http" }
     }
 

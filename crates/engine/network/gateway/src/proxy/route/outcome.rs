@@ -9,7 +9,7 @@ use crate::proxy::body::Download;
 use crate::proxy::reply::{Refusal, Reply};
 use crate::tables::route::Route;
 
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub client: SocketAddr,
     pub route: Option<Arc<Route>>,
     pub endpoint: Option<SocketAddr>,
@@ -19,7 +19,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    pub fn new(client: SocketAddr, is_grpc: bool) -> Self {
+    pub(crate) fn new(client: SocketAddr, is_grpc: bool) -> Self {
         Self {
             client,
             route: None,
@@ -30,13 +30,13 @@ impl Outcome {
     }
 
     /// Returns the response of a stage that has answered the request.
-    pub fn reply(&mut self, reply: Reply) -> Response<Download> {
+    pub(crate) fn reply(&mut self, reply: Reply) -> Response<Download> {
         self.error = reply.error().map(str::to_owned);
         reply.into_response(self.is_grpc)
     }
 
     /// Returns the response of a stage that has refused the request.
-    pub fn refuse(&mut self, refusal: Refusal) -> Response<Download> {
+    pub(crate) fn refuse(&mut self, refusal: Refusal) -> Response<Download> {
         let response = self.reply(refusal.reply);
         if refusal.cause.is_some() {
             self.error = refusal.cause;

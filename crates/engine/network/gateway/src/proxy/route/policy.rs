@@ -11,13 +11,13 @@ use crate::proxy::upstream::Call;
 use crate::tables::policy::{Admitted, Policy, Rejected};
 
 /// A request that the rate limit and the circuit breaker have let pass.
-pub struct Admission<'a> {
+pub(crate) struct Admission<'a> {
     policy: &'a Policy,
     admitted: Admitted,
 }
 
 /// Counts a request against the policy.
-pub fn admit(policy: &Policy) -> Result<Admission<'_>, Refusal> {
+pub(crate) fn admit(policy: &Policy) -> Result<Admission<'_>, Refusal> {
     let admitted = policy.admit(Instant::now()).map_err(refusal)?;
     Ok(Admission { policy, admitted })
 }
@@ -33,14 +33,14 @@ fn refusal(rejected: Rejected) -> Refusal {
 
 impl<'a> Admission<'a> {
     /// Overrides the rule's timeouts, and its retries if the method is idempotent.
-    pub fn configure(&self, call: &mut Call<'a>, method: &Method) {
+    pub(crate) fn configure(&self, call: &mut Call<'a>, method: &Method) {
         let policy = self.policy;
         call.timeouts = policy.timeouts(call.timeouts);
         call.retry = policy.retry.as_ref().filter(|_| method.is_idempotent()).or(call.retry);
     }
 
     /// Reports the result of the call to the circuit breaker.
-    pub fn record(self, sent: &Result<Response<Download>, Refusal>) {
+    pub(crate) fn record(self, sent: &Result<Response<Download>, Refusal>) {
         let status = sent.as_ref().map_or_else(Refusal::status, Response::status);
         self.policy
             .record(self.admitted, status.is_server_error(), Instant::now());

@@ -10,7 +10,7 @@ use super::rewrite::{rewritten, with_query};
 use crate::proxy::reply::{Refusal, Reply};
 
 /// Returns the redirect of a request that arrived without TLS.
-pub fn to_https(head: &Parts, subject: &Subject<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn to_https(head: &Parts, subject: &Subject<'_>) -> Result<Reply, Refusal> {
     let redirect = Redirect {
         status: 308,
         scheme: Some("https".to_owned()),
@@ -20,7 +20,7 @@ pub fn to_https(head: &Parts, subject: &Subject<'_>) -> Result<Reply, Refusal> {
 }
 
 /// Returns the response of a RequestRedirect filter.
-pub fn reply(redirect: &Redirect, head: &Parts, subject: &Subject<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn reply(redirect: &Redirect, head: &Parts, subject: &Subject<'_>) -> Result<Reply, Refusal> {
     let scheme = redirect.scheme.as_deref().unwrap_or(subject.origin.scheme());
     let own_port = redirect.scheme.is_none().then_some(subject.origin.port);
     let port = match (scheme, redirect.port.or(own_port)) {

@@ -15,7 +15,12 @@ use crate::tables::perimeter::Perimeter;
 const RETURNED: HeaderName = HeaderName::from_static("x-engenho-returned");
 const SENT_FROM: HeaderName = HeaderName::from_static("x-sent-from");
 
-pub fn check(perimeter: &Perimeter, client: &Client, is_vouched: bool, headers: &HeaderMap) -> Result<(), Refusal> {
+pub(crate) fn check(
+    perimeter: &Perimeter,
+    client: &Client,
+    is_vouched: bool,
+    headers: &HeaderMap,
+) -> Result<(), Refusal> {
     if client.destination.is_some() {
         return Ok(());
     }
@@ -46,7 +51,7 @@ pub fn check(perimeter: &Perimeter, client: &Client, is_vouched: bool, headers: 
 }
 
 /// Returns the address of the frontend if a response is this cluster's refusal.
-pub fn returned_to(perimeter: &Perimeter, response: &HeaderMap) -> Option<SocketAddr> {
+pub(crate) fn returned_to(perimeter: &Perimeter, response: &HeaderMap) -> Option<SocketAddr> {
     let (mark, address) = response.get(RETURNED)?.to_str().ok()?.split_once(' ')?;
     address
         .parse()

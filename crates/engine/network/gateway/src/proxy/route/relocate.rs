@@ -11,7 +11,7 @@ use crate::proxy::reply::Refusal;
 /// An old text and its replacement.
 type Change = Option<(String, String)>;
 
-pub struct Relocation {
+pub(crate) struct Relocation {
     location: Change,
     domain: Change,
     path: Change,
@@ -23,7 +23,7 @@ fn with_prefix(change: &Change, text: &str) -> Option<String> {
 }
 
 impl Relocation {
-    pub fn new(options: &ProxyOptions, variables: &mut Variables<'_>, head: &Parts) -> Result<Self, Refusal> {
+    pub(crate) fn new(options: &ProxyOptions, variables: &mut Variables<'_>, head: &Parts) -> Result<Self, Refusal> {
         let mut expand = |change: &Option<(Template, Template)>| -> Result<Change, Refusal> {
             let Some((old, new)) = change else { return Ok(None) };
             Ok(Some((variables.expand(old, head)?, variables.expand(new, head)?)))
@@ -35,7 +35,7 @@ impl Relocation {
         })
     }
 
-    pub fn apply(&self, headers: &mut HeaderMap) {
+    pub(crate) fn apply(&self, headers: &mut HeaderMap) {
         let mut written = 0;
         for (name, value) in headers.iter_mut() {
             let change: fn(&Self, &str) -> Option<String> = match name.as_str() {

@@ -12,7 +12,7 @@ use crate::proxy::reply::Refusal;
 use crate::tables::matching::Path;
 
 /// Puts the request's target in origin form. Its path stays as the client sent it, unless it has dot segments.
-pub fn to_origin_form(head: &mut Parts, subject: &Subject<'_>) -> Result<(), Refusal> {
+pub(crate) fn to_origin_form(head: &mut Parts, subject: &Subject<'_>) -> Result<(), Refusal> {
     head.uri = subject.target.clone().into();
     let sent = subject.target.path();
     if sent != subject.path && path::has_dot_segments(sent) {
@@ -22,7 +22,7 @@ pub fn to_origin_form(head: &mut Parts, subject: &Subject<'_>) -> Result<(), Ref
 }
 
 /// Rewrites the path. A group of a regular expression can make a `..` of the client's text, as in `/app../secret`.
-pub fn rewritten(how: &PathRewrite, subject: &Subject<'_>) -> Result<String, Refusal> {
+pub(crate) fn rewritten(how: &PathRewrite, subject: &Subject<'_>) -> Result<String, Refusal> {
     let new = rewrite(how, subject.matched, subject.path);
     match path::has_hidden_parent(&new) {
         true => Err(Refusal::new(StatusCode::BAD_REQUEST, "the rewritten path is invalid")),
@@ -31,7 +31,7 @@ pub fn rewritten(how: &PathRewrite, subject: &Subject<'_>) -> Result<String, Ref
 }
 
 /// Appends the query of `uri` to `path`.
-pub fn with_query(path: &str, uri: &Uri) -> String {
+pub(crate) fn with_query(path: &str, uri: &Uri) -> String {
     match uri.query() {
         Some(query) => format!("{path}{}{query}", if path.contains('?') { '&' } else { '?' }),
         None => path.to_owned(),
@@ -39,7 +39,7 @@ pub fn with_query(path: &str, uri: &Uri) -> String {
 }
 
 /// Replaces the path of a request, and keeps its query.
-pub fn set_path(head: &mut Parts, path: &str) -> Result<(), Refusal> {
+pub(crate) fn set_path(head: &mut Parts, path: &str) -> Result<(), Refusal> {
     let target = PathAndQuery::try_from(with_query(path, &head.uri));
     head.uri = target
         .map_err(|_| Refusal::new(StatusCode::BAD_REQUEST, "the rewritten path is invalid"))?

@@ -17,13 +17,13 @@ use crate::tables::route::Route;
 use crate::tables::{Frontend, Tables, matching};
 
 /// Returns the frontend that the client has connected to.
-pub fn frontend<'a>(tables: &'a Tables, client: &Client) -> Result<&'a Arc<Frontend>, Refusal> {
+pub(crate) fn frontend<'a>(tables: &'a Tables, client: &Client) -> Result<&'a Arc<Frontend>, Refusal> {
     let frontend = tables.frontends.get(&client.socket);
     frontend.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, "the listener was removed"))
 }
 
 /// Returns the name that routes match: in lower case, and without a trailing dot.
-pub fn host_name(authority: &Authority) -> Cow<'_, str> {
+pub(crate) fn host_name(authority: &Authority) -> Cow<'_, str> {
     let host = authority.host().trim_end_matches('.');
     match host.bytes().any(|byte| byte.is_ascii_uppercase()) {
         true => Cow::Owned(host.to_ascii_lowercase()),
@@ -32,7 +32,7 @@ pub fn host_name(authority: &Authority) -> Cow<'_, str> {
 }
 
 /// Returns the match that serves a request.
-pub fn find<'a>(
+pub(crate) fn find<'a>(
     tables: &'a Tables,
     frontend: &Frontend,
     client: &Client,
@@ -64,7 +64,7 @@ pub fn find<'a>(
 }
 
 /// Returns the match of a listener for a request from outside the cluster.
-pub fn of_listener<'a>(
+pub(crate) fn of_listener<'a>(
     tables: &'a Tables,
     listener: &str,
     is_ingress: bool,
@@ -76,7 +76,7 @@ pub fn of_listener<'a>(
 }
 
 /// Like [`of_listener`], but skips the routes that are not eligible.
-pub fn among<'a>(
+pub(crate) fn among<'a>(
     tables: &'a Tables,
     listener: &str,
     is_ingress: bool,

@@ -14,7 +14,7 @@ use crate::proxy::reply::Refusal;
 use crate::proxy::upstream::Call;
 
 /// Returns `GET /` with the headers of a request, except those about its body.
-pub fn like(head: &Parts) -> Parts {
+pub(crate) fn like(head: &Parts) -> Parts {
     let (mut new, ()) = Request::new(()).into_parts();
     new.headers.clone_from(&head.headers);
     for name in [CONTENT_LENGTH, EXPECT, TE, TRAILER] {
@@ -24,7 +24,11 @@ pub fn like(head: &Parts) -> Parts {
 }
 
 /// Returns the request for an error page, without `X-Code`.
-pub fn for_error_page(pages: &ErrorPages, variables: &mut Variables<'_>, head: &Parts) -> Result<Parts, Refusal> {
+pub(crate) fn for_error_page(
+    pages: &ErrorPages,
+    variables: &mut Variables<'_>,
+    head: &Parts,
+) -> Result<Parts, Refusal> {
     let mut new = like(head);
     for (name, value) in [
         ("x-format", "$http_accept"),
@@ -39,7 +43,11 @@ pub fn for_error_page(pages: &ErrorPages, variables: &mut Variables<'_>, head: &
     Ok(new)
 }
 
-pub async fn send(client: &Client, destination: Destination, head: Parts) -> Result<Response<Download>, Refusal> {
+pub(crate) async fn send(
+    client: &Client,
+    destination: Destination,
+    head: Parts,
+) -> Result<Response<Download>, Refusal> {
     let mut call = Call {
         pool: &client.worker.pool,
         backend: &destination.backend,

@@ -13,7 +13,7 @@ use crate::proxy::body::{Download, Upload};
 use crate::proxy::reply::Refusal;
 
 /// Asks the backend to switch to `protocol`. Returns the client's side of the future tunnel.
-pub fn offer(request: &mut Request<Upload>, protocol: HeaderValue) -> OnUpgrade {
+pub(crate) fn offer(request: &mut Request<Upload>, protocol: HeaderValue) -> OnUpgrade {
     let headers = request.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, protocol);
@@ -21,7 +21,7 @@ pub fn offer(request: &mut Request<Upload>, protocol: HeaderValue) -> OnUpgrade 
 }
 
 /// Starts the tunnel if the backend has switched protocols.
-pub fn complete(
+pub(crate) fn complete(
     client: &Arc<Client>,
     offered: Option<OnUpgrade>,
     response: &mut Response<Download>,

@@ -11,14 +11,14 @@ use crate::proxy::headers;
 use crate::proxy::reply::Refusal;
 
 /// Returns the authority and the target of a valid request.
-pub fn head(head: &Parts) -> Result<(Authority, PathAndQuery), Refusal> {
+pub(crate) fn head(head: &Parts) -> Result<(Authority, PathAndQuery), Refusal> {
     let authority = headers::validate(head)?;
     let target = head.uri.path_and_query().cloned();
     Ok((authority, target.unwrap_or(PathAndQuery::from_static("/"))))
 }
 
 /// Returns the normalised path, which routes match.
-pub fn path(target: &PathAndQuery) -> Result<Cow<'_, str>, Refusal> {
+pub(crate) fn path(target: &PathAndQuery) -> Result<Cow<'_, str>, Refusal> {
     let path = normalize(target.path());
     match has_hidden_parent(&path) {
         true => Err(Refusal::new(StatusCode::BAD_REQUEST, "the path is ambiguous")),

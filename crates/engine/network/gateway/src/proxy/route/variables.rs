@@ -14,12 +14,12 @@ use crate::proxy::reply::{Refusal, Reply};
 use crate::tables::matching::Path;
 
 /// The bytes that are escaped in a component of a URL.
-pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub(crate) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The text that all templates may produce for one request, and the charge for finding the value of a piece.
 const EXPANDED_BYTES_MAX: usize = 512 * 1024;
 const PIECE_BYTES: usize = 512;
 
-pub struct Variables<'a> {
+pub(crate) struct Variables<'a> {
     pub subject: &'a Subject<'a>,
     request_id: u128,
     groups: Option<Vec<&'a [u8]>>,
@@ -27,7 +27,7 @@ pub struct Variables<'a> {
 }
 
 /// Returns the failure of a request for which a setting has no valid value.
-pub fn invalid() -> Refusal {
+pub(crate) fn invalid() -> Refusal {
     Refusal::new(
         StatusCode::INTERNAL_SERVER_ERROR,
         "a setting of the route is invalid or too long for this request",
@@ -39,7 +39,7 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
 }
 
 impl<'a> Variables<'a> {
-    pub fn new(subject: &'a Subject<'a>) -> Self {
+    pub(crate) fn new(subject: &'a Subject<'a>) -> Self {
         Self {
             subject,
             request_id: fastrand::u128(..),
@@ -48,7 +48,7 @@ impl<'a> Variables<'a> {
         }
     }
 
-    pub fn expand(&mut self, template: &Template, head: &Parts) -> Result<String, Refusal> {
+    pub(crate) fn expand(&mut self, template: &Template, head: &Parts) -> Result<String, Refusal> {
         let (subject, mut text) = (self.subject, String::new());
         let query = subject.target.query().unwrap_or_default();
         for piece in template.pieces() {
@@ -104,13 +104,19 @@ impl<'a> Variables<'a> {
     }
 
     /// Sets a header in `headers` to its value for the request `head`.
-    pub fn set(&mut self, headers: &mut HeaderMap, name: &str, value: &Template, head: &Parts) -> Result<(), Refusal> {
+    pub(crate) fn set(
+        &mut self,
+        headers: &mut HeaderMap,
+        name: &str,
+        value: &Template,
+        head: &Parts,
+    ) -> Result<(), Refusal> {
         let name = HeaderName::try_from(name).map_err(|_| invalid())?;
         modify_headers::replace(headers, &name, Some(self.value(value, head)?));
         Ok(())
     }
 
-    pub fn redirect(&mut self, status: u16, location: &Template, head: &Parts) -> Result<Reply, Refusal> {
+    pub(crate) fn redirect(&mut self, status: u16, location: &Template, head: &Parts) -> Result<Reply, Refusal> {
         let status = StatusCode::from_u16(status).map_err(|_| invalid())?;
         Ok(Reply::new(status, "").with_header(LOCATION, self.value(location, head)?))
     }

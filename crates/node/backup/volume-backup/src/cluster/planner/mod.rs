@@ -43,7 +43,7 @@ pub(super) struct Objects {
 }
 
 impl Objects {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.repositories.is_empty() && self.schedules.is_empty() && self.backups.is_empty() && self.restores.is_empty()
     }
 }

@@ -32,7 +32,7 @@ fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
 }
 
 /// Returns whether a request has the password of one of the realm's users.
-pub async fn is_valid(
+pub(crate) async fn is_valid(
     realm: &Realm,
     usage: &Usage,
     subject: &Subject<'_>,

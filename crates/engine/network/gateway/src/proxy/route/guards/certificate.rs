@@ -15,7 +15,7 @@ use crate::proxy::route::variables::{RESERVED, Variables};
 use crate::tables::guards::CertificateCheck;
 
 /// A client's answer to the request for a certificate.
-pub struct Presented {
+pub(crate) struct Presented {
     chain: Vec<CertificateDer<'static>>,
     subject: String,
     issuer: String,
@@ -24,7 +24,7 @@ pub struct Presented {
 }
 
 impl Presented {
-    pub fn new(chain: &[CertificateDer<'static>]) -> Self {
+    pub(crate) fn new(chain: &[CertificateDer<'static>]) -> Self {
         let leaf = chain
             .first()
             .and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
@@ -87,7 +87,7 @@ fn escaped_pem(der: &[u8]) -> String {
 }
 
 /// Returns `Ok(None)` if the request may pass. It then has the `ssl-client-*` headers.
-pub fn check(
+pub(crate) fn check(
     check: &CertificateCheck,
     variables: &mut Variables<'_>,
     head: &mut Parts,

@@ -42,7 +42,7 @@ const HEADERS: [(&str, &str); 6] = [
 type Answer = (StatusCode, HeaderMap);
 
 /// Waits until the client may ask the server about another request.
-pub async fn queue(auth: &ForwardAuth, subject: &Subject<'_>) -> Result<Asking, Refusal> {
+pub(crate) async fn queue(auth: &ForwardAuth, subject: &Subject<'_>) -> Result<Asking, Refusal> {
     let server = auth.backend.clone().unwrap_or_else(|| subject.route.namespace().into());
     let waiting = subject.client.worker.shared.logins.ask(subject.origin.ip, server);
     let asking = tokio::time::timeout(QUEUE_TIMEOUT, waiting).await.ok().flatten();
@@ -58,7 +58,7 @@ pub async fn queue(auth: &ForwardAuth, subject: &Subject<'_>) -> Result<Asking, 
 ///
 /// A name that leads to this cluster's gateway is served from the routes. DNS decides that, and the routes do not,
 /// because any namespace can write an Ingress with the name of an outside server.
-pub async fn ask(
+pub(crate) async fn ask(
     auth: &ForwardAuth,
     backends: &Backends,
     variables: &mut Variables<'_>,
@@ -166,7 +166,7 @@ fn request(auth: &ForwardAuth, variables: &mut Variables<'_>, head: &Parts) -> R
 }
 
 /// Turns a failure into 500, and keeps its reason for the access log.
-pub fn failure(refusal: Refusal) -> Refusal {
+pub(crate) fn failure(refusal: Refusal) -> Refusal {
     let reason = refusal
         .cause
         .as_deref()
@@ -179,7 +179,7 @@ pub fn failure(refusal: Refusal) -> Refusal {
 }
 
 /// Replaces the listed headers of a request with those of the server's answer, or removes them.
-pub fn copy_identity(auth: &ForwardAuth, answer: &HeaderMap, request: &mut HeaderMap) {
+pub(crate) fn copy_identity(auth: &ForwardAuth, answer: &HeaderMap, request: &mut HeaderMap) {
     // HTTP/1 backends, some of which merge trailers into the headers, get only the declared ones.
     request.remove(TRAILER);
     for name in auth

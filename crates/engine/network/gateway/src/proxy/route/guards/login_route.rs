@@ -22,7 +22,7 @@ use crate::tables::route::Route;
 use crate::tables::{Frontend, Tables};
 use crate::usage::Slot;
 
-pub struct LoginServer {
+pub(crate) struct LoginServer {
     pub destination: Destination,
     /// True if it may be an application with a wider path, whose page would pass for consent. It must show that it
     /// refuses a client without credentials.
@@ -31,7 +31,7 @@ pub struct LoginServer {
     pub slot: Option<Slot>,
 }
 
-pub fn missing() -> Refusal {
+pub(crate) fn missing() -> Refusal {
     Refusal::new(
         StatusCode::NOT_FOUND,
         "the URL needs a route to a login server, without authentication or redirects, in the namespace of the \
@@ -40,7 +40,7 @@ pub fn missing() -> Refusal {
 }
 
 /// Returns the frontend at the address of a node or a virtual IP.
-pub fn frontend_at(tables: &Tables, address: SocketAddr) -> Option<Arc<Frontend>> {
+pub(crate) fn frontend_at(tables: &Tables, address: SocketAddr) -> Option<Arc<Frontend>> {
     let transport = Transport::Tcp;
     let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
     let at = |address| tables.frontends.get(&Socket { transport, address });
@@ -48,7 +48,7 @@ pub fn frontend_at(tables: &Tables, address: SocketAddr) -> Option<Arc<Frontend>
 }
 
 /// Finds the server among a frontend's routes, and runs the filters of its rule for the client of `outer`.
-pub fn find(
+pub(crate) fn find(
     outer: &Subject<'_>,
     method: &Method,
     frontend: &Arc<Frontend>,

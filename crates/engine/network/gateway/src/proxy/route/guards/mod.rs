@@ -13,7 +13,7 @@ use http::header::{AUTHORIZATION, SET_COOKIE, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
-pub use self::certificate::Presented;
+pub(crate) use self::certificate::Presented;
 use super::backend::Backends;
 use super::variables::Variables;
 use crate::proxy::body::Download;
@@ -23,7 +23,7 @@ use crate::usage::{Slot, Usage};
 
 /// The results of the guards that outlast their check.
 #[derive(Default)]
-pub struct Visit {
+pub(crate) struct Visit {
     slot: Option<Slot>,
     challenges: Vec<HeaderValue>,
     /// The headers of the authentication server's response.
@@ -33,7 +33,7 @@ pub struct Visit {
 
 impl Visit {
     /// Returns `Ok(None)` if the request may pass. It then has the headers that name its user.
-    pub async fn check(
+    pub(crate) async fn check(
         &mut self,
         guards: &Guards,
         usage: &Arc<Usage>,
@@ -107,7 +107,7 @@ impl Visit {
     }
 
     /// Adds the challenges and the authentication server's cookies to the response.
-    pub fn finish(self, response: &mut Response<Download>) {
+    pub(crate) fn finish(self, response: &mut Response<Download>) {
         let status = response.status().as_u16();
         if status == 401 {
             for challenge in self.challenges {
