@@ -65,7 +65,7 @@ pub(crate) struct TestCluster {
 
 impl TestCluster {
     /// Returns a cluster that consists of machine 0.
-    pub fn founded() -> Self {
+    pub(crate) fn founded() -> Self {
         let mut cluster = Self {
             record: Record::default(),
             sealing: true,
@@ -95,17 +95,17 @@ impl TestCluster {
         cluster
     }
 
-    pub fn tick(&mut self) -> Timestamp {
+    pub(crate) fn tick(&mut self) -> Timestamp {
         self.now.order += 1;
         self.now.at_ms += 1;
         self.now
     }
 
-    pub fn pass_ms(&mut self, ms: u64) {
+    pub(crate) fn pass_ms(&mut self, ms: u64) {
         self.now.at_ms += ms;
     }
 
-    pub fn state(&self) -> MeshState {
+    pub(crate) fn state(&self) -> MeshState {
         self.mesh.clone()
     }
 
@@ -132,7 +132,7 @@ impl TestCluster {
     }
 
     /// Starts a new term with `machine` as the leader.
-    pub fn elect(&mut self, machine: u16) {
+    pub(crate) fn elect(&mut self, machine: u16) {
         self.term += 1;
         for other in self.replicas().into_iter().filter(|other| *other != machine) {
             self.note(other, false);
@@ -175,7 +175,7 @@ impl TestCluster {
 
     // ---- Roles ----
 
-    pub fn mesh(&mut self, command: MeshCommand) -> MeshOutcome {
+    pub(crate) fn mesh(&mut self, command: MeshCommand) -> MeshOutcome {
         let is_seal = matches!(command, MeshCommand::Seal { .. });
         let at = LogPosition {
             index: self.index + 1,
@@ -216,7 +216,7 @@ impl TestCluster {
         }
     }
 
-    pub fn join(&mut self, machine: u16) {
+    pub(crate) fn join(&mut self, machine: u16) {
         let secret_hash = Hash32([9; 32]);
         self.mesh(MeshCommand::IssueTicket {
             secret_hash,
@@ -241,7 +241,7 @@ impl TestCluster {
         });
     }
 
-    pub fn formation(&mut self, voters: u8, standbys: u8) {
+    pub(crate) fn formation(&mut self, voters: u8, standbys: u8) {
         let formation = Formation {
             voters: Some(voters),
             standbys: Some(standbys),
@@ -250,14 +250,14 @@ impl TestCluster {
         self.mesh(MeshCommand::SetFormation { formation });
     }
 
-    pub fn lift_hold(&mut self, machine: u16) {
+    pub(crate) fn lift_hold(&mut self, machine: u16) {
         self.mesh(MeshCommand::Hold {
             member: id(machine),
             hold: None,
         });
     }
 
-    pub fn begin(&mut self, machine: u16, from: Role, to: Role) {
+    pub(crate) fn begin(&mut self, machine: u16, from: Role, to: Role) {
         let spec = TransitionSpec {
             member: id(machine),
             from,
@@ -268,7 +268,7 @@ impl TestCluster {
         self.mesh(MeshCommand::BeginTransition { spec });
     }
 
-    pub fn advance(&mut self, phase: Phase) {
+    pub(crate) fn advance(&mut self, phase: Phase) {
         let transition = self.mesh.in_flight().map(|transition| transition.id).unwrap();
         self.mesh(MeshCommand::AdvanceTransition { id: transition, phase });
     }
@@ -298,7 +298,7 @@ impl TestCluster {
     }
 
     /// Runs a complete role transition.
-    pub fn change(&mut self, machine: u16, from: Role, to: Role) {
+    pub(crate) fn change(&mut self, machine: u16, from: Role, to: Role) {
         self.begin(machine, from, to);
         let member = id(machine);
         if to > from {
@@ -332,14 +332,14 @@ impl TestCluster {
         self.advance(Phase::Committed);
     }
 
-    pub fn expel(&mut self, machine: u16) {
+    pub(crate) fn expel(&mut self, machine: u16) {
         self.mesh(MeshCommand::Expel {
             member: id(machine),
             reason: "lost".into(),
         });
     }
 
-    pub fn fault(&mut self, kind: &'static str, machines: &[u16]) {
+    pub(crate) fn fault(&mut self, kind: &'static str, machines: &[u16]) {
         let at = self.tick();
         self.record.faults.push(FaultEvent {
             at,
@@ -350,7 +350,7 @@ impl TestCluster {
     }
 
     /// Starts a new epoch with `survivor` as the only voter and `keep` as the members. The old replicas are excluded.
-    pub fn recover(&mut self, survivor: u16, keep: &[u16]) {
+    pub(crate) fn recover(&mut self, survivor: u16, keep: &[u16]) {
         self.fault(RECOVER, &[survivor]);
         self.revision += 1_000;
         self.leader = survivor;
@@ -384,11 +384,11 @@ impl TestCluster {
     // ---- Data ----
 
     /// Commits `changes` as one revision.
-    pub fn commit(&mut self, changes: Vec<(&str, Option<&str>)>) {
+    pub(crate) fn commit(&mut self, changes: Vec<(&str, Option<&str>)>) {
         self.commit_fenced(changes, None);
     }
 
-    pub fn commit_fenced(&mut self, changes: Vec<(&str, Option<&str>)>, fence: Option<u64>) {
+    pub(crate) fn commit_fenced(&mut self, changes: Vec<(&str, Option<&str>)>, fence: Option<u64>) {
         self.revision += 1;
         let revision = self.revision;
         let changes: Vec<Change> = changes
@@ -449,14 +449,14 @@ impl TestCluster {
         });
     }
 
-    pub fn create(&mut self, key: &str, value: &str) {
+    pub(crate) fn create(&mut self, key: &str, value: &str) {
         let call = Call::Create {
             value: value.to_owned(),
         };
         self.call(key, call, Some(value));
     }
 
-    pub fn update(&mut self, key: &str, value: &str) {
+    pub(crate) fn update(&mut self, key: &str, value: &str) {
         let expected = self.kv.get(key).map(|(_, revision)| *revision);
         let value_ = value.to_owned();
         self.call(
@@ -469,11 +469,11 @@ impl TestCluster {
         );
     }
 
-    pub fn delete(&mut self, key: &str) {
+    pub(crate) fn delete(&mut self, key: &str) {
         self.call(key, Call::Delete { expected: None }, None);
     }
 
-    pub fn get(&mut self, key: &str) {
+    pub(crate) fn get(&mut self, key: &str) {
         let invoked = self.tick();
         let outcome = match self.kv.get(key).cloned() {
             Some((value, revision)) => Outcome::Found { value, revision },
@@ -482,7 +482,7 @@ impl TestCluster {
         self.answer(key, Call::Get, invoked, outcome);
     }
 
-    pub fn list(&mut self, prefix: &str) {
+    pub(crate) fn list(&mut self, prefix: &str) {
         let (invoked, returned) = (self.tick(), self.tick());
         let items = self.kv.iter().filter(|(key, _)| key.starts_with(prefix));
         self.record.lists.push(List {
@@ -496,7 +496,7 @@ impl TestCluster {
         });
     }
 
-    pub fn watch(&mut self, prefix: &str) {
+    pub(crate) fn watch(&mut self, prefix: &str) {
         let opened = self.tick();
         self.record.watches.push(Watch {
             client: 3,
@@ -512,7 +512,7 @@ impl TestCluster {
     // ---- End of the run ----
 
     /// Adds a fault-free period and the final states, and returns the record.
-    pub fn finish(mut self) -> Record {
+    pub(crate) fn finish(mut self) -> Record {
         self.record.faults_end = self.tick();
         self.pass_ms(FAULT_FREE_MS);
         let ended = self.tick();
@@ -551,7 +551,7 @@ impl TestCluster {
     }
 
     /// Returns the record without a fault-free period or final states.
-    pub fn finish_as_is(mut self) -> Record {
+    pub(crate) fn finish_as_is(mut self) -> Record {
         self.record.ended = self.tick();
         self.record
     }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde_json::{Map, Value};
 
 /// Generates a small JSON value. Field names come from a small set, so that merged values overlap.
-pub fn json_value() -> impl Strategy<Value = Value> {
+pub(crate) fn json_value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
@@ -20,6 +20,6 @@ pub fn json_value() -> impl Strategy<Value = Value> {
 }
 
 /// Generates a small JSON object.
-pub fn json_object() -> impl Strategy<Value = Value> {
+pub(crate) fn json_object() -> impl Strategy<Value = Value> {
     prop::collection::btree_map("[a-d]", json_value(), 0..4).prop_map(|map| Value::Object(Map::from_iter(map)))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::dns;
 
 /// Timeout of one request. It is short because denied packets are usually dropped, so many tests wait for all of it.
-pub const DEADLINE: Duration = Duration::from_millis(1500);
+pub(crate) const DEADLINE: Duration = Duration::from_millis(1500);
 /// Maximum size of a response.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
@@ -22,7 +22,7 @@ enum Protocol {
 
 /// The destination and protocol of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Target {
+pub(crate) struct Target {
     protocol: Protocol,
     host: String,
     port: u16,
@@ -31,7 +31,7 @@ pub struct Target {
 
 impl Target {
     /// Parses `http://HOST:PORT/PATH`, `tcp://HOST:PORT` or `udp://HOST:PORT`.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub(crate) fn read(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?}: want http://HOST:PORT/PATH, tcp://HOST:PORT or udp://HOST:PORT");
         let (protocol, rest) = text.split_once("://").ok_or_else(wrong)?;
         let protocol = match protocol {
@@ -59,7 +59,7 @@ impl Target {
     }
 
     /// Resolves the host to its first address.
-    pub fn address(&self) -> Result<SocketAddr, String> {
+    pub(crate) fn address(&self) -> Result<SocketAddr, String> {
         let ip = match self.host.parse::<IpAddr>() {
             Ok(ip) => ip,
             Err(_) => *dns::addresses(&self.host)?.first().ok_or("the name has no address")?,
@@ -68,7 +68,7 @@ impl Target {
     }
 
     /// Sends a request to `address`, and returns the response without its trailing newline.
-    pub fn ask(&self, address: SocketAddr, deadline: Duration) -> Result<String, String> {
+    pub(crate) fn ask(&self, address: SocketAddr, deadline: Duration) -> Result<String, String> {
         let answered = match self.protocol {
             Protocol::Udp => ask_udp(address, deadline),
             Protocol::Http | Protocol::Tcp => self.ask_tcp(address, deadline),
@@ -127,7 +127,7 @@ fn ask_udp(address: SocketAddr, deadline: Duration) -> io::Result<String> {
 }
 
 /// Sends all requests concurrently and prints one line for each, in order. Exits with 0 even if they fail.
-pub fn run(questions: &[String]) -> ExitCode {
+pub(crate) fn run(questions: &[String]) -> ExitCode {
     let ask = |text: &str| -> Result<String, String> {
         let question = Target::read(text)?;
         question.ask(question.address()?, DEADLINE)

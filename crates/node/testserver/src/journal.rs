@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 /// An open journal.
-pub struct Journal {
+pub(crate) struct Journal {
     path: PathBuf,
     file: File,
 }
 
 impl Journal {
     /// Opens the journal. Like a database, it initialises an empty directory without complaint.
-    pub fn open(path: &str) -> io::Result<Self> {
+    pub(crate) fn open(path: &str) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let directory = Path::new(path).parent().unwrap_or(Path::new("/"));
         File::open(directory)?.sync_all()?;
@@ -23,7 +23,7 @@ impl Journal {
     }
 
     /// Returns the response body for an HTTP path, or `None` if the path is not the journal's.
-    pub fn respond(&self, path: &str) -> Option<io::Result<String>> {
+    pub(crate) fn respond(&self, path: &str) -> Option<io::Result<String>> {
         match path.strip_prefix("/append/") {
             Some(record) => Some(self.append(record).map(|()| record.to_owned())),
             None if path == "/journal" => Some(fs::read(&self.path).map(|all| String::from_utf8_lossy(&all).into())),

@@ -26,7 +26,7 @@ struct Summary {
 
 /// Sends requests until `--seconds` have passed or standard input ends. Then prints `answered`, `failed`, `slowest-ms`,
 /// `late-ms` and the failure reasons.
-pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode, String> {
     let question = Target::read(arguments.word(0, "the URL")?)?;
     let rate = arguments.number("rate", 100)?.clamp(1, 100_000);
     let seconds = arguments.number("seconds", 0)?;

@@ -14,7 +14,7 @@ const LINE_BYTES: u64 = 100;
 const BURST: Duration = Duration::from_millis(10);
 
 /// Exits with the given code.
-pub fn exit(arguments: &Arguments) -> Result<ExitCode, String> {
+pub(crate) fn exit(arguments: &Arguments) -> Result<ExitCode, String> {
     let code = number(arguments.word(0, "the code")?, "the code")?;
     thread::sleep(Duration::from_millis(arguments.number("after-ms", 0)?));
     u8::try_from(code)
@@ -23,7 +23,7 @@ pub fn exit(arguments: &Arguments) -> Result<ExitCode, String> {
 }
 
 /// Allocates and touches memory, one MiB at a time.
-pub fn memory(arguments: &Arguments) -> Result<ExitCode, String> {
+pub(crate) fn memory(arguments: &Arguments) -> Result<ExitCode, String> {
     let mib = number(arguments.word(0, "the size")?, "MIB")?;
     let mut held = Vec::new();
     for filled in 1..=mib {
@@ -38,7 +38,7 @@ pub fn memory(arguments: &Arguments) -> Result<ExitCode, String> {
 }
 
 /// Spawns copies of itself without limit, and so does each copy.
-pub fn forks() -> Result<ExitCode, String> {
+pub(crate) fn forks() -> Result<ExitCode, String> {
     let own = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut children = Vec::new();
     loop {
@@ -53,7 +53,7 @@ pub fn forks() -> Result<ExitCode, String> {
 }
 
 /// Writes numbered lines at a steady rate.
-pub fn logs(arguments: &Arguments) -> Result<ExitCode, String> {
+pub(crate) fn logs(arguments: &Arguments) -> Result<ExitCode, String> {
     let rate = number(arguments.word(0, "the rate")?, "BYTES_PER_S")?;
     let last = arguments.number("lines", u64::MAX)?;
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout().lock());
@@ -73,7 +73,7 @@ pub fn logs(arguments: &Arguments) -> Result<ExitCode, String> {
 }
 
 /// Ignores SIGTERM and runs forever.
-pub fn stubborn() -> Result<ExitCode, String> {
+pub(crate) fn stubborn() -> Result<ExitCode, String> {
     os::ignore_term();
     println!("here to stay");
     stay()

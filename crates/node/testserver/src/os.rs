@@ -24,14 +24,14 @@ extern "C" fn wake(_: i32) {
 }
 
 /// Makes each SIGTERM write a byte to the pipe instead of terminating the process.
-pub fn notify_on_term(pipe: PipeWriter) {
+pub(crate) fn notify_on_term(pipe: PipeWriter) {
     WAKE.store(pipe.into_raw_fd(), Ordering::Relaxed);
     // SAFETY: the handler is async-signal-safe.
     unsafe { signal(SIGTERM, wake as *const () as usize) };
 }
 
 /// Ignores SIGTERM.
-pub fn ignore_term() {
+pub(crate) fn ignore_term() {
     // SAFETY: `SIG_IGN` runs no handler.
     unsafe { signal(SIGTERM, SIG_IGN) };
 }

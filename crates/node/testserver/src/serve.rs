@@ -32,7 +32,7 @@ impl Server {
 }
 
 /// Serves until SIGTERM, and for `--drain-ms` after it.
-pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode, String> {
     let port = |name: &str, otherwise| {
         let port = arguments.number(name, otherwise)?;
         u16::try_from(port).map_err(|_| format!("--{name} {port} is not a valid port"))

@@ -9,7 +9,7 @@ use std::{fs, thread};
 use crate::{Arguments, dns, os};
 
 /// Runs the stand-in that the program's file name selects. Returns `None` if there is none.
-pub fn run(program: &str) -> Option<io::Result<()>> {
+pub(crate) fn run(program: &str) -> Option<io::Result<()>> {
     match Path::new(program).file_name()?.to_str()? {
         "pause" => Some(pause()),
         "nnp" => Some(effective_uid()),

@@ -70,7 +70,7 @@ pub(crate) mod tests {
     pub(crate) struct Unreadable;
 
     impl FakeStore {
-        pub fn of(objects: &[(&'static str, &'static str, Value)]) -> Self {
+        pub(crate) fn of(objects: &[(&'static str, &'static str, Value)]) -> Self {
             Self(objects.to_vec())
         }
     }

@@ -1,11 +1,11 @@
 //! In-process test cluster that runs only this crate's controllers. The sibling crates have their own tests.
 
-pub use engenho_control::runtime::testing::{ROOT_CA, Term, World, condition, member, until};
+pub(crate) use engenho_control::runtime::testing::{ROOT_CA, Term, World, condition, member, until};
 use engenho_control::{Controllers, Settings};
 use engenho_store::{Op, Txn};
 
 /// Stores a value, bypassing the API server.
-pub async fn put(world: &World, key: &str, value: &str) {
+pub(crate) async fn put(world: &World, key: &str, value: &str) {
     let txn = Txn {
         success: vec![Op::put(key.to_owned(), value.to_owned())],
         ..Txn::default()
@@ -15,7 +15,7 @@ pub async fn put(world: &World, key: &str, value: &str) {
 }
 
 /// Starts the controllers.
-pub trait Start {
+pub(crate) trait Start {
     /// Starts the controllers for one term.
     fn start(&self, term: u64) -> Term;
 }

@@ -123,7 +123,7 @@ pub(crate) mod samples {
     use super::*;
 
     /// Builds a Pod on a node in a phase. `ready_s` is the time at which it became ready, in Unix seconds.
-    pub fn pod(name: &str, node: &str, phase: &str, ready_s: Option<u64>) -> Pod {
+    pub(crate) fn pod(name: &str, node: &str, phase: &str, ready_s: Option<u64>) -> Pod {
         let mut conditions = Vec::new();
         if let Some(seconds) = ready_s {
             let since = times::text(seconds * 1000);

@@ -324,7 +324,7 @@ pub(crate) mod tests {
         ]
     }
 
-    pub fn field_set() -> impl Strategy<Value = FieldSet> {
+    pub(crate) fn field_set() -> impl Strategy<Value = FieldSet> {
         prop::collection::vec(prop::collection::vec(element(), 1..4), 0..8).prop_map(|paths| {
             let mut set = FieldSet::new();
             paths.iter().for_each(|path| set.insert(path));

@@ -28,7 +28,7 @@ struct Stored<R> {
 }
 
 /// Returns whether the data path with this [state directory](crate::Config::state) has volumes to serve. Blocks.
-pub fn has_assignments(state: &Path) -> bool {
+pub(crate) fn has_assignments(state: &Path) -> bool {
     Assignments {
         dir: state.join(DIRECTORY),
     }
@@ -37,13 +37,13 @@ pub fn has_assignments(state: &Path) -> bool {
 }
 
 /// Returns the last record of a volume that the data path with this state directory received. Blocks.
-pub fn stored_record(state: &Path, volume: &str) -> io::Result<Record> {
+pub(crate) fn stored_record(state: &Path, volume: &str) -> io::Result<Record> {
     let dir = state.join(DIRECTORY);
     Ok(Assignments { dir }.load(volume)?.0)
 }
 
 /// Fails if a record in this state directory has a format that this build cannot read. Damage is not reported. Blocks.
-pub fn check_record_formats(state: &Path) -> io::Result<()> {
+pub(crate) fn check_record_formats(state: &Path) -> io::Result<()> {
     let dir = state.join(DIRECTORY);
     let assignments = Assignments { dir };
     for volume in assignments.names().unwrap_or_default() {

@@ -8,10 +8,10 @@ use engenho_store::*;
 use proptest::prelude::*;
 use revoada_core::consensus::{Application, LogPosition};
 
-pub const SECOND: Duration = Duration::from_secs(10);
+pub(crate) const SECOND: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
-pub enum Step {
+pub(crate) enum Step {
     Put(u8, u8),
     Delete(u8, u8),
     Txn(Vec<(u8, Option<u8>)>),
@@ -21,7 +21,7 @@ pub enum Step {
     Settle,
 }
 
-pub fn steps() -> impl Strategy<Value = Vec<Step>> {
+pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         6 => (0..12u8, any::<u8>()).prop_map(|(k, v)| Step::Put(k, v)),
         3 => (0..12u8, 0..3u8).prop_map(|(k, n)| Step::Delete(k, n)),
@@ -34,7 +34,7 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..40)
 }
 
-pub fn key(k: u8) -> Bytes {
+pub(crate) fn key(k: u8) -> Bytes {
     // The keys include prefixes of other keys and zero bytes, and span several rings.
     let name = match k % 4 {
         0 => format!("/registry/core/pods/{k}"),
@@ -247,13 +247,13 @@ fn check_watches(store: &std::sync::Arc<Store>, model: &Model) -> Result<(), Tes
     Ok(())
 }
 
-pub fn snapshot_bytes(store: &Store) -> Vec<u8> {
+pub(crate) fn snapshot_bytes(store: &Store) -> Vec<u8> {
     let mut bytes = Vec::new();
     store.image().write(&mut bytes).unwrap();
     bytes
 }
 
-pub fn apply(store: &Store, index: u64, command: &StoreCommand) -> Bytes {
+pub(crate) fn apply(store: &Store, index: u64, command: &StoreCommand) -> Bytes {
     let response = store.apply(LogPosition { index, term: 1 }, &command.encode().unwrap());
     store.applied(index);
     response

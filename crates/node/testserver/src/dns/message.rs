@@ -12,7 +12,7 @@ const CLASS_IN: u16 = 1;
 
 /// A record type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     A = 1,
     Ptr = 12,
     Txt = 16,
@@ -21,7 +21,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub(crate) fn read(text: &str) -> Result<Self, String> {
         Ok(match text {
             "A" => Self::A,
             "AAAA" => Self::Aaaa,
@@ -35,7 +35,7 @@ impl Kind {
 
 /// The data of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Record {
+pub(crate) enum Record {
     Address(IpAddr),
     Name(String),
     Service { port: u16, target: String },
@@ -54,7 +54,7 @@ impl fmt::Display for Record {
 
 /// A DNS response.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Response {
+pub(crate) struct Response {
     /// RCODE: 0 for success, 3 for NXDOMAIN.
     pub code: u8,
     /// The TC flag: the response was truncated.
@@ -64,7 +64,7 @@ pub struct Response {
 }
 
 /// Encodes a query with the message ID `id`.
-pub fn question(id: u16, name: &str, kind: Kind) -> Result<Vec<u8>, String> {
+pub(crate) fn question(id: u16, name: &str, kind: Kind) -> Result<Vec<u8>, String> {
     let mut message = Vec::new();
     // One question, recursion desired.
     for field in [id, 0x0100, 1, 0, 0, 0] {
@@ -176,7 +176,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Decodes the response to the query `id`. Returns `None` for any other message.
-pub fn answer(message: &[u8], id: u16, kind: Kind) -> Option<Response> {
+pub(crate) fn answer(message: &[u8], id: u16, kind: Kind) -> Option<Response> {
     let mut reader = Reader { message, at: 0 };
     let (of, flags) = (reader.number()?, reader.number()?);
     let (questions, answers) = (reader.number()?, reader.number()?);
@@ -200,7 +200,7 @@ pub fn answer(message: &[u8], id: u16, kind: Kind) -> Option<Response> {
 }
 
 /// Encodes the response to an A or AAAA query from a list of fully qualified names.
-pub fn reply(question: &[u8], names: &[(String, IpAddr)]) -> Option<Vec<u8>> {
+pub(crate) fn reply(question: &[u8], names: &[(String, IpAddr)]) -> Option<Vec<u8>> {
     let mut reader = Reader {
         message: question,
         at: HEAD_BYTES,

@@ -103,7 +103,7 @@ fn find(name: &str, kind: Kind, server: Option<&str>) -> Result<Vec<Record>, Str
 }
 
 /// Resolves a host to its IPv4 addresses, or else its IPv6 addresses.
-pub fn addresses(name: &str) -> Result<Vec<IpAddr>, String> {
+pub(crate) fn addresses(name: &str) -> Result<Vec<IpAddr>, String> {
     let found = find(name, Kind::A, None).or_else(|reason| find(name, Kind::Aaaa, None).map_err(|_| reason));
     let of = |record| match record {
         Record::Address(ip) => Some(ip),
@@ -143,7 +143,7 @@ fn ask_tcp(server: SocketAddr, question: &[u8], id: u16, kind: Kind) -> io::Resu
 }
 
 /// Prints a line for each name: the name, `ok` or `failed`, and the sorted records or the reason.
-pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode, String> {
     let kind = Kind::read(arguments.flag("type").unwrap_or("A"))?;
     arguments.word(0, "the name")?;
     for name in &arguments.words {
@@ -160,7 +160,7 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
 }
 
 /// Serves the given names until the process is killed.
-pub fn answer(arguments: &Arguments) -> Result<ExitCode, String> {
+pub(crate) fn answer(arguments: &Arguments) -> Result<ExitCode, String> {
     let address = arguments.word(0, "the address")?;
     let names = arguments.words[1..].iter().map(|pair| {
         let (name, ip) = pair.split_once('=').ok_or_else(|| format!("{pair:?}: want NAME=IP"))?;

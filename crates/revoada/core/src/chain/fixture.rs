@@ -22,7 +22,7 @@ pub(crate) fn key(n: u8) -> SecretKey {
 
 impl Fixture {
     /// Creates a cluster founded by the first of eight keys.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let keys: Vec<_> = (1..=8).map(key).collect();
         let genesis = Genesis {
             founder: keys[0].member_id(),
@@ -39,11 +39,11 @@ impl Fixture {
         }
     }
 
-    pub fn id(&self, n: usize) -> MemberId {
+    pub(crate) fn id(&self, n: usize) -> MemberId {
         self.keys[n].member_id()
     }
 
-    pub fn admit(&self, n: usize) -> Event {
+    pub(crate) fn admit(&self, n: usize) -> Event {
         Event::Admit {
             member: self.id(n),
             name: format!("m{n}"),
@@ -51,7 +51,7 @@ impl Fixture {
         }
     }
 
-    pub fn transition(&self, n: usize, from: Role, to: Role, replaces: Option<usize>) -> Event {
+    pub(crate) fn transition(&self, n: usize, from: Role, to: Role, replaces: Option<usize>) -> Event {
         Event::Transition {
             member: self.id(n),
             from,
@@ -60,7 +60,7 @@ impl Fixture {
         }
     }
 
-    pub fn try_push(&mut self, event: Event) -> Result<(), ChainError> {
+    pub(crate) fn try_push(&mut self, event: Event) -> Result<(), ChainError> {
         let at = self.state.height() + 1;
         let block = self
             .state
@@ -74,11 +74,11 @@ impl Fixture {
         result
     }
 
-    pub fn push(&mut self, event: Event) {
+    pub(crate) fn push(&mut self, event: Event) {
         self.try_push(event).unwrap();
     }
 
-    pub fn seal_of(&self, index: u64) -> Seal {
+    pub(crate) fn seal_of(&self, index: u64) -> Seal {
         let hash = self.blocks[index as usize - 1].hash();
         let sealers = self.state.sealers(index).unwrap();
         let signers = self.keys.iter().filter(|key| sealers.contains(&key.member_id()));
@@ -87,7 +87,7 @@ impl Fixture {
     }
 
     /// Appends a block and seals it.
-    pub fn push_sealed(&mut self, event: Event) {
+    pub(crate) fn push_sealed(&mut self, event: Event) {
         self.push(event);
         let seal = self.seal_of(self.state.height());
         self.state.seal(&seal).unwrap();
@@ -95,7 +95,7 @@ impl Fixture {
     }
 
     /// Creates a chain of nine sealed blocks with every kind of event.
-    pub fn nine() -> Self {
+    pub(crate) fn nine() -> Self {
         let mut f = Self::new();
         f.push_sealed(f.admit(1));
         f.push_sealed(f.admit(2));
@@ -115,7 +115,7 @@ impl Fixture {
         f
     }
 
-    pub fn bundle(&self) -> Bundle {
+    pub(crate) fn bundle(&self) -> Bundle {
         let mut checkpoint = Checkpoint::new(&self.state);
         let admitted = self
             .keys

@@ -10,7 +10,7 @@ use crate::it::util::{all, dir, entry, inline, sync};
 use revoada_log::testing::FaultDisk;
 
 #[derive(Clone, Debug)]
-pub enum Call {
+pub(crate) enum Call {
     Append {
         count: u64,
         len: usize,
@@ -32,7 +32,7 @@ pub enum Call {
     Reopen,
 }
 
-pub fn calls() -> impl Strategy<Value = Vec<Call>> {
+pub(crate) fn calls() -> impl Strategy<Value = Vec<Call>> {
     let call = prop_oneof![
         6 => (1..6u64, 0..400usize, any::<u64>()).prop_map(|(count, len, salt)| Call::Append { count, len, salt: salt % 256 }),
         2 => (0..8u64).prop_map(|back| Call::Truncate { back }),
@@ -45,7 +45,7 @@ pub fn calls() -> impl Strategy<Value = Vec<Call>> {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Model {
+pub(crate) struct Model {
     pub entries: Vec<(u64, Bytes)>,
     pub purged: Option<(u64, Bytes)>,
     pub states: BTreeMap<u8, Bytes>,
@@ -59,7 +59,7 @@ impl Model {
     }
 
     /// Applies the call to the model, and returns a closure that applies it to a log. `None` for a reopen.
-    pub fn apply(&mut self, call: &Call) -> Option<Box<dyn FnOnce(&Log, revoada_log::Completion)>> {
+    pub(crate) fn apply(&mut self, call: &Call) -> Option<Box<dyn FnOnce(&Log, revoada_log::Completion)>> {
         match *call {
             Call::Append { count, len, salt } => {
                 let next = self.next();
@@ -95,7 +95,7 @@ impl Model {
         }
     }
 
-    pub fn of(log: &Log) -> Self {
+    pub(crate) fn of(log: &Log) -> Self {
         let states = (0..=255).filter_map(|slot| Some((slot, log.state(slot)?))).collect();
         Self {
             entries: all(log),

@@ -18,27 +18,27 @@ use revoada_mesh::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-pub const DEADLINE: Duration = Duration::from_secs(8);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(8);
 
-pub fn identity(n: u8) -> Identity {
+pub(crate) fn identity(n: u8) -> Identity {
     Identity::from_secret(&[n; 32])
 }
 
 /// Waits until `state` returns true.
-pub async fn eventually(what: &str, state: impl FnMut() -> bool) {
+pub(crate) async fn eventually(what: &str, state: impl FnMut() -> bool) {
     let wait = Wait::new(what, DEADLINE).every(Duration::from_millis(10));
     wait.until_true(state).await.unwrap();
 }
 
 /// Awaits `future` with a timeout.
-pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
+pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, future)
         .await
         .unwrap_or_else(|_| panic!("not in time: {what}"))
 }
 
 #[derive(Default)]
-pub struct TestTrust {
+pub(crate) struct TestTrust {
     pub standings: Mutex<BTreeMap<MemberId, Standing>>,
     pub cluster: Mutex<ClusterId>,
     pub epoch: AtomicU64,
@@ -47,7 +47,7 @@ pub struct TestTrust {
 }
 
 impl TestTrust {
-    pub fn set(&self, member: MemberId, standing: Standing) {
+    pub(crate) fn set(&self, member: MemberId, standing: Standing) {
         self.standings.lock().insert(member, standing);
     }
 }
@@ -90,7 +90,7 @@ impl Trust for TestTrust {
 }
 
 #[derive(Default)]
-pub struct TestClock(pub AtomicI64);
+pub(crate) struct TestClock(pub AtomicI64);
 
 impl Clock for TestClock {
     fn unix_ms(&self) -> u64 {
@@ -99,27 +99,27 @@ impl Clock for TestClock {
     }
 }
 
-pub struct Member {
+pub(crate) struct Member {
     pub mesh: QuicMesh,
     pub trust: Arc<TestTrust>,
     pub clock: Arc<TestClock>,
 }
 
 impl Member {
-    pub fn id(&self) -> MemberId {
+    pub(crate) fn id(&self) -> MemberId {
         self.mesh.me()
     }
 
-    pub fn knows(&self, other: &Member) {
+    pub(crate) fn knows(&self, other: &Member) {
         self.mesh
             .add_address(other.id(), other.mesh.local_addr(), AddressSource::Given);
     }
 
-    pub fn connected(&self, other: MemberId) -> bool {
+    pub(crate) fn connected(&self, other: MemberId) -> bool {
         self.mesh.peers().iter().any(|peer| peer.id == other && peer.connected)
     }
 
-    pub fn last_error(&self, other: MemberId) -> String {
+    pub(crate) fn last_error(&self, other: MemberId) -> String {
         let peers = self.mesh.peers();
         peers
             .iter()
@@ -129,7 +129,7 @@ impl Member {
     }
 }
 
-pub struct Options {
+pub(crate) struct Options {
     pub secret: u8,
     pub listen: &'static str,
     pub listen_at: Option<SocketAddr>,
@@ -140,7 +140,7 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn new(secret: u8, members: &[u8]) -> Self {
+    pub(crate) fn new(secret: u8, members: &[u8]) -> Self {
         Self {
             secret,
             listen: "127.0.0.1:0",
@@ -152,12 +152,12 @@ impl Options {
         }
     }
 
-    pub fn start(self) -> Member {
+    pub(crate) fn start(self) -> Member {
         self.try_start().unwrap()
     }
 
     /// Starts the member once another process has released the port.
-    pub async fn start_when_free(self) -> Member {
+    pub(crate) async fn start_when_free(self) -> Member {
         let wait = Wait::new("the port", DEADLINE).every(Duration::from_millis(10));
         wait.until(async || self.try_start()).await.unwrap()
     }
@@ -181,7 +181,7 @@ impl Options {
 }
 
 /// Starts two members that have each other's addresses.
-pub fn pair() -> (Member, Member) {
+pub(crate) fn pair() -> (Member, Member) {
     let (a, b) = (Options::new(1, &[1, 2]).start(), Options::new(2, &[1, 2]).start());
     a.knows(&b);
     b.knows(&a);
@@ -189,7 +189,7 @@ pub fn pair() -> (Member, Member) {
 }
 
 /// Responds to each stream with its content reversed.
-pub fn echo(member: &Member) {
+pub(crate) fn echo(member: &Member) {
     let mesh = member.mesh.clone();
     tokio::spawn(async move {
         while let Some(mut incoming) = mesh.accept().await {
@@ -205,7 +205,7 @@ pub fn echo(member: &Member) {
     });
 }
 
-pub async fn ask(mut stream: MeshStream, text: &[u8]) -> std::io::Result<Vec<u8>> {
+pub(crate) async fn ask(mut stream: MeshStream, text: &[u8]) -> std::io::Result<Vec<u8>> {
     stream.write_all(text).await?;
     stream.shutdown().await?;
     let mut answer = Vec::new();

@@ -129,7 +129,7 @@ mod testing {
     use crate::wire::Reader;
 
     /// Decodes a message into its field numbers and raw values.
-    pub fn fields(bytes: &[u8]) -> Vec<(u32, Vec<u8>)> {
+    pub(crate) fn fields(bytes: &[u8]) -> Vec<(u32, Vec<u8>)> {
         let mut reader = Reader::new(bytes);
         let mut found = Vec::new();
         while !reader.is_empty() {

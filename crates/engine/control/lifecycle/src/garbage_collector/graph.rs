@@ -327,7 +327,7 @@ fn leads_to(references: &[Reference], place: &OwnerLocation) -> bool {
 #[cfg(test)]
 impl Graph {
     /// Returns whether the graph holds only the objects in `there` and their owners.
-    pub fn is_empty_without(&self, there: &BTreeSet<Id>) -> bool {
+    pub(crate) fn is_empty_without(&self, there: &BTreeSet<Id>) -> bool {
         let owned = |owner: &Owner| !owner.dependents.is_empty() && owner.dependents.is_subset(there);
         self.dependents.keys().all(|id| there.contains(id)) && self.owners.values().all(owned)
     }

@@ -15,19 +15,19 @@ use crate::it::world::{World, node, over, pod, texts};
 const DRIVER: &str = "gpu.test";
 
 /// Nodes, and the class `any`, which selects every device.
-pub fn cluster(nodes: &[&str]) -> World {
+pub(crate) fn cluster(nodes: &[&str]) -> World {
     let mut world = World::new(nodes.iter().map(|name| node(name, json!({}))));
     set_class(&mut world, "any", json!({}));
     world
 }
 
-pub fn set_class(world: &mut World, name: &str, spec: Value) {
+pub(crate) fn set_class(world: &mut World, name: &str, spec: Value) {
     let class = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
     world.cluster.devices.set_class(name, Some(Arc::new(class)));
 }
 
 /// Publishes a slice of the one-slice pool `p`, with `other` laid over its spec.
-pub fn set_slice(world: &mut World, name: &str, other: Value) {
+pub(crate) fn set_slice(world: &mut World, name: &str, other: Value) {
     let mut spec = json!({"driver": DRIVER, "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}});
     over(&mut spec, &other);
     let slice = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
@@ -35,25 +35,25 @@ pub fn set_slice(world: &mut World, name: &str, other: Value) {
 }
 
 /// Devices `d0`, `d1`, ... with the attribute `index`, and the given values of the attribute `numa`.
-pub fn devices(numa: &[i64]) -> Value {
+pub(crate) fn devices(numa: &[i64]) -> Value {
     let device = |(index, numa): (usize, &i64)| json!({"name": format!("d{index}"), "attributes": {"index": {"int": index}, "numa": {"int": numa}}});
     numa.iter().enumerate().map(device).collect()
 }
 
 /// Node `a` with local devices.
-pub fn one_node(numa: &[i64]) -> World {
+pub(crate) fn one_node(numa: &[i64]) -> World {
     let mut world = cluster(&["a"]);
     set_slice(&mut world, "s", json!({"nodeName": "a", "devices": devices(numa)}));
     world
 }
 
-pub fn claim(name: &str, version: u64, devices: Value, status: Value) -> Arc<ResourceClaim> {
+pub(crate) fn claim(name: &str, version: u64, devices: Value, status: Value) -> Arc<ResourceClaim> {
     let metadata = json!({"name": name, "namespace": "default", "uid": name, "resourceVersion": version.to_string()});
     let claim = json!({"metadata": metadata, "spec": {"devices": devices}, "status": status});
     Arc::new(serde_json::from_value(claim).unwrap())
 }
 
-pub fn store(world: &mut World, claim: Arc<ResourceClaim>) -> bool {
+pub(crate) fn store(world: &mut World, claim: Arc<ResourceClaim>) -> bool {
     let key = format!("default/{}", claim.metadata.name.as_deref().unwrap());
     world.cluster.devices.set_claim(&key, Some(claim))
 }
@@ -65,7 +65,7 @@ fn user(claims: &[&str]) -> Pod {
 }
 
 /// Stores an unallocated claim, and returns a pod that uses it.
-pub fn claiming(world: &mut World, name: &str, devices: Value) -> Pod {
+pub(crate) fn claiming(world: &mut World, name: &str, devices: Value) -> Pod {
     store(world, claim(name, 1, devices, json!({})));
     user(&[name])
 }
@@ -83,12 +83,12 @@ fn wanted(count: usize, test: &str) -> Value {
     wanted
 }
 
-pub fn exactly(name: &str, count: usize, test: &str) -> Value {
+pub(crate) fn exactly(name: &str, count: usize, test: &str) -> Value {
     json!({"name": name, "exactly": wanted(count, test)})
 }
 
 /// A request with the subrequests `s0`, `s1`, ...
-pub fn first_available(name: &str, alternatives: &[(usize, &str)]) -> Value {
+pub(crate) fn first_available(name: &str, alternatives: &[(usize, &str)]) -> Value {
     let subrequest = |(at, (count, test)): (usize, &(usize, &str))| {
         let mut subrequest = wanted(*count, test);
         subrequest["name"] = json!(format!("s{at}"));
@@ -97,18 +97,18 @@ pub fn first_available(name: &str, alternatives: &[(usize, &str)]) -> Value {
     json!({"name": name, "firstAvailable": alternatives.iter().enumerate().map(subrequest).collect::<Vec<_>>()})
 }
 
-pub fn one_device() -> Value {
+pub(crate) fn one_device() -> Value {
     json!({"requests": [exactly("r", 1, "")]})
 }
 
-pub fn placed(world: &mut World, pod: &Pod) -> Placement {
+pub(crate) fn placed(world: &mut World, pod: &Pod) -> Placement {
     match world.decide(pod) {
         Decision::Placed(placement) => placement,
         Decision::Unschedulable(refusal) => panic!("{}", refusal.message),
     }
 }
 
-pub fn refused(world: &mut World, pod: &Pod) -> FitError {
+pub(crate) fn refused(world: &mut World, pod: &Pod) -> FitError {
     match world.decide(pod) {
         Decision::Placed(placement) => panic!("placed on {}", placement.node),
         Decision::Unschedulable(refusal) => refusal,
@@ -129,7 +129,7 @@ fn results(binding: &ClaimBinding) -> Vec<(String, String)> {
 }
 
 /// Returns `request=device ...`, or why the only node was refused.
-pub fn outcome(world: &mut World, pod: &Pod) -> String {
+pub(crate) fn outcome(world: &mut World, pod: &Pod) -> String {
     let Decision::Placed(placement) = world.decide(pod) else {
         let verdict = world.verdicts(pod).remove("a").unwrap();
         return verdict.strip_prefix("DynamicResources: ").unwrap().to_owned();

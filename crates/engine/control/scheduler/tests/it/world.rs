@@ -7,13 +7,13 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 
 /// A cluster snapshot and a profile.
-pub struct World {
+pub(crate) struct World {
     pub cluster: Cluster,
     pub profile: Profile,
 }
 
 /// Deep-merges `above` into `below`.
-pub fn over(below: &mut Value, above: &Value) {
+pub(crate) fn over(below: &mut Value, above: &Value) {
     match (below, above) {
         (Value::Object(below), Value::Object(above)) => {
             for (key, value) in above {
@@ -25,7 +25,7 @@ pub fn over(below: &mut Value, above: &Value) {
 }
 
 /// Builds a node with 4 CPUs, 8 GiB and 10 pods allocatable. `other` overrides the defaults.
-pub fn node(name: &str, other: Value) -> Node {
+pub(crate) fn node(name: &str, other: Value) -> Node {
     let mut node = json!({
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
         "status": {"allocatable": {"cpu": "4", "memory": "8Gi", "ephemeral-storage": "10Gi", "pods": "10"}},
@@ -35,12 +35,12 @@ pub fn node(name: &str, other: Value) -> Node {
 }
 
 /// Builds a pod in the namespace `default` with this spec.
-pub fn pod(name: &str, spec: Value) -> Pod {
+pub(crate) fn pod(name: &str, spec: Value) -> Pod {
     full_pod(name, json!({"spec": spec}))
 }
 
 /// Builds a pod. `other` overrides the defaults.
-pub fn full_pod(name: &str, other: Value) -> Pod {
+pub(crate) fn full_pod(name: &str, other: Value) -> Pod {
     let mut pod = json!({
         "metadata": {"name": name, "namespace": "default", "uid": format!("uid-{name}")},
         "spec": {"containers": [{"name": "main", "image": "busybox"}]},
@@ -50,12 +50,12 @@ pub fn full_pod(name: &str, other: Value) -> Pod {
 }
 
 /// Builds a container list with these requests.
-pub fn requesting(requests: Value) -> Value {
+pub(crate) fn requesting(requests: Value) -> Value {
     json!([{"name": "main", "image": "busybox", "resources": {"requests": requests}}])
 }
 
 impl World {
-    pub fn new(nodes: impl IntoIterator<Item = Node>) -> Self {
+    pub(crate) fn new(nodes: impl IntoIterator<Item = Node>) -> Self {
         let mut cluster = Cluster::new(engenho_features::Features::V1_34);
         nodes.into_iter().for_each(|node| cluster.upsert_node(&node));
         Self {
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Sets the arguments of one plugin.
-    pub fn with_args(mut self, plugin: &str, args: Value) -> Self {
+    pub(crate) fn with_args(mut self, plugin: &str, args: Value) -> Self {
         let config = json!({
             "apiVersion": "kubescheduler.config.k8s.io/v1",
             "kind": "KubeSchedulerConfiguration",
@@ -76,18 +76,18 @@ impl World {
     }
 
     /// Adds a pod that is assigned to a node.
-    pub fn run(mut self, node: &str, mut pod: Pod) -> Self {
+    pub(crate) fn run(mut self, node: &str, mut pod: Pod) -> Self {
         pod.spec.as_mut().unwrap().node_name = Some(node.to_owned());
         self.cluster.upsert_pod(&pod);
         self
     }
 
-    pub fn decide(&mut self, pod: &Pod) -> Decision {
+    pub(crate) fn decide(&mut self, pod: &Pod) -> Decision {
         schedule(&mut self.cluster, &self.profile, pod, 1)
     }
 
     /// Returns the selected node, or the failure message.
-    pub fn node_or_message(&mut self, pod: &Pod) -> String {
+    pub(crate) fn node_or_message(&mut self, pod: &Pod) -> String {
         match self.decide(pod) {
             Decision::Placed(placement) => placement.node,
             Decision::Unschedulable(refusal) => refusal.message,
@@ -95,7 +95,7 @@ impl World {
     }
 
     /// Schedules a pod and assumes it.
-    pub fn place(&mut self, pod: &Pod) -> String {
+    pub(crate) fn place(&mut self, pod: &Pod) -> String {
         let node = self.node_or_message(pod);
         if self.cluster.node_named(&node).is_some() {
             self.cluster.assume(pod, &node, &Volumes::default());
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// Returns each node's result: `ok`, or the rejecting plugin with its reasons.
-    pub fn verdicts(&mut self, pod: &Pod) -> BTreeMap<String, String> {
+    pub(crate) fn verdicts(&mut self, pod: &Pod) -> BTreeMap<String, String> {
         let text = |verdict: Verdict| match verdict {
             Verdict::Feasible { .. } => "ok".to_owned(),
             Verdict::Rejected { plugin, reasons, .. } => format!("{plugin}: {}", reasons.join(", ")),
@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Returns each node's score from one plugin.
-    pub fn scores(&mut self, plugin: &str, pod: &Pod) -> BTreeMap<String, i64> {
+    pub(crate) fn scores(&mut self, plugin: &str, pod: &Pod) -> BTreeMap<String, i64> {
         let score = |verdict: &Verdict| match verdict {
             Verdict::Feasible { scores, .. } => scores
                 .iter()
@@ -130,7 +130,7 @@ impl World {
 }
 
 /// Builds a map of strings by name.
-pub fn texts<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
+pub(crate) fn texts<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     pairs
         .iter()
         .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
@@ -138,6 +138,6 @@ pub fn texts<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, Strin
 }
 
 /// Builds a map of numbers by name.
-pub fn numbers<const N: usize>(pairs: [(&str, i64); N]) -> BTreeMap<String, i64> {
+pub(crate) fn numbers<const N: usize>(pairs: [(&str, i64); N]) -> BTreeMap<String, i64> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect()
 }

@@ -26,7 +26,7 @@ fn merged(mut base: Value, more: &Value) -> Value {
 }
 
 /// Builds the pending claim `n/c` for 5Gi of the class `fast`. `more` overrides the defaults.
-pub fn claim(more: &Value) -> PersistentVolumeClaim {
+pub(crate) fn claim(more: &Value) -> PersistentVolumeClaim {
     let claim = json!({
         "metadata": {"name": "c", "namespace": "n", "uid": "c1", "resourceVersion": "1"},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "fast", "volumeMode": "Filesystem",
@@ -37,7 +37,7 @@ pub fn claim(more: &Value) -> PersistentVolumeClaim {
 }
 
 /// Builds an available 5Gi volume of the class `fast`. `more` overrides the defaults.
-pub fn volume(name: &str, more: &Value) -> PersistentVolume {
+pub(crate) fn volume(name: &str, more: &Value) -> PersistentVolume {
     let volume = json!({
         "metadata": {"name": name, "uid": name, "resourceVersion": "1"},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "fast", "volumeMode": "Filesystem",
@@ -48,7 +48,7 @@ pub fn volume(name: &str, more: &Value) -> PersistentVolume {
 }
 
 /// Builds a StorageClass. `more` overrides the defaults.
-pub fn class(name: &str, provisioner: &str, more: &Value) -> StorageClass {
+pub(crate) fn class(name: &str, provisioner: &str, more: &Value) -> StorageClass {
     let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "Immediate"});
     serde_json::from_value(merged(class, more)).expect("a class")
 }
@@ -68,7 +68,7 @@ fn marks(metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta) 
 }
 
 /// Formats each step as a line.
-pub fn lines(steps: &[Step]) -> Vec<String> {
+pub(crate) fn lines(steps: &[Step]) -> Vec<String> {
     let line = |step: &Step| match step {
         Step::Volume(volume) => {
             let claim = claim_ref(volume).map(|reference| {
@@ -120,11 +120,11 @@ pub fn lines(steps: &[Step]) -> Vec<String> {
 }
 
 /// Returns the UID of the claim that a volume is bound to.
-pub fn owner(volume: &PersistentVolume) -> Option<&str> {
+pub(crate) fn owner(volume: &PersistentVolume) -> Option<&str> {
     claim_ref(volume)?.uid.as_deref().filter(|uid| !uid.is_empty())
 }
 
 /// Returns whether a volume and a claim refer to each other.
-pub fn are_bound(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub(crate) fn are_bound(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim) == name(&volume.metadata) && owner(volume) == Some(uid(&claim.metadata))
 }

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 /// The store counts as idle after this long without a new revision.
 const REST: Duration = Duration::from_millis(200);
-pub const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
-pub const VOLUMES: &str = "/api/v1/persistentvolumes";
-pub const PODS: &str = "/api/v1/namespaces/default/pods";
-pub const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+pub(crate) const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+pub(crate) const VOLUMES: &str = "/api/v1/persistentvolumes";
+pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
+pub(crate) const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
 /// Bootstraps a cluster and starts this crate's controllers.
-pub async fn cluster() -> (World, Term) {
+pub(crate) async fn cluster() -> (World, Term) {
     let world = World::new(vec![member(1, Role::Voter)]);
     engenho_apiserver::bootstrap(&world.api, None)
         .await
@@ -34,12 +34,12 @@ pub async fn cluster() -> (World, Term) {
 }
 
 /// Waits until the object at `path` satisfies `is_so`.
-pub async fn wait(world: &World, path: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+pub(crate) async fn wait(world: &World, path: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     until(what, || async { world.get(path).await.filter(&is_so) }).await
 }
 
 /// Waits until writes have stopped. Returns the store's revision.
-pub async fn wait_until_idle(world: &World) -> u64 {
+pub(crate) async fn wait_until_idle(world: &World) -> u64 {
     let mut last = (0, Instant::now());
     until("writes to stop", || {
         let revision = world.store.store.revision();
@@ -53,14 +53,14 @@ pub async fn wait_until_idle(world: &World) -> u64 {
 }
 
 /// Patches an object as an administrator.
-pub async fn patch(world: &World, path: &str, patch: Value) -> Value {
+pub(crate) async fn patch(world: &World, path: &str, patch: Value) -> Value {
     let (code, answer) = world.send("PATCH", path, patch).await;
     assert_eq!(code, 200, "{answer}");
     answer
 }
 
 /// Deletes an object and removes its finalizers, as the protection controllers would.
-pub async fn delete(world: &World, path: &str) {
+pub(crate) async fn delete(world: &World, path: &str) {
     let (code, answer) = world.send("DELETE", path, Value::Null).await;
     assert!(code < 300, "{answer}");
     if world.get(path).await.is_some() {
@@ -69,7 +69,7 @@ pub async fn delete(world: &World, path: &str) {
 }
 
 /// Waits for an Event with this reason on the named object, and returns its message.
-pub async fn event(world: &World, reason: &str, about: &str) -> String {
+pub(crate) async fn event(world: &World, reason: &str, about: &str) -> String {
     let path = "/api/v1/namespaces/default/events";
     until(reason, || async {
         let events = world.get(path).await?;
@@ -82,16 +82,16 @@ pub async fn event(world: &World, reason: &str, about: &str) -> String {
     .await
 }
 
-pub fn claim(name: &str, class: Option<&str>) -> Value {
+pub(crate) fn claim(name: &str, class: Option<&str>) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": {
         "accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": {"requests": {"storage": "1Gi"}}}})
 }
 
-pub fn node(name: &str) -> Value {
+pub(crate) fn node(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}})
 }
 
-pub fn pod(name: &str, node: Option<&str>, volume: &Value) -> Value {
+pub(crate) fn pod(name: &str, node: Option<&str>, volume: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"nodeName": node,
         "terminationGracePeriodSeconds": 0, "containers": [{"name": "c", "image": "i"}], "volumes": [volume]}})
 }

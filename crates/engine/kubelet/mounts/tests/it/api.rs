@@ -30,7 +30,7 @@ struct State {
 
 /// A handle to the server.
 #[derive(Clone)]
-pub struct FakeApi {
+pub(crate) struct FakeApi {
     state: Arc<Mutex<State>>,
     changes: Arc<watch::Sender<usize>>,
 }
@@ -45,7 +45,7 @@ impl Default for FakeApi {
 }
 
 impl FakeApi {
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
@@ -55,7 +55,7 @@ impl FakeApi {
     }
 
     /// Writes an object. Its name is the last part of the path.
-    pub fn put(&self, path: &str, mut object: Value) -> Value {
+    pub(crate) fn put(&self, path: &str, mut object: Value) -> Value {
         let mut state = self.state.lock();
         let version = state.log.len() + 1;
         object["metadata"]["name"] = path.rsplit('/').next().unwrap().into();
@@ -67,19 +67,19 @@ impl FakeApi {
         object
     }
 
-    pub fn delete(&self, path: &str) {
+    pub(crate) fn delete(&self, path: &str) {
         let mut state = self.state.lock();
         let object = state.objects.remove(path).expect("the object to delete exists");
         state.log.push(("DELETED", path.to_owned(), object));
         self.changes.send_replace(state.log.len());
     }
 
-    pub fn get(&self, path: &str) -> Option<Value> {
+    pub(crate) fn get(&self, path: &str) -> Option<Value> {
         self.state.lock().objects.get(path).cloned()
     }
 
     /// Returns the number of open watches.
-    pub fn watches(&self) -> usize {
+    pub(crate) fn watches(&self) -> usize {
         self.state.lock().watches
     }
 

@@ -15,16 +15,16 @@ use foundation::Wait;
 use tempfile::TempDir;
 
 /// Timeout of every wait.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The name of the image.
-pub const IMAGE: &str = "localhost/test/busybox:1";
+pub(crate) const IMAGE: &str = "localhost/test/busybox:1";
 
 /// Provided by Debian's `busybox-static` package.
-pub const BUSYBOX: &str = "/bin/busybox";
+pub(crate) const BUSYBOX: &str = "/bin/busybox";
 
 /// Gives every pod an unconnected interface.
-pub struct NullNetwork;
+pub(crate) struct NullNetwork;
 
 #[async_trait]
 impl PodNetwork for NullNetwork {
@@ -51,21 +51,21 @@ impl PodNetwork for NullNetwork {
 }
 
 /// A directory that is removed on drop if it is owned.
-pub struct Dir {
+pub(crate) struct Dir {
     path: PathBuf,
     _owner: Option<TempDir>,
 }
 
 impl Dir {
     /// Borrows a directory that the caller removes.
-    pub fn lent(path: &Path) -> Dir {
+    pub(crate) fn lent(path: &Path) -> Dir {
         Dir {
             path: path.to_owned(),
             _owner: None,
         }
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }
@@ -80,14 +80,14 @@ impl From<TempDir> for Dir {
 }
 
 /// Directories, cgroup and image store of a test runtime. Dropping the fixture resets them.
-pub struct Fixture {
+pub(crate) struct Fixture {
     pub dir: Dir,
     pub cgroup: String,
     pub images: Images,
 }
 
 /// Returns whether the tests can run on this host, and prints the reason if not.
-pub fn is_possible() -> bool {
+pub(crate) fn is_possible() -> bool {
     if let Some(problem) = engenho_runtime::missing().into_iter().find(|problem| problem.fatal) {
         println!("skipped: missing {}", problem.what);
         return false;
@@ -101,7 +101,7 @@ pub fn is_possible() -> bool {
 
 impl Fixture {
     /// Pulls an image, and returns its name. Unlike an imported one, CRI may remove it.
-    pub async fn pull_spare(&self) -> String {
+    pub(crate) async fn pull_spare(&self) -> String {
         let registry = TestRegistry::start().await.expect("a registry");
         let image = ImageBuilder::new().busybox(Path::new(BUSYBOX));
         let name = registry.push("spare:1", &image.expect("busybox").cmd(&["sleep", "1001"]).build());
@@ -110,7 +110,7 @@ impl Fixture {
     }
 
     /// Returns `None`, after printing the reason, if the tests cannot run on this host.
-    pub async fn new() -> Option<Fixture> {
+    pub(crate) async fn new() -> Option<Fixture> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         if !is_possible() {
             return None;
@@ -125,7 +125,7 @@ impl Fixture {
     }
 
     /// Uses existing directories, which may hold an earlier runtime's state.
-    pub fn at(dir: Dir, cgroup: String) -> Fixture {
+    pub(crate) fn at(dir: Dir, cgroup: String) -> Fixture {
         // Pods with user namespaces must be able to traverse the directory.
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o711);
         std::fs::set_permissions(dir.path(), open).expect("permissions");
@@ -133,7 +133,7 @@ impl Fixture {
         Fixture { dir, cgroup, images }
     }
 
-    pub async fn add_busybox(&self) {
+    pub(crate) async fn add_busybox(&self) {
         let image = ImageBuilder::new()
             .busybox(Path::new(BUSYBOX))
             .expect("busybox")
@@ -141,7 +141,7 @@ impl Fixture {
         self.add(image, IMAGE).await;
     }
 
-    pub async fn add(&self, image: ImageBuilder, name: &str) {
+    pub(crate) async fn add(&self, image: ImageBuilder, name: &str) {
         let archive = self.dir.path().join("image.tar");
         image
             .build()
@@ -150,7 +150,7 @@ impl Fixture {
         self.images.import(&archive).await.expect("an image");
     }
 
-    pub fn options(&self) -> EmbeddedOptions {
+    pub(crate) fn options(&self) -> EmbeddedOptions {
         EmbeddedOptions {
             cgroup: self.cgroup.clone(),
             ..EmbeddedOptions::new(
@@ -163,7 +163,7 @@ impl Fixture {
         }
     }
 
-    pub async fn start(&self) -> Embedded {
+    pub(crate) async fn start(&self) -> Embedded {
         Embedded::start(self.options()).await.expect("a runtime")
     }
 }
@@ -191,18 +191,18 @@ fn executable() -> PathBuf {
 }
 
 /// A running sandbox and its runtime.
-pub struct Pod {
+pub(crate) struct Pod {
     pub runtime: Embedded,
     pub id: String,
     pub config: v1::PodSandboxConfig,
 }
 
 impl Pod {
-    pub async fn new(runtime: &Embedded, name: &str, logs: &Path) -> Pod {
+    pub(crate) async fn new(runtime: &Embedded, name: &str, logs: &Path) -> Pod {
         Pod::with(runtime, name, logs, |_| {}).await
     }
 
-    pub async fn with(
+    pub(crate) async fn with(
         runtime: &Embedded,
         name: &str,
         logs: &Path,
@@ -237,7 +237,7 @@ impl Pod {
     }
 
     /// Returns the config of a container that runs a script.
-    pub fn container(&self, name: &str, script: &str) -> v1::ContainerConfig {
+    pub(crate) fn container(&self, name: &str, script: &str) -> v1::ContainerConfig {
         v1::ContainerConfig {
             metadata: Some(v1::ContainerMetadata {
                 name: name.to_owned(),
@@ -260,7 +260,7 @@ impl Pod {
         }
     }
 
-    pub async fn create(&self, config: v1::ContainerConfig) -> String {
+    pub(crate) async fn create(&self, config: v1::ContainerConfig) -> String {
         let made = self
             .runtime
             .create_container(&self.id, config, self.config.clone())
@@ -268,18 +268,18 @@ impl Pod {
         made.expect("a container")
     }
 
-    pub async fn start(&self, config: v1::ContainerConfig) -> String {
+    pub(crate) async fn start(&self, config: v1::ContainerConfig) -> String {
         let id = self.create(config).await;
         self.runtime.start_container(&id).await.expect("a started container");
         id
     }
 
     /// Returns a container's CRI status.
-    pub async fn status(&self, container: &str) -> v1::ContainerStatus {
+    pub(crate) async fn status(&self, container: &str) -> v1::ContainerStatus {
         self.runtime.container_status(container).await.expect("a status")
     }
 
-    pub async fn ended(&self, container: &str) -> v1::ContainerStatus {
+    pub(crate) async fn ended(&self, container: &str) -> v1::ContainerStatus {
         until("the container to exit", || async {
             let status = self.status(container).await;
             (status.state() == v1::ContainerState::ContainerExited).then_some(status)
@@ -287,7 +287,7 @@ impl Pod {
         .await
     }
 
-    pub async fn exec_script(&self, container: &str, script: &str) -> String {
+    pub(crate) async fn exec_script(&self, container: &str, script: &str) -> String {
         let command = words(&["/bin/sh", "-c", script]);
         let answer = self
             .runtime
@@ -299,7 +299,7 @@ impl Pod {
     }
 
     /// Returns the lines of a log without their CRI prefixes.
-    pub fn log(&self, name: &str) -> Vec<String> {
+    pub(crate) fn log(&self, name: &str) -> Vec<String> {
         let log = Path::new(&self.config.log_directory).join(format!("{name}.log"));
         let text = std::fs::read_to_string(log).unwrap_or_default();
         text.lines()
@@ -315,17 +315,17 @@ fn own_processes() -> v1::NamespaceOption {
     }
 }
 
-pub fn words(words: &[&str]) -> Vec<String> {
+pub(crate) fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
 /// Polls `attempt` until it returns a value.
-pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, attempt: impl FnMut() -> F) -> T {
+pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, attempt: impl FnMut() -> F) -> T {
     Wait::new(what, TIMEOUT).until_some(attempt).await.unwrap()
 }
 
 /// Returns the cgroup hierarchy that has the pids controller.
-pub fn pids_tree() -> &'static str {
+pub(crate) fn pids_tree() -> &'static str {
     match std::fs::exists("/sys/fs/cgroup/pids") {
         Ok(true) => "/sys/fs/cgroup/pids",
         _ => "/sys/fs/cgroup",

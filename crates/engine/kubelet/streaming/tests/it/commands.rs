@@ -17,7 +17,7 @@ use crate::it::{in_time, noise, spdy};
 /// Larger than all intermediate buffers together.
 const LONG: usize = 3 * 1024 * 1024;
 
-pub async fn websocket(server: &Server, path: &str, protocol: &str) -> WebSocketStream<TcpStream> {
+pub(crate) async fn websocket(server: &Server, path: &str, protocol: &str) -> WebSocketStream<TcpStream> {
     let mut request = format!("ws://{}{path}", server.address).into_client_request().unwrap();
     let protocol = protocol.parse().unwrap();
     request.headers_mut().insert("sec-websocket-protocol", protocol);

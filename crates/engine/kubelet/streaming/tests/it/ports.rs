@@ -16,7 +16,7 @@ use crate::it::{in_time, noise};
 const PROTOCOL: &str = "portforward.k8s.io";
 
 /// Starts an echo server and returns its port.
-pub async fn echo() -> u16 {
+pub(crate) async fn echo() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {

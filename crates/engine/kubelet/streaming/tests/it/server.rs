@@ -15,7 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 
-pub struct Server {
+pub(crate) struct Server {
     pub address: SocketAddr,
 }
 
@@ -28,7 +28,7 @@ struct Parts {
 
 impl Server {
     /// Starts the server with one container, which echoes its stdin.
-    pub async fn start(limits: Limits) -> Self {
+    pub(crate) async fn start(limits: Limits) -> Self {
         let runtime = Local::new();
         let sandbox = runtime.run_pod_sandbox(v1::PodSandboxConfig::default(), "").await;
         let sandbox = sandbox.unwrap();
@@ -69,7 +69,7 @@ impl Server {
         Self { address }
     }
 
-    pub async fn connect(&self) -> TcpStream {
+    pub(crate) async fn connect(&self) -> TcpStream {
         TcpStream::connect(self.address).await.unwrap()
     }
 }

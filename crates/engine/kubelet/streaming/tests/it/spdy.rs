@@ -9,20 +9,20 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::it::server::Server;
 
-pub struct Reader {
+pub(crate) struct Reader {
     half: OwnedReadHalf,
     decoder: Decoder,
     received: BytesMut,
 }
 
-pub struct Writer {
+pub(crate) struct Writer {
     half: OwnedWriteHalf,
     encoder: Encoder,
     next: u32,
 }
 
 /// Requests an upgrade, and returns the response head with both halves of the connection.
-pub async fn connect(server: &Server, path: &str, protocol: &str) -> (String, Reader, Writer) {
+pub(crate) async fn connect(server: &Server, path: &str, protocol: &str) -> (String, Reader, Writer) {
     let (mut half, mut writer) = server.connect().await.into_split();
     let request = format!(
         "POST {path} HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: SPDY/3.1\r\n\
@@ -48,7 +48,7 @@ pub async fn connect(server: &Server, path: &str, protocol: &str) -> (String, Re
 
 impl Reader {
     /// Returns the next frame, skipping window updates.
-    pub async fn frame(&mut self) -> Option<Frame> {
+    pub(crate) async fn frame(&mut self) -> Option<Frame> {
         loop {
             if let Some(frame) = self.decoder.next(&mut self.received).unwrap() {
                 return Some(frame);
@@ -60,7 +60,7 @@ impl Reader {
     }
 
     /// Collects the data of all streams until the server sends GOAWAY.
-    pub async fn rest(&mut self) -> BTreeMap<u32, Vec<u8>> {
+    pub(crate) async fn rest(&mut self) -> BTreeMap<u32, Vec<u8>> {
         let mut all: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
         loop {
             match self.frame().await {
@@ -73,7 +73,7 @@ impl Reader {
     }
 
     /// Collects one stream's data until it ends, and returns whether it ended without a reset.
-    pub async fn stream(&mut self, wanted: u32) -> (Vec<u8>, bool) {
+    pub(crate) async fn stream(&mut self, wanted: u32) -> (Vec<u8>, bool) {
         let mut all = Vec::new();
         loop {
             match self.frame().await {
@@ -93,7 +93,7 @@ impl Reader {
 
 impl Writer {
     /// Opens a stream and waits until it is accepted or refused.
-    pub async fn open(&mut self, reader: &mut Reader, headers: &[(&str, &str)]) -> Result<u32, u32> {
+    pub(crate) async fn open(&mut self, reader: &mut Reader, headers: &[(&str, &str)]) -> Result<u32, u32> {
         let id = self.next;
         self.next += 2;
         let mut out = BytesMut::new();
@@ -108,7 +108,7 @@ impl Writer {
         }
     }
 
-    pub async fn send(&mut self, stream: u32, data: &[u8], end: bool) {
+    pub(crate) async fn send(&mut self, stream: u32, data: &[u8], end: bool) {
         for piece in data.chunks(30_000) {
             let mut out = BytesMut::new();
             spdy::data(stream, piece, false, &mut out);
@@ -121,7 +121,7 @@ impl Writer {
         }
     }
 
-    pub async fn raw(&mut self, bytes: &[u8]) {
+    pub(crate) async fn raw(&mut self, bytes: &[u8]) {
         self.half.write_all(bytes).await.unwrap();
     }
 }

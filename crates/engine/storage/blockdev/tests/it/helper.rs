@@ -12,7 +12,7 @@ use engenho_blockdev::{Error, Fault, Frontend, FuseLoop, Op, Processes, Request,
 use foundation::helper::{self, Helper};
 use rustix::fs::{FallocateFlags, fallocate};
 
-pub const PROCESSES: Processes = Processes {
+pub(crate) const PROCESSES: Processes = Processes {
     keeper: Helper {
         subcommand: "it::helper::keeper",
         process_name: c"test-keeper",
@@ -25,7 +25,7 @@ pub const PROCESSES: Processes = Processes {
     },
 };
 
-pub const TETHER: Tether = Tether(Helper {
+pub(crate) const TETHER: Tether = Tether(Helper {
     subcommand: "it::helper::tether",
     process_name: c"test-tether",
     reaper_name: "tether reaper",

@@ -18,14 +18,14 @@ use crate::it::helper::PROCESSES;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub fn until(what: &str, condition: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, condition: impl FnMut() -> bool) {
     Wait::new(what, TIMEOUT)
         .every(Duration::from_millis(3))
         .block_until_true(condition)
         .unwrap();
 }
 
-pub fn until_exit(pid: i32) {
+pub(crate) fn until_exit(pid: i32) {
     until("an exit", || {
         let mut threads = fs::read_dir(format!("/proc/{pid}/task"))
             .into_iter()
@@ -35,12 +35,12 @@ pub fn until_exit(pid: i32) {
     });
 }
 
-pub fn kill(pid: i32) {
+pub(crate) fn kill(pid: i32) {
     kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     until_exit(pid);
 }
 
-pub struct Host {
+pub(crate) struct Host {
     dir: TempDir,
     socket: ControlSocket,
     /// The process group of the keeper and its servers, while they run.
@@ -49,7 +49,7 @@ pub struct Host {
 
 impl Host {
     /// Moves the calling thread into a new mount namespace.
-    pub fn new() -> Option<Self> {
+    pub(crate) fn new() -> Option<Self> {
         if let Some(lack) = engenho_blockdev::probe().iter().find(|lack| lack.is_fatal) {
             println!("skipped: {}", lack.problem);
             return None;
@@ -70,7 +70,7 @@ impl Host {
         Some(host)
     }
 
-    pub fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         let mut command = PROCESSES.keeper.command();
         command
             .args(["--exact", "--ignored", "--nocapture"])
@@ -78,12 +78,12 @@ impl Host {
         self.group = Pid::from_raw(PROCESSES.keeper.spawn(command, self.socket.bind().unwrap()).unwrap() as i32);
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     /// Returns the list of devices or an error's text, and nothing if the server exits.
-    pub fn call(&self, line: &str) -> String {
+    pub(crate) fn call(&self, line: &str) -> String {
         let mut stream = self.socket.connect(TIMEOUT).unwrap();
         let _ = stream
             .write_all(line.as_bytes())
@@ -92,7 +92,7 @@ impl Host {
     }
 
     /// Attaches 32 MiB as `disk`, and returns the device's path.
-    pub fn attach(&self) -> String {
+    pub(crate) fn attach(&self) -> String {
         let answer = self.call("attach disk 33554432");
         answer
             .strip_suffix(" disk 33554432 tag=new failed=false\n")
@@ -101,7 +101,7 @@ impl Host {
     }
 
     /// Returns the pids of the keeper and the server.
-    pub fn pids(&self) -> (i32, i32) {
+    pub(crate) fn pids(&self) -> (i32, i32) {
         let pids = Wait::new("a server", TIMEOUT).block_until(|| {
             let answer = self.call("pids");
             let pids = answer.split_once(' ').ok_or("no answer");
@@ -110,19 +110,19 @@ impl Host {
         pids.unwrap()
     }
 
-    pub fn kill_keeper(&self) {
+    pub(crate) fn kill_keeper(&self) {
         let (keeper, server) = self.pids();
         kill(keeper);
         until("the server to become the keeper", || self.pids().0 == server);
     }
 
-    pub fn kill_all(&mut self) {
+    pub(crate) fn kill_all(&mut self) {
         if let Some(group) = self.group.take() {
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
 
-    pub fn shell(&self, script: &str) -> String {
+    pub(crate) fn shell(&self, script: &str) -> String {
         let output = Command::new("sh")
             .args(["-ec", script])
             .current_dir(&self.dir)
@@ -133,7 +133,7 @@ impl Host {
     }
 
     /// Returns the first byte of each write that a server has seen.
-    pub fn writes(&self) -> Vec<u8> {
+    pub(crate) fn writes(&self) -> Vec<u8> {
         fs::read(self.path("writes")).unwrap()
     }
 }

@@ -15,11 +15,11 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-pub const MIB: u64 = 1 << 20;
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_datapath-test-helper");
-pub const HANG: Duration = Duration::from_secs(120);
+pub(crate) const MIB: u64 = 1 << 20;
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_datapath-test-helper");
+pub(crate) const HANG: Duration = Duration::from_secs(120);
 
-pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -28,7 +28,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Runs a command line with further arguments, which must succeed.
-pub fn run(line: &str, paths: &[&Path]) {
+pub(crate) fn run(line: &str, paths: &[&Path]) {
     let mut words = line.split(' ');
     let output = Command::new(words.next().unwrap())
         .args(words)
@@ -39,7 +39,7 @@ pub fn run(line: &str, paths: &[&Path]) {
 }
 
 /// Returns a field of a process's status, or `None` if the process is gone.
-pub fn process_status(pid: u32, field: &str) -> Option<String> {
+pub(crate) fn process_status(pid: u32, field: &str) -> Option<String> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     Some(
         status
@@ -50,18 +50,18 @@ pub fn process_status(pid: u32, field: &str) -> Option<String> {
     )
 }
 
-pub fn await_exit(pid: u32) {
+pub(crate) fn await_exit(pid: u32) {
     let is = |field, start| process_status(pid, field).is_none_or(|value| value.split(' ').next() == Some(start));
     Wait::new("an exit", HANG)
         .block_until_true(|| is("State:", "Z") && is("Threads:", "1"))
         .unwrap();
 }
 
-pub fn signal(pid: u32, signal: Signal) {
+pub(crate) fn signal(pid: u32, signal: Signal) {
     kill(Pid::from_raw(pid as i32), signal).unwrap();
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub client: Client,
     pub config: Config,
     pub run_dir: PathBuf,
@@ -69,25 +69,25 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn info(&self) -> Info {
+    pub(crate) fn info(&self) -> Info {
         block_on(self.client.ensure_running(&self.config)).unwrap()
     }
 
     /// Returns the pids of the keeper and the data path.
-    pub fn pids(&self) -> [u32; 2] {
+    pub(crate) fn pids(&self) -> [u32; 2] {
         let server = self.info().pid;
         [process_status(server, "PPid:").unwrap().parse().unwrap(), server]
     }
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Volume {
+pub(crate) struct Volume {
     pub wish: Wish,
     pub record: Record,
     pub reports: BTreeMap<String, Report>,
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub nodes: BTreeMap<&'static str, Node>,
     pub volumes: BTreeMap<&'static str, Volume>,
     pub facts: engenho_replication::Cluster,
@@ -99,7 +99,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Moves this thread into new namespaces, and starts the nodes. Returns `None` if the host cannot.
-    pub fn new(names: &[&'static str]) -> Option<Self> {
+    pub(crate) fn new(names: &[&'static str]) -> Option<Self> {
         if unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).is_err() {
             println!("skipped: needs root");
             return None;
@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     /// Starts a new node, or one that was killed or frozen.
-    pub fn start(&mut self, name: &'static str) {
+    pub(crate) fn start(&mut self, name: &'static str) {
         let dir = self.dir.path().join(name);
         let node = self.nodes.entry(name).or_insert_with(|| Node {
             client: Client::new(&dir.join("run")).with_program(Path::new(PROGRAM)),
@@ -160,7 +160,7 @@ impl Cluster {
     }
 
     /// Kills both processes of a node.
-    pub fn kill(&mut self, node: &str) {
+    pub(crate) fn kill(&mut self, node: &str) {
         let pids = self.nodes[node].pids();
         for pid in pids {
             signal(pid, Signal::SIGSTOP);
@@ -173,27 +173,27 @@ impl Cluster {
     }
 
     /// Stops a data path, which its peers cannot tell from a partition.
-    pub fn freeze(&mut self, node: &'static str) {
+    pub(crate) fn freeze(&mut self, node: &'static str) {
         let pid = self.nodes[node].info().pid;
         signal(pid, Signal::SIGSTOP);
         self.nodes.get_mut(node).unwrap().frozen = Some(pid);
         self.facts.nodes.get_mut(node).unwrap().alive = false;
     }
 
-    pub fn wish(&mut self, volume: &'static str) -> &mut Wish {
+    pub(crate) fn wish(&mut self, volume: &'static str) -> &mut Wish {
         &mut self.volumes.entry(volume).or_default().wish
     }
 
-    pub fn record(&self, volume: &str) -> &Record {
+    pub(crate) fn record(&self, volume: &str) -> &Record {
         &self.volumes[volume].record
     }
 
-    pub fn status(&self, volume: &str, node: &str) -> VolumeStatus {
+    pub(crate) fn status(&self, volume: &str, node: &str) -> VolumeStatus {
         let status = block_on(self.nodes[node].client.watch(0)).unwrap_or_default();
         status.volumes.get(volume).cloned().unwrap_or_default()
     }
 
-    pub fn image(&self, volume: &str, node: &str) -> Option<PathBuf> {
+    pub(crate) fn image(&self, volume: &str, node: &str) -> Option<PathBuf> {
         let inventory = Store::new(&self.nodes[node].config.store).inventory().unwrap();
         inventory.into_iter().find(|entry| entry.volume == volume)?.image
     }
@@ -230,7 +230,7 @@ impl Cluster {
 
     /// Runs the control plane until `condition` holds.
     #[track_caller]
-    pub fn until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
+    pub(crate) fn until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
         let attempt = || {
             let seen = self.reconcile();
             condition(self).then_some(()).ok_or(seen)
@@ -245,7 +245,7 @@ impl Cluster {
 
     /// Runs the control plane while `work` runs on another thread.
     #[track_caller]
-    pub fn during<T: Send + 'static>(&mut self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    pub(crate) fn during<T: Send + 'static>(&mut self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let thread = std::thread::spawn(work);
         self.until("the I/O", |_| thread.is_finished());
         thread.join().unwrap()
@@ -253,7 +253,7 @@ impl Cluster {
 
     /// Waits until exactly `nodes` are in sync, and know it.
     #[track_caller]
-    pub fn until_in_sync(&mut self, volume: &str, nodes: &[&str]) {
+    pub(crate) fn until_in_sync(&mut self, volume: &str, nodes: &[&str]) {
         self.until("the in-sync set", |cluster| {
             let Volume { record, reports, .. } = &cluster.volumes[volume];
             let knows = |node: &str| {
@@ -266,7 +266,7 @@ impl Cluster {
     }
 
     /// Creates a volume of 32 MiB, and attaches it to the first of `nodes`, on which the planner must place it.
-    pub fn create(&mut self, volume: &'static str, nodes: &[&str]) -> PathBuf {
+    pub(crate) fn create(&mut self, volume: &'static str, nodes: &[&str]) -> PathBuf {
         let wish = self.wish(volume);
         (wish.size_bytes, wish.replicas, wish.preferred) = (32 * MIB, nodes.len(), Some(nodes[0].into()));
         let device = self.attach(volume, nodes[0]);
@@ -274,7 +274,7 @@ impl Cluster {
         device
     }
 
-    pub fn attach(&mut self, volume: &'static str, node: &str) -> PathBuf {
+    pub(crate) fn attach(&mut self, volume: &'static str, node: &str) -> PathBuf {
         self.wish(volume).attached = Some(node.into());
         let open = |cluster: &Self| block_on(cluster.nodes[node].client.open_device(volume));
         self.until("the device", |cluster| open(cluster).is_ok());
@@ -283,14 +283,14 @@ impl Cluster {
         device
     }
 
-    pub fn close(&mut self, volume: &str, node: &str) {
+    pub(crate) fn close(&mut self, volume: &str, node: &str) {
         self.until("the device to close", |cluster| {
             block_on(cluster.nodes[node].client.close_device(volume)).is_ok()
         });
     }
 
     /// Runs a mount command for the directory `name`.
-    pub fn mount(&mut self, line: &str, source: &Path, name: &str) -> PathBuf {
+    pub(crate) fn mount(&mut self, line: &str, source: &Path, name: &str) -> PathBuf {
         let target = self.dir.path().join(name);
         fs::create_dir_all(&target).unwrap();
         run(line, &[source, &target]);
@@ -299,7 +299,7 @@ impl Cluster {
     }
 
     /// Returns whether several replicas are in sync, and their images are equal.
-    pub fn is_identical(&self, volume: &str) -> bool {
+    pub(crate) fn is_identical(&self, volume: &str) -> bool {
         let read = |node| fs::read(self.image(volume, node).unwrap()).unwrap();
         let images: Vec<_> = self.record(volume).in_sync().map(read).collect();
         images.len() > 1 && images.iter().all(|image| *image == images[0])

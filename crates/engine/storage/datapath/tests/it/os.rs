@@ -9,7 +9,7 @@ use std::path::Path;
 const LOOP_CTL_REMOVE: u16 = 0x4C81;
 
 /// Removes the node that stays after a device was detached while mounted. The kernel refuses one that is in use.
-pub fn remove_loop(device: &Path) {
+pub(crate) fn remove_loop(device: &Path) {
     let number = device
         .to_str()
         .and_then(|path| path.strip_prefix("/dev/loop")?.parse::<libc::c_ulong>().ok());

@@ -12,7 +12,7 @@ use foundation::Wait;
 
 use crate::cluster::{HANG, MIB};
 
-pub fn pattern(seed: u64, length: u64) -> Vec<u8> {
+pub(crate) fn pattern(seed: u64, length: u64) -> Vec<u8> {
     let mut unit = [0; 509];
     fastrand::Rng::with_seed(seed).fill(&mut unit);
     let mut data = unit.repeat(length as usize / unit.len() + 1);
@@ -33,12 +33,12 @@ fn direct<T>(device: &Path, work: impl FnOnce(File, &mut [u8]) -> io::Result<T>)
 }
 
 /// Writes and flushes one MiB.
-pub fn write(device: &Path, mib: u64, seed: u64) -> io::Result<()> {
+pub(crate) fn write(device: &Path, mib: u64, seed: u64) -> io::Result<()> {
     write_unflushed(device, mib, seed)?.sync_data()
 }
 
 /// Writes one MiB, and returns the open device.
-pub fn write_unflushed(device: &Path, mib: u64, seed: u64) -> io::Result<File> {
+pub(crate) fn write_unflushed(device: &Path, mib: u64, seed: u64) -> io::Result<File> {
     direct(device, |file, buffer| {
         buffer.copy_from_slice(&pattern(seed, MIB));
         file.write_all_at(buffer, mib * MIB)?;
@@ -46,14 +46,14 @@ pub fn write_unflushed(device: &Path, mib: u64, seed: u64) -> io::Result<File> {
     })
 }
 
-pub fn read(device: &Path, mib: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn read(device: &Path, mib: u64) -> io::Result<Vec<u8>> {
     direct(device, |file, buffer| {
         file.read_exact_at(buffer, mib * MIB).map(|()| buffer.to_vec())
     })
 }
 
 #[track_caller]
-pub fn assert_holds(device: &Path, mib: u64, seed: u64) {
+pub(crate) fn assert_holds(device: &Path, mib: u64, seed: u64) {
     assert!(
         read(device, mib).unwrap() == pattern(seed, MIB),
         "MiB {mib} is not pattern {seed}"
@@ -64,14 +64,14 @@ const FILES: u64 = 64;
 const FILE_BYTES: u64 = 20_000;
 
 /// Replaces files in a directory durably and in turn, until it is stopped or fails.
-pub struct Writer {
+pub(crate) struct Writer {
     committed: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
     thread: JoinHandle<io::Result<()>>,
 }
 
 impl Writer {
-    pub fn start(dir: &Path) -> Self {
+    pub(crate) fn start(dir: &Path) -> Self {
         let (committed, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (dir, count, stopped) = (dir.to_owned(), committed.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
@@ -94,7 +94,7 @@ impl Writer {
     }
 
     #[track_caller]
-    pub fn await_progress(&self) {
+    pub(crate) fn await_progress(&self) {
         let goal = self.committed.load(SeqCst) + 10;
         let reached = || self.committed.load(SeqCst) >= goal || self.thread.is_finished();
         Wait::new("the writer", HANG).block_until_true(reached).unwrap();
@@ -102,13 +102,13 @@ impl Writer {
     }
 
     /// Returns the number of commits, and the error that ended them.
-    pub fn finish(self) -> (u64, io::Result<()>) {
+    pub(crate) fn finish(self) -> (u64, io::Result<()>) {
         self.stop.store(true, SeqCst);
         self.join()
     }
 
     /// [`Self::finish`] for a writer that must fail.
-    pub fn join(self) -> (u64, io::Result<()>) {
+    pub(crate) fn join(self) -> (u64, io::Result<()>) {
         Wait::new("the writer to end", HANG)
             .block_until_true(|| self.thread.is_finished())
             .unwrap();
@@ -116,7 +116,7 @@ impl Writer {
     }
 
     /// Checks every file except the one that a further commit was replacing.
-    pub fn verify(dir: &Path, committed: u64) {
+    pub(crate) fn verify(dir: &Path, committed: u64) {
         for number in committed.saturating_sub(FILES - 1)..committed {
             let content = fs::read(dir.join((number % FILES).to_string())).unwrap();
             assert!(content == pattern(number, FILE_BYTES), "commit {number} is lost");

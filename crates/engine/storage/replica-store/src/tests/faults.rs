@@ -19,30 +19,30 @@ thread_local! {
 }
 
 /// Plants one bug, or none.
-pub fn plant(name: Option<&'static str>) {
+pub(crate) fn plant(name: Option<&'static str>) {
     PLANTED.set(name);
 }
 
-pub fn is_planted(name: &str) -> bool {
+pub(crate) fn is_planted(name: &str) -> bool {
     PLANTED.get() == Some(name)
 }
 
 /// Fails each write, hole punch and sync for which `fault` returns true.
-pub fn inject(fault: impl FnMut(&Path) -> bool + 'static) {
+pub(crate) fn inject(fault: impl FnMut(&Path) -> bool + 'static) {
     FAULT.set(Some(Box::new(fault)));
 }
 
 /// Fails every change after the next `count`, as if the process had died.
-pub fn stop_after(count: usize) {
+pub(crate) fn stop_after(count: usize) {
     let mut allowed = 0..count;
     inject(move |_| allowed.next().is_none());
 }
 
-pub fn heal() {
+pub(crate) fn heal() {
     FAULT.set(None);
 }
 
-pub fn before_change(path: &Path) -> io::Result<()> {
+pub(crate) fn before_change(path: &Path) -> io::Result<()> {
     let fails = FAULT.with_borrow_mut(|fault| fault.as_mut().is_some_and(|fault| fault(path)));
     if fails {
         Err(io::Error::from_raw_os_error(libc::EIO))
@@ -52,11 +52,11 @@ pub fn before_change(path: &Path) -> io::Result<()> {
 }
 
 /// Starts to record syncs for [`cut_power`].
-pub fn record_syncs() {
+pub(crate) fn record_syncs() {
     DURABLE.set(Some(HashMap::new()));
 }
 
-pub fn sync(file: &File) -> io::Result<()> {
+pub(crate) fn sync(file: &File) -> io::Result<()> {
     SYNCS.set(SYNCS.get() + 1);
     DURABLE.with_borrow_mut(|durable| {
         let Some(durable) = durable else {
@@ -71,7 +71,7 @@ pub fn sync(file: &File) -> io::Result<()> {
 }
 
 /// Loses a random part of the unsynced sectors under `directory`. It also garbles some in the bitmap and the metadata.
-pub fn cut_power(directory: &Path, random: &mut fastrand::Rng) {
+pub(crate) fn cut_power(directory: &Path, random: &mut fastrand::Rng) {
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let (path, status) = (entry.path(), entry.metadata().unwrap());
         if status.is_dir() {

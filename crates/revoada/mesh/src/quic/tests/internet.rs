@@ -17,14 +17,14 @@ use tokio::time::Instant;
 use crate::quic::socket::{ClosedPorts, Wire};
 use crate::router::is_frame;
 
-pub const LATENCY: Duration = Duration::from_millis(10);
+pub(crate) const LATENCY: Duration = Duration::from_millis(10);
 const PORT: u16 = 7_000;
 const FLOW_TIMEOUT: Duration = Duration::from_secs(30);
 /// The length of a slow link's queue.
 const QUEUE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Public,
     /// A cloud's 1:1 NAT: the port is open, but the host does not know its public address.
     Forwarded,
@@ -43,7 +43,7 @@ struct Flow {
 
 /// One host, and its router if it has one.
 #[derive(Debug)]
-pub struct Site {
+pub(crate) struct Site {
     kind: Kind,
     local: SocketAddr,
     pub public: IpAddr,
@@ -64,7 +64,7 @@ pub struct Site {
 
 impl Site {
     /// Gives the router another public address, and makes it forget its flows.
-    pub fn reconnect(&mut self, public: IpAddr) {
+    pub(crate) fn reconnect(&mut self, public: IpAddr) {
         self.public = public;
         self.flows.clear();
     }
@@ -114,7 +114,7 @@ struct Packet {
 }
 
 #[derive(Debug, Default)]
-pub struct State {
+pub(crate) struct State {
     pub sites: Vec<Site>,
     /// Pairs of a sender and a receiver whose packets are lost.
     pub cuts: BTreeSet<(usize, usize)>,
@@ -141,14 +141,14 @@ impl State {
 }
 
 #[derive(Debug, Default)]
-pub struct Internet {
+pub(crate) struct Internet {
     pub state: Mutex<State>,
     sent: Notify,
 }
 
 impl Internet {
     /// Adds a host. Every home gives its host the same private address.
-    pub fn attach(self: &Arc<Self>, kind: Kind) -> (Arc<dyn Wire>, Arc<ClosedPorts>) {
+    pub(crate) fn attach(self: &Arc<Self>, kind: Kind) -> (Arc<dyn Wire>, Arc<ClosedPorts>) {
         let sites = &mut self.state.lock().sites;
         let (index, (inbox, received)) = (sites.len(), mpsc::unbounded_channel());
         let public = IpAddr::from([203, 0, 113, index as u8 + 1]);
@@ -183,7 +183,7 @@ impl Internet {
         (Arc::new(socket), sites[index].closed.clone())
     }
 
-    pub async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let next = self.state.lock().in_flight.keys().next().copied();
             match next {
