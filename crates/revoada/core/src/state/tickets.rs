@@ -122,8 +122,7 @@ impl Tickets {
     }
 
     /// Returns the number of valid tickets.
-    #[cfg(test)]
-    pub(super) fn valid(&self, at_ms: u64) -> u32 {
+    fn valid(&self, at_ms: u64) -> u32 {
         self.entries.values().filter(|entry| entry.is_valid(at_ms)).count() as u32
     }
 
