@@ -36,7 +36,7 @@ pub(crate) async fn execute(host: &Host, recorder: &Recorder, member: &Member, c
             let for_nodes = matches!(command, HostCommand::NodeTicket);
             let class = if for_nodes { Class::Node } else { Class::Control };
             let expires = EPOCH_MS + recorder.now_ms() + 3_600_000;
-            let ticket = member.issue_ticket_for(class, expires, 20, REASON).await;
+            let ticket = member.issue_ticket(class, expires, 20, REASON).await;
             let answer = format_result(&ticket);
             *host.ticket.lock() = ticket.ok().map(|ticket| (ticket, for_nodes));
             answer

@@ -443,7 +443,7 @@ async fn run(
                     witness: host.plan.witness,
                     version: VERSION.into(),
                 };
-                match revoada::join(&SimJoinDialer, &key, &intent, &*clock).await {
+                match revoada::join(&SimJoinDialer, &key, &intent, &*clock, None).await {
                     Ok(joined) => break joined,
                     Err(error) => {
                         let at = recorder.stamp();
@@ -634,7 +634,7 @@ async fn serve(
         extension,
         ..Settings::default()
     };
-    let local = serve_requests(member, &stores, &key_store, shared, settings, None, &ending);
+    let local = serve_requests(member, &stores, &key_store, shared, (settings, None), None, &ending);
     if !witness {
         let shown = Arc::clone(&certificates);
         member.run(task::isolated(

@@ -400,7 +400,7 @@ impl Components {
         // The volume manager must finish by itself: cancelling it would leave its own tasks behind.
         let volume_manager = async move {
             let handlers = [dra.plugin_handler()];
-            volumes.run_with_plugins(&handlers, stop).await;
+            volumes.run(&handlers, stop).await;
         };
         // Neither can start afresh: one owns the plugin registrations, the other the statuses in flight.
         task::critical("kubelet volume manager", volume_manager).spawn_tracked(&self.tasks);

@@ -73,11 +73,9 @@ impl Checker {
         secrets: &[Value],
     ) -> Result<(Digest, Option<String>), CheckError> {
         let store = self.access.store().await.map_err(CheckError::Store)?;
-        self.with_credentials(image, secrets, |credentials| {
-            store.resolve_with_warning(image, credentials)
-        })
-        .await
-        .map_err(CheckError::Resolve)
+        self.with_credentials(image, secrets, |credentials| store.resolve(image, credentials))
+            .await
+            .map_err(CheckError::Resolve)
     }
 
     /// Returns the signer that satisfies the policy.

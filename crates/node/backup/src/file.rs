@@ -154,17 +154,9 @@ pub(super) fn read_manifest(input: &mut impl BufRead, path: &Path) -> Result<Man
 }
 
 /// Verifies a whole snapshot and returns its manifest. Blocks.
-pub fn inspect(path: &Path, passphrase: &Passphrase) -> Result<Manifest> {
-    inspect_with(path, &passphrase.clone().into()).map(|(manifest, _)| manifest)
-}
-
-/// Like [`inspect`], with several passphrases. Also returns true if it took another one than the first.
-pub fn inspect_with(path: &Path, passphrases: &Passphrases) -> Result<(Manifest, bool)> {
-    inspect_with_view(path, passphrases).map(|(manifest, is_other, _)| (manifest, is_other))
-}
-
-/// Like [`inspect_with`], and also returns the snapshot's membership view, which has its Kubernetes version.
-pub fn inspect_with_view(path: &Path, passphrases: &Passphrases) -> Result<(Manifest, bool, MembershipView)> {
+///
+/// Also returns true if it took another passphrase than the first, and the membership view, which has the Kubernetes version.
+pub fn inspect(path: &Path, passphrases: &Passphrases) -> Result<(Manifest, bool, MembershipView)> {
     let mut opened = open(path, passphrases)?;
     let view = verify_state(&mut opened.state, path)?;
     Ok((opened.manifest, opened.passphrase > 0, view))

@@ -13,7 +13,7 @@ mod target;
 
 pub use engenho_snapshot::{LastSnapshot, LostWrites, Manifest, Passphrase, SnapshotFile};
 pub use envelope::work_factor;
-pub use file::{inspect, inspect_plaintext, inspect_with, inspect_with_view};
+pub use file::{inspect, inspect_plaintext};
 pub use passphrase::Passphrases;
 pub use retention::list;
 pub use schedule::{SnapshotConfig, Snapshots};

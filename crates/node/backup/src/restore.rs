@@ -25,7 +25,7 @@ use revoada_log::OsDisk;
 
 use super::file::{self, DecryptedSnapshot};
 use super::retention::file_time;
-use super::{Manifest, Passphrase, Passphrases};
+use super::{Manifest, Passphrases};
 
 /// Entries that do not count as a use of the data directory.
 const IGNORED: [&str; 8] = [
@@ -99,12 +99,9 @@ pub struct Restored {
 
 impl<'a> Restore<'a> {
     /// Checks that the data directory is unused, and the passphrase. Writes nothing.
-    pub fn prepare(path: &'a Path, passphrase: &Passphrase, data_dir: &'a Path) -> Result<Self> {
-        Self::prepare_with(path, &passphrase.clone().into(), data_dir, false)
-    }
-
-    /// Like [`Restore::prepare`], with several passphrases. With `replace`, the data directory may be a stopped member's.
-    pub fn prepare_with(path: &'a Path, passphrases: &Passphrases, data_dir: &'a Path, replace: bool) -> Result<Self> {
+    ///
+    /// With `replace`, the data directory may be a stopped member's.
+    pub fn prepare(path: &'a Path, passphrases: &Passphrases, data_dir: &'a Path, replace: bool) -> Result<Self> {
         if !replace {
             require_unused(data_dir)?;
         }
@@ -133,14 +130,8 @@ impl<'a> Restore<'a> {
         &self.opened.manifest
     }
 
-    /// Restores into the data directory. A damaged snapshot or a full disk leaves the directory as it was.
-    pub fn run(self) -> Result<()> {
-        let lock = Lock::take(self.data_dir)?;
-        let known = member_file(self.data_dir);
-        lock.release(self.unpack(known.as_ref())).map(drop)
-    }
-
-    /// Like [`Restore::run`], but also searches the replaced Raft log for revocations, and reports the result.
+    /// Restores into the data directory, and searches the replaced Raft log for revocations. A damaged snapshot or a full
+    /// disk leaves the directory as it was.
     pub fn execute(self) -> LocalBoxFuture<'a, Result<Restored>> {
         Box::pin(async move {
             let lock = Lock::take(self.data_dir)?;

@@ -396,9 +396,9 @@ impl Snapshots {
             Some(opens) => opens,
             None => {
                 let path = file.path.clone();
-                let inspected = spawn_blocking(move || file::inspect_with(&path, &passphrases)).await?;
+                let inspected = spawn_blocking(move || file::inspect(&path, &passphrases)).await?;
                 inspected
-                    .map(|(_, is_earlier)| !is_earlier)
+                    .map(|(_, is_earlier, _)| !is_earlier)
                     .map_err(|error| format!("{error:#}"))
             }
         };

@@ -42,21 +42,10 @@ pub const KUBERNETES_VERSION: &str = KubernetesVersion::DEFAULT.release();
 /// requests that other members forward, and the controllers while this member is the leader.
 ///
 /// `config` is `None` on a witness, which runs no API server.
+///
+/// With `held`, the leader holds its controllers back during an import, and runs `held` in place of the extension in
+/// `settings`.
 pub fn serve_requests(
-    member: &Member,
-    stores: &Arc<Stores>,
-    key_store: &Arc<KeyStore>,
-    config: Option<api::ApiServerConfig>,
-    settings: Settings,
-    node: Option<Arc<dyn NodeServices>>,
-    stop: &CancellationToken,
-) -> Arc<LocalApi> {
-    serve_requests_with_imports(member, stores, key_store, config, (settings, None), node, stop)
-}
-
-/// Like [`serve_requests`]. With `held`, the leader holds its controllers back during an import, and runs `held` in place
-/// of the extension in `settings`.
-pub fn serve_requests_with_imports(
     member: &Member,
     stores: &Arc<Stores>,
     key_store: &Arc<KeyStore>,

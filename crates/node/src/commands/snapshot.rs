@@ -54,7 +54,7 @@ async fn inspect(args: &SnapshotFileArgs, data_dir: &Path) -> Result<(), Command
     let passphrases = Passphrases::read(&args.passphrase_file, data_dir)?;
     let remote = S3Object::fetch(args).await?;
     let path = remote.as_ref().map_or(&args.file, |remote| &remote.path);
-    let (manifest, is_earlier, view) = engenho_backup::inspect_with_view(path, &passphrases)?;
+    let (manifest, is_earlier, view) = engenho_backup::inspect(path, &passphrases)?;
     if is_earlier {
         note("this snapshot needs an earlier passphrase: keep the output of `engenho keys passphrase --all` with it");
     }
@@ -152,7 +152,7 @@ async fn restore(
     let passphrases = Passphrases::read(&args.passphrase_file, data_dir)?;
     let remote = S3Object::fetch(args).await?;
     let path = remote.as_ref().map_or(&args.file, |remote| &remote.path);
-    let mut restore = Restore::prepare_with(path, &passphrases, data_dir, replace)?;
+    let mut restore = Restore::prepare(path, &passphrases, data_dir, replace)?;
     if keep_credentials {
         restore.keep_credentials();
     }

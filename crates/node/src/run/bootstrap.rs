@@ -9,7 +9,7 @@ use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings};
 use engenho_pki::CLOCK_MIN_MS;
 use foundation::{file, input};
-use revoada::member::{Arrival, Departure, JoinCheck, JoinError, Joined, join_checked};
+use revoada::member::{Arrival, Departure, JoinCheck, JoinError, Joined};
 use revoada::quic::{Invited, QuicJoinDialer, is_invitation};
 use revoada::{JoinParams, MembershipView, RequestedName, Start};
 use revoada_core::chain::{Block, Genesis};
@@ -200,7 +200,7 @@ async fn join(
         progress.step(&format!("waiting for cluster {cluster} to dial this machine"));
         let listener = JoinListener::bind(&Identity::from_secret(key.expose_bytes()), config.mesh)?;
         let invited = Invited::new(&listener, &intent.ticket);
-        let joined = join_checked(&invited, key, &intent, &OsClock, Some(check)).await;
+        let joined = revoada::join(&invited, key, &intent, &OsClock, Some(check)).await;
         listener.close().await;
         joined
     } else {
@@ -211,7 +211,7 @@ async fn join(
             }
         }
         progress.step(&format!("joining cluster {cluster} through {}", addresses.join(", ")));
-        join_checked(&QuicJoinDialer, key, &intent, &OsClock, Some(check)).await
+        revoada::join(&QuicJoinDialer, key, &intent, &OsClock, Some(check)).await
     };
     let message = match joined {
         Ok(joined) => return Ok(joined),

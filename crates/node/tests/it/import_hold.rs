@@ -10,7 +10,8 @@ use crate::support::{READY, SETTLED, binary, large};
 
 async fn client(member: &MemberProcess) -> Result<Client> {
     let (path, name) = (member.kubeconfig(), None);
-    let api = kube::Client::try_from(KubeContext { path, name }.load().await?)?;
+    let config = KubeContext { path, name }.load().await?;
+    let api = kube::Client::try_from(config)?;
     Ok(Client::new(api.into()))
 }
 

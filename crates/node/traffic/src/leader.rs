@@ -38,12 +38,9 @@ impl Leader {
     }
 
     /// Returns the hook that adds the controllers at the start of each term.
-    pub fn extension(self: &Arc<Self>, member: Member, gateway: bool, load_balancer: bool) -> Extension {
-        self.extension_for_profile(member, gateway, load_balancer, false)
-    }
-
-    /// Like [`Self::extension`]. `is_hardened` selects the defaults of `--profile hardened`.
-    pub fn extension_for_profile(
+    ///
+    /// `is_hardened` selects the defaults of `--profile hardened`.
+    pub fn extension(
         self: &Arc<Self>,
         member: Member,
         gateway: bool,
@@ -70,8 +67,7 @@ impl Leader {
         Extension(Some(Arc::new(move |manager| {
             let (leader, member) = (Arc::clone(&leader), member.clone());
             let (known, receiver) = watch::channel(hosts::list(&member, &Default::default()));
-            let feed =
-                engenho_routing::add_for_profile(manager, receiver, leader.reports.subscribe(), options, is_hardened);
+            let feed = engenho_routing::add(manager, receiver, leader.reports.subscribe(), options, is_hardened);
             let (nodes, contracts) = (watch::Sender::new(hosts::nodes(&member)), Arc::clone(&feed));
             if has_caixa {
                 engenho_caixa::add(

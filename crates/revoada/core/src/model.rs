@@ -17,7 +17,7 @@ use crate::consensus::LogPosition;
 use crate::id::{Hash32, MemberId};
 use crate::key::SecretKey;
 use crate::links::{Link, Links};
-use crate::planner::{Decision, plan_with_links, preempt_with_links};
+use crate::planner::{Decision, plan, preempt};
 use crate::policy::Policy;
 use crate::role::Role;
 use crate::state::{MeshOutcome, MeshRefusal, MeshState};
@@ -437,9 +437,9 @@ impl Model {
         if !self.reports.is_empty() {
             self.links.update(&self.reports, live.clone(), self.now_ms);
         }
-        let decisions = plan_with_links(&view, &self.links, &self.policy);
+        let decisions = plan(&view, &self.links, &self.policy);
         if decisions.is_empty() {
-            let urgent = preempt_with_links(&view, &self.links, &self.policy);
+            let urgent = preempt(&view, &self.links, &self.policy);
             self.drive(leader, live, urgent);
         }
         for decision in decisions {

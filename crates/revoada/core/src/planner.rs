@@ -57,12 +57,7 @@ pub enum Decision {
 }
 
 /// Returns the next decisions. Currently at most one; the list leaves room for independent decisions.
-pub fn plan(view: &View, policy: &Policy) -> Vec<Decision> {
-    plan_with_links(view, &Links::default(), policy)
-}
-
-/// Like [`plan`], for a cluster in which some links are slow or relayed.
-pub fn plan_with_links(view: &View, links: &Links, policy: &Policy) -> Vec<Decision> {
+pub fn plan(view: &View, links: &Links, policy: &Policy) -> Vec<Decision> {
     Planner::new(view, links, policy).decide().into_iter().collect()
 }
 
@@ -71,12 +66,7 @@ pub fn plan_with_links(view: &View, links: &Links, policy: &Policy) -> Vec<Decis
 /// Call this before [`crate::transition::next_step`]. Replacing a dead voter must not wait for a slow learner, or for a
 /// demotion that the voter's death made unsafe. A promotion is also aborted if an operator puts a conflicting hold on
 /// the member. A transition is only aborted before Raft has begun to change the voters.
-pub fn preempt(view: &View, policy: &Policy) -> Option<Step> {
-    preempt_with_links(view, &Links::default(), policy)
-}
-
-/// Like [`preempt`], for a transition that [`plan_with_links`] has started.
-pub fn preempt_with_links(view: &View, links: &Links, policy: &Policy) -> Option<Step> {
+pub fn preempt(view: &View, links: &Links, policy: &Policy) -> Option<Step> {
     let spec = &view
         .in_flight
         .as_ref()

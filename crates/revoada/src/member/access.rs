@@ -46,15 +46,11 @@ impl Member {
         Ok(())
     }
 
-    /// Issues a ticket that admits `uses` control members or witnesses until `expires_ms` (milliseconds since the Unix
+    /// Issues a ticket that admits `uses` members of a class until `expires_ms` (milliseconds since the Unix
     /// epoch).
-    pub async fn issue_ticket(&self, expires_ms: u64, uses: u32, witness: bool) -> Result<Ticket, AdminError> {
-        self.issue_ticket_for(Class::of_flag(witness), expires_ms, uses, "")
-            .await
-    }
-
-    /// Issues a ticket for any class. `reason` is recorded in the ticket's block, if the format level has one.
-    pub async fn issue_ticket_for(
+    ///
+    /// `reason` is recorded in the ticket's block, if the format level has one.
+    pub async fn issue_ticket(
         &self,
         class: Class,
         expires_ms: u64,

@@ -103,7 +103,8 @@ impl Member {
     async fn revoke_exposed(&self) -> Result<(), AdminError> {
         while let Some(change) = self.next_revocation(&self.membership_view()) {
             if !self.records_access() {
-                self.raise_level_with(AbsentMembers::TrustLastHeartbeat).await?;
+                self.raise_level_to(revoada_core::format::IMPLICIT_MAX, AbsentMembers::TrustLastHeartbeat)
+                    .await?;
             }
             let recorded = self.change_access(change.clone(), REASON).await;
             // Another member may have made the same change.

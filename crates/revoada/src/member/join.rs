@@ -135,22 +135,14 @@ pub trait JoinDialer: Send + Sync {
     }
 }
 
-/// Joins the ticket's cluster through the first of its addresses that succeeds.
-pub async fn join(
-    dialer: &dyn JoinDialer,
-    key: &SecretKey,
-    params: &JoinParams,
-    clock: &dyn Clock,
-) -> Result<Joined, JoinError> {
-    join_checked(dialer, key, params, clock, None).await
-}
-
 /// A joining member's check of the cluster's blocks. It returns the reason not to join, if there is one.
 pub type JoinCheck<'a> = &'a (dyn Fn(&[Block]) -> Option<String> + Sync);
 
-/// Like [`join`], but spends no ticket on a cluster that `check` rejects. The check is skipped for a chain that this build
-/// cannot read or that is truncated, so the caller repeats it on the result.
-pub async fn join_checked(
+/// Joins the ticket's cluster through the first of its addresses that succeeds.
+///
+/// It spends no ticket on a cluster that `check` rejects. The check is skipped for a chain that this build cannot read or
+/// that is truncated, so the caller repeats it on the result.
+pub async fn join(
     dialer: &dyn JoinDialer,
     key: &SecretKey,
     params: &JoinParams,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use revoada_core::MemberId;
 use revoada_core::command::MeshCommand;
 use revoada_core::links::Links;
-use revoada_core::planner::{Decision, plan_with_links, preempt_with_links};
+use revoada_core::planner::{Decision, plan, preempt};
 use revoada_core::state::MeshOutcome;
 use revoada_core::transition::{Phase, PhaseClock, ProgressView, Step, Transition, next_step};
 use revoada_core::view::{CooldownTracker, Liveness, Observation, View};
@@ -186,7 +186,7 @@ async fn reconcile_roles(
     let verdicts = shared.verdicts();
     let hand_over = verdicts.hand_over(&view, policy, shared.is_log_slow());
     verdicts.apply(&mut view);
-    let decisions = hand_over.map_or_else(|| plan_with_links(&view, links, policy), |it| vec![it]);
+    let decisions = hand_over.map_or_else(|| plan(&view, links, policy), |it| vec![it]);
     if let Some(hand_over @ Decision::TransferLeadership { .. }) = decisions.first() {
         return decide(shared, replica, hand_over.clone()).await;
     }
@@ -198,7 +198,7 @@ async fn reconcile_roles(
             lag: replica.lag(&transition.spec.member),
         };
         // Replacing a dead voter does not wait for a slow learner.
-        let step = preempt_with_links(&view, links, policy)
+        let step = preempt(&view, links, policy)
             .unwrap_or_else(|| next_step(transition, &view.raft, &progress, clock, policy));
         if step != Step::Wait {
             return execute_step(shared, replica, transition, step)

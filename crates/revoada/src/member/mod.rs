@@ -73,7 +73,6 @@ pub use file::MEMBER_FILE;
 pub use health_alarms::HealthStatus;
 pub use join::{
     Arrival, JoinCheck, JoinDialer, JoinError, JoinParams, Joined, Rendezvous, RendezvousError, RequestedName, join,
-    join_checked,
 };
 pub use links::{LinkStatus, PathKind, SoleRelay};
 pub use propose::ConsensusHandle;

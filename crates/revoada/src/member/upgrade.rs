@@ -52,15 +52,11 @@ impl Member {
     ///
     /// Every member has to be alive and support the level, workers too: they store the chain.
     pub async fn raise_level(&self) -> Result<u32, AdminError> {
-        self.raise_level_with(AbsentMembers::Refuse).await
+        self.raise_level_to(format::IMPLICIT_MAX, AbsentMembers::Refuse).await
     }
 
-    /// Like [`Member::raise_level`], with a choice of how to treat members that are down.
-    pub fn raise_level_with(&self, absent: AbsentMembers) -> BoxFuture<'_, Result<u32, AdminError>> {
-        self.raise_level_to(format::IMPLICIT_MAX, absent)
-    }
-
-    /// Like [`Member::raise_level_with`], up to `level` or the highest that this build supports.
+    /// Like [`Member::raise_level`], up to `level` or the highest that this build supports. `absent` says how to treat
+    /// members that are down.
     pub fn raise_level_to(&self, level: u32, absent: AbsentMembers) -> BoxFuture<'_, Result<u32, AdminError>> {
         // Boxed, because the nested futures of its callers would exceed the compiler's depth limit.
         Box::pin(self.check_and_raise_level(level, absent))

@@ -233,7 +233,7 @@ impl Node {
             witness: false,
             version: version.into(),
         };
-        join(dialer, &key(n), &intent, &OsClock).await
+        join(dialer, &key(n), &intent, &OsClock, None).await
     }
 
     pub(crate) async fn start_joined(root: &Path, n: u8, joined: revoada::Joined, listen: &str) -> Self {
@@ -350,7 +350,7 @@ impl Node {
 
     pub(crate) async fn ticket(&self) -> Ticket {
         self.member
-            .issue_ticket(OsClock.unix_ms() + 60_000, 10, false)
+            .issue_ticket(revoada_core::Class::Control, OsClock.unix_ms() + 60_000, 10, "")
             .await
             .unwrap()
     }

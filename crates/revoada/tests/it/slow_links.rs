@@ -178,7 +178,10 @@ async fn three_voters(root: &Path) -> (Arc<Network>, Vec<Member>) {
         let network = Arc::clone(&listener);
         async move { network.joins.next().await }
     });
-    let ticket = founder.issue_ticket(expires_ms, 2, false).await.unwrap();
+    let ticket = founder
+        .issue_ticket(revoada_core::Class::Control, expires_ms, 2, "")
+        .await
+        .unwrap();
     let mut members = vec![founder];
     for n in 2..=3 {
         let view = Node::admitted(&*network, n, &ticket, VERSION).await.unwrap().membership;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use foundation::Wait;
 use hyper_util::rt::TokioIo;
-use revoada::member::{AbsentMembers, join_checked};
+use revoada::member::{AbsentMembers, join};
 use revoada::quic::QuicJoinDialer;
 use revoada::{JoinDialer, JoinError, JoinParams, RequestedName};
 use revoada_core::Class;
@@ -89,7 +89,7 @@ async fn node_ticket(issuer: &Node, uses: u32) -> Ticket {
     let expires_ms = issuer.member.clock().unix_ms() + 600_000;
     issuer
         .member
-        .issue_ticket_for(Class::Node, expires_ms, uses, "")
+        .issue_ticket(Class::Node, expires_ms, uses, "")
         .await
         .unwrap()
 }
@@ -118,7 +118,7 @@ async fn ask(member: &Node, caller: u8, ticket: &Ticket) -> (bool, JoinError) {
         has_read.store(true, Ordering::Relaxed);
         None
     };
-    let joined = join_checked(&QuicJoinDialer, &key(caller), &params, &Epoch, Some(&check)).await;
+    let joined = join(&QuicJoinDialer, &key(caller), &params, &Epoch, Some(&check)).await;
     (has_read.into_inner(), joined.unwrap_err())
 }
 
@@ -136,7 +136,11 @@ async fn only_members_and_ticket_holders_read_the_chain() {
     let root = tempfile::tempdir().unwrap();
     let issuer = Node::found(root.path(), 231).await;
     let expires_ms = issuer.member.clock().unix_ms() + 600_000;
-    let valid = issuer.member.issue_ticket(expires_ms, 1, false).await.unwrap();
+    let valid = issuer
+        .member
+        .issue_ticket(Class::Control, expires_ms, 1, "")
+        .await
+        .unwrap();
     let spent = node_ticket(&issuer, 1).await;
     let node = Node::join(root.path(), 232, &spent).await.unwrap();
     let mut unknown = valid.clone();

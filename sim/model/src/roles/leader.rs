@@ -1,5 +1,6 @@
 //! One iteration of the leader loop. It calls the product's decision code in the order of `revoada`'s `reconcile_roles`.
 
+use revoada_core::links::Links;
 use revoada_core::planner::{Decision, plan, preempt};
 use revoada_core::policy::Policy;
 use revoada_core::transition::{PhaseClock, ProgressView, Step, next_step};
@@ -70,7 +71,7 @@ pub(crate) fn view(world: &World, leader: usize, is_lag_small: bool) -> View {
 pub(crate) fn decide(world: &World, leader: usize, circumstances: Circumstances) -> Option<Request> {
     let policy = Policy::default();
     let view = view(world, leader, circumstances.is_lag_small);
-    let decision = plan(&view, &policy).into_iter().next();
+    let decision = plan(&view, &Links::default(), &policy).into_iter().next();
     let is_hand_over = matches!(decision, Some(Decision::TransferLeadership { .. }));
     if let Some(transition) = view.in_flight.as_ref().filter(|_| !is_hand_over) {
         let elapsed_ms = if circumstances.is_overdue { LATE_MS } else { 0 };
@@ -82,7 +83,7 @@ pub(crate) fn decide(world: &World, leader: usize, circumstances: Circumstances)
             live: view.live(),
             lag: view.members.get(&transition.spec.member).and_then(|member| member.lag),
         };
-        let step = preempt(&view, &policy);
+        let step = preempt(&view, &Links::default(), &policy);
         let step = step.unwrap_or_else(|| next_step(transition, &view.raft, &progress, clock, &policy));
         if let Some(request) = request_of(step) {
             return Some(request);

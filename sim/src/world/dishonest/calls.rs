@@ -318,7 +318,7 @@ impl ByzantineMember {
             version: FORGED.into(),
         };
         let (key, clock) = (SecretKey::from_bytes(&[0xf0; 32]), member.clock());
-        let joined = timeout(DEADLINE, revoada::join(&SimJoinDialer, &key, &intent, &*clock)).await;
+        let joined = timeout(DEADLINE, revoada::join(&SimJoinDialer, &key, &intent, &*clock, None)).await;
         self.trace(
             peer,
             "a join",

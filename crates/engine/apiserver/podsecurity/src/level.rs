@@ -122,12 +122,9 @@ impl Policy {
     /// Returns the policy of a namespace with these `metadata.labels`, and the errors in the labels. There is always a
     /// policy: an invalid level means `restricted` for enforce and `privileged` for audit and warn, and an invalid
     /// version means `latest`.
-    pub fn from_labels(labels: &Value) -> (Self, Vec<FieldError>) {
-        Self::from_labels_over(labels, &Self::default())
-    }
-
-    /// Like [`Self::from_labels`], with `defaults` for the labels that are missing.
-    pub fn from_labels_over(labels: &Value, defaults: &Self) -> (Self, Vec<FieldError>) {
+    ///
+    /// `defaults` applies to the labels that are missing.
+    pub fn from_labels(labels: &Value, defaults: &Self) -> (Self, Vec<FieldError>) {
         let mut policy = *defaults;
         let mut errors = Vec::new();
         if !engenho_apimachinery::json::fields(labels).any(|(key, _)| key.starts_with(PREFIX)) {
@@ -264,7 +261,7 @@ mod tests {
                 "baseline:latest baseline:v1.5 restricted:latest",
             ),
         ] {
-            let (found, errors) = Policy::from_labels(&prefixed(&labels));
+            let (found, errors) = Policy::from_labels(&prefixed(&labels), &Policy::default());
             assert_eq!(named(&found), policy, "{labels}");
             assert_eq!(errors, []);
         }
@@ -276,7 +273,7 @@ mod tests {
             "enforce": "all", "enforce-version": "1.2", "audit": "", "audit-version": "v1.01", "warn": "x",
             "warn-version": "newest",
         }));
-        let (policy, errors) = Policy::from_labels(&labels);
+        let (policy, errors) = Policy::from_labels(&labels, &Policy::default());
         assert_eq!(named(&policy), "restricted:latest privileged:latest privileged:latest");
         let messages: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
         let level = "must be one of privileged, baseline, restricted";
@@ -297,15 +294,18 @@ mod tests {
 
     #[test]
     fn invalid_enforce_level_does_not_raise_warn_level() {
-        let (policy, errors) = Policy::from_labels(&prefixed(&json!({"enforce": "strict"})));
+        let (policy, errors) = Policy::from_labels(&prefixed(&json!({"enforce": "strict"})), &Policy::default());
         assert_eq!(named(&policy), "restricted:latest privileged:latest privileged:latest");
         assert_eq!(errors.len(), 1);
     }
 
     #[test]
     fn defaults_apply_to_missing_labels() {
-        let (defaults, _) = Policy::from_labels(&prefixed(&json!({"enforce": "baseline", "audit": "restricted"})));
-        let (policy, _) = Policy::from_labels_over(&prefixed(&json!({"enforce": "privileged"})), &defaults);
+        let (defaults, _) = Policy::from_labels(
+            &prefixed(&json!({"enforce": "baseline", "audit": "restricted"})),
+            &Policy::default(),
+        );
+        let (policy, _) = Policy::from_labels(&prefixed(&json!({"enforce": "privileged"})), &defaults);
         assert_eq!(named(&policy), "privileged:latest restricted:latest baseline:latest");
         assert!(!policy.equivalent(&defaults));
         assert!(!policy.fully_privileged());

@@ -33,7 +33,7 @@ pub struct NamespaceUpdate {
 
 /// Validates the `metadata.labels` of a new namespace and returns the warnings.
 pub fn create_namespace(config: &Config, name: &str, labels: &Value) -> Result<Vec<String>, Vec<FieldError>> {
-    let (policy, errors) = Policy::from_labels_over(labels, &config.defaults);
+    let (policy, errors) = Policy::from_labels(labels, &config.defaults);
     if !errors.is_empty() {
         return Err(errors);
     }
@@ -47,8 +47,8 @@ pub fn update_namespace(
     labels: &Value,
     old_labels: &Value,
 ) -> Result<NamespaceUpdate, Vec<FieldError>> {
-    let (new, errors) = Policy::from_labels_over(labels, &config.defaults);
-    let (old, old_errors) = Policy::from_labels_over(old_labels, &config.defaults);
+    let (new, errors) = Policy::from_labels(labels, &config.defaults);
+    let (old, old_errors) = Policy::from_labels(old_labels, &config.defaults);
     if !errors.is_empty() && errors != old_errors {
         return Err(errors);
     }

@@ -76,7 +76,7 @@ pub fn evaluate_pod(
     if let Some(outcome) = request.exempt(config) {
         return outcome;
     }
-    let (policy, errors) = Policy::from_labels_over(request.labels, &config.defaults);
+    let (policy, errors) = Policy::from_labels(request.labels, &config.defaults);
     if errors.is_empty() && policy.fully_privileged() {
         return Outcome::annotated(audit::ENFORCE_POLICY, LevelVersion::default().to_string());
     }
@@ -96,7 +96,7 @@ pub fn evaluate_template(
     if let Some(outcome) = request.exempt(config) {
         return outcome;
     }
-    let (policy, errors) = Policy::from_labels_over(request.labels, &config.defaults);
+    let (policy, errors) = Policy::from_labels(request.labels, &config.defaults);
     let silent = policy.warn.level == Level::Privileged && policy.audit.level == Level::Privileged;
     if template.is_null() || (errors.is_empty() && silent) {
         return Outcome::default();

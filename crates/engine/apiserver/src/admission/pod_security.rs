@@ -60,7 +60,7 @@ pub(super) fn check(
     ];
     let counted = context.pod_security.lock().replace(outcome.clone());
     if counted.as_ref() != Some(&outcome) {
-        let (policy, _) = Policy::from_labels_over(request.labels, &config.defaults);
+        let (policy, _) = Policy::from_labels(request.labels, &config.defaults);
         let metrics = &context.server.metrics.pod_security;
         metrics.record(labels, version, &policy, &outcome);
     }

@@ -66,7 +66,7 @@ impl Limits<'_> {
     /// Returns the level that Pod Security enforces on all users.
     pub(crate) fn enforced(&self) -> LevelVersion {
         let labels = &self.namespace["metadata"]["labels"];
-        let (policy, _) = engenho_podsecurity::Policy::from_labels_over(labels, &self.config.defaults);
+        let (policy, _) = engenho_podsecurity::Policy::from_labels(labels, &self.config.defaults);
         policy.enforce
     }
 

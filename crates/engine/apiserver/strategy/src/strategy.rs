@@ -44,8 +44,7 @@ impl Endpoint {
 #[derive(Clone, Copy)]
 pub struct Strategy<'a> {
     resource: &'a Resource,
-    declared: &'static Kind,
-    /// The variant of `declared` for `features`.
+    /// The variant of the kind for `features`.
     kind: &'static Kind,
     endpoint: Endpoint,
     features: Features,
@@ -54,7 +53,11 @@ pub struct Strategy<'a> {
 impl<'a> Strategy<'a> {
     /// Looks up the strategy of a built-in or custom resource. An empty `subresource` is the main resource.
     pub fn new(resource: &'a Resource, subresource: &str, features: Features) -> Self {
-        let kind = kinds::of(resource);
+        let declared = kinds::of(resource);
+        let kind = declared
+            .variant
+            .and_then(|variant| variant(features))
+            .unwrap_or(declared);
         let endpoint = match subresource {
             "" => Endpoint::Main,
             "scale" => Endpoint::Scale,
@@ -62,31 +65,9 @@ impl<'a> Strategy<'a> {
         };
         Self {
             resource,
-            declared: kind,
             kind,
             endpoint,
             features,
-        }
-        .with_features(features)
-    }
-
-    /// Returns the strategy for a cluster with these feature gates.
-    #[must_use]
-    pub fn with_features(self, features: Features) -> Self {
-        let kind = self
-            .declared
-            .variant
-            .and_then(|variant| variant(features))
-            .unwrap_or(self.declared);
-        let endpoint = match self.endpoint {
-            Endpoint::Subresource(subresource) => Endpoint::subresource(kind, subresource.name),
-            other => other,
-        };
-        Self {
-            kind,
-            endpoint,
-            features,
-            ..self
         }
     }
 

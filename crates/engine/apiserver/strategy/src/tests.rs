@@ -19,11 +19,15 @@ fn request() -> Request<'static> {
 
 /// Looks up `group/version/resource[/subresource]`; the core group is empty.
 fn strategy(endpoint: &str) -> Strategy<'static> {
+    strategy_at(endpoint, Features::V1_34)
+}
+
+fn strategy_at(endpoint: &str, features: Features) -> Strategy<'static> {
     let parts: Vec<&str> = endpoint.split('/').collect();
     let resource = Catalog::for_version(KubernetesVersion::V1_34)
         .resource(parts[0], parts[1], parts[2])
         .unwrap();
-    Strategy::new(resource, parts.get(3).copied().unwrap_or_default(), Features::V1_34)
+    Strategy::new(resource, parts.get(3).copied().unwrap_or_default(), features)
 }
 
 fn created(endpoint: &str, mut object: Value) -> Value {
@@ -229,7 +233,7 @@ fn object_with_field(pattern: &str) -> Value {
 fn accepted_by_version(endpoint: &str, pattern: &str) -> [bool; 2] {
     let has_field = |object: &Value| crate::json::any(object, pattern, &crate::json::is_set);
     [KubernetesVersion::V1_34, KubernetesVersion::V1_36].map(|version| {
-        let strategy = strategy(endpoint).with_features(Features::for_version(version));
+        let strategy = strategy_at(endpoint, Features::for_version(version));
         let mut updated = object_with_field(pattern);
         strategy.prepare_for_update(&mut updated, &json!({}), &request());
         if !endpoint.ends_with("/status") {
@@ -443,7 +447,7 @@ fn admin_access_needs_a_labelled_namespace() {
 fn updated_by_version(endpoint: &str, new: &Value, old: &Value) -> [Value; 2] {
     [KubernetesVersion::V1_34, KubernetesVersion::V1_36].map(|version| {
         let mut new = new.clone();
-        let strategy = strategy(endpoint).with_features(Features::for_version(version));
+        let strategy = strategy_at(endpoint, Features::for_version(version));
         strategy.prepare_for_update(&mut new, old, &request());
         new
     })

@@ -33,16 +33,9 @@ pub(super) struct KnownTag {
 impl Images {
     /// Resolves a reference at its registry. If that fails or is slow, returns the digest that a member saw last. A
     /// later import wins if it has signatures.
+    ///
+    /// Also returns the reason why the digest may not be the tag's latest.
     pub async fn resolve(
-        &self,
-        reference: &Reference,
-        credentials: Option<Credentials>,
-    ) -> Result<Digest, ContentError> {
-        Ok(self.resolve_with_warning(reference, credentials).await?.0)
-    }
-
-    /// Like [`Images::resolve`], and also returns the reason why the digest may not be the tag's latest.
-    pub async fn resolve_with_warning(
         &self,
         reference: &Reference,
         credentials: Option<Credentials>,

@@ -20,13 +20,9 @@ pub struct Options {
 }
 
 /// Adds the controllers of one term. `hosts` are the cluster's members.
-pub fn add(manager: &mut Manager, hosts: watch::Receiver<Vec<Host>>, options: Options) -> Arc<Feed> {
-    add_for_profile(manager, hosts, watch::Sender::default().subscribe(), options, false)
-}
-
-/// Like [`add`], with the members' reports. With `is_hardened`, Ingresses can name servers outside the cluster only
-/// if the settings allow it.
-pub fn add_for_profile(
+///
+/// With `is_hardened`, Ingresses can name servers outside the cluster only if the settings allow it.
+pub fn add(
     manager: &mut Manager,
     hosts: watch::Receiver<Vec<Host>>,
     reports: watch::Receiver<MemberReports>,

@@ -47,7 +47,7 @@ pub use engenho_endpoints::{ADDRESS_SETTINGS, POOL_KEY};
 pub use self::addresses::API_VIP_KEY;
 pub use self::addresses::admission::{ServiceAddresses, missing_address_grants};
 pub use self::addresses::pool::{Pool, PoolError};
-pub use self::controllers::{Options, add, add_for_profile};
+pub use self::controllers::{Options, add};
 pub use self::feed::{Feed, Poll, Reply};
 pub use self::host::{Health, Host};
 pub use self::member_report::{MemberReport, MemberReports};

@@ -237,14 +237,8 @@ impl Controllers {
                 engenho_volumes::add_local_path(manager);
             }
             resourceclaims::add(manager);
-            if manager
-                .context()
-                .deps
-                .api
-                .options()
-                .features
-                .enabled(Feature::DRADeviceTaints)
-            {
+            let features = manager.context().deps.api.options().features;
+            if features.enabled(Feature::DRADeviceTaints) {
                 let eviction = DeviceTaintEviction::new(manager.context());
                 manager.add_reconciler(eviction);
             }

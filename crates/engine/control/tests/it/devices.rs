@@ -15,7 +15,7 @@ const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/dra/resourceclaims";
 const PODS: &str = "/api/v1/namespaces/dra/pods";
 
 fn start(world: &World, term: u64) -> Term {
-    let settings = Settings { ..Settings::default() };
+    let settings = Settings::default();
     world.run(term, |manager| drop(Controllers::add(manager, &settings)))
 }
 

@@ -22,7 +22,7 @@ async fn start(deployments: &[(&str, usize, &str)]) -> (World, Term) {
         (report.agent, report.versions.runtime) = (Some(KubeletHealth::default()), Some("r".into()));
     }
     let world = World::new(members);
-    let settings = Settings { ..Settings::default() };
+    let settings = Settings::default();
     let term = world.run(1, |manager| drop(Controllers::add(manager, &settings)));
     world.settled(&term).await;
     for node in ["n1", "n2", "n3"] {
@@ -159,7 +159,7 @@ async fn pods_of_an_unhealthy_member_serve_until_they_are_replaced_within_their_
 
     // The next leader finishes the move.
     term.stop().await;
-    let settings = Settings { ..Settings::default() };
+    let settings = Settings::default();
     let term = world.run(1, |manager| drop(Controllers::add(manager, &settings)));
     sleep(A_WHILE).await;
     let old = active(&world, "n3").await;

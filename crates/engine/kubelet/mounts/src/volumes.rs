@@ -69,12 +69,9 @@ impl Volumes {
 
     /// Registers CSI drivers and unstages unused volumes. Returns once `stop` is cancelled and all operations have
     /// finished; volumes stay mounted.
-    pub async fn run(&self, stop: CancellationToken) {
-        self.run_with_plugins(&[], stop).await;
-    }
-
-    /// Like [`Volumes::run`], and passes plugins that are not CSI drivers to the handler of their type.
-    pub async fn run_with_plugins(&self, handlers: &[&dyn PluginHandler], stop: CancellationToken) {
+    ///
+    /// Plugins that are not CSI drivers go to the handler of their type.
+    pub async fn run(&self, handlers: &[&dyn PluginHandler], stop: CancellationToken) {
         let inner = &self.inner;
         let registry = inner.layout.registry();
         let drivers = async {

@@ -51,7 +51,7 @@ pub use env::{Environment, References, Sources, environment, referenced};
 pub use env_file::EnvFile;
 pub use error::SpecError;
 pub use hosts::hosts_file;
-pub use linux::{container_resources, cpu_quota_us, cpu_shares};
+pub use linux::{container_resources, cpu_shares};
 pub use mounts::{SubPath, sub_paths};
 pub use pods::{CONFIG_SOURCE, as_container, is_critical, is_sidecar, is_static};
 pub use qos::{QosClass, oom_score_adj, qos_class};

@@ -24,12 +24,7 @@ pub fn cpu_shares(milli: i64) -> i64 {
     (milli.saturating_mul(SHARES) / 1000).clamp(SHARES_MIN, SHARES_MAX)
 }
 
-/// Converts millicores to a CFS quota in microseconds per [`PERIOD_US`]; 0 means unlimited.
-pub fn cpu_quota_us(milli: i64) -> i64 {
-    quota_per_period(milli, None)
-}
-
-/// Like [`cpu_quota_us`], for the period in [`NodeSettings::cpu_period_us`].
+/// Converts millicores to a CFS quota in microseconds per [`NodeSettings::cpu_period_us`]; 0 means unlimited.
 pub(crate) fn quota_per_period(milli: i64, period_us: Option<i64>) -> i64 {
     match milli {
         0 => 0,
@@ -229,12 +224,12 @@ mod tests {
         fn cpu_conversions_are_monotonic(a in 0_i64..=i64::MAX, b in 0_i64..=i64::MAX) {
             let (less, more) = (a.min(b), a.max(b));
             prop_assert!(cpu_shares(less) <= cpu_shares(more));
-            prop_assert!(less == 0 || cpu_quota_us(less) <= cpu_quota_us(more));
+            prop_assert!(less == 0 || quota_per_period(less, None) <= quota_per_period(more, None));
         }
 
         #[test]
         fn shares_and_quotas_round_trip(milli in 10_i64..200_000) {
-            prop_assert_eq!(milli_of_quota(cpu_quota_us(milli), PERIOD_US), milli);
+            prop_assert_eq!(milli_of_quota(quota_per_period(milli, None), PERIOD_US), milli);
             prop_assert!((milli_of_shares(cpu_shares(milli)) - milli).abs() <= 1);
         }
     }

@@ -130,7 +130,9 @@ pub(crate) async fn expel(member: &Member, id: MemberId, request: &ExpelRequest)
 /// Raises the format level if it has no blocks for access changes. A member may be down, as it is after a theft.
 pub(crate) async fn require_level(member: &Member) -> Result<(), AdminError> {
     if !member.records_access() {
-        member.raise_level_with(AbsentMembers::TrustLastHeartbeat).await?;
+        member
+            .raise_level_to(revoada_core::format::IMPLICIT_MAX, AbsentMembers::TrustLastHeartbeat)
+            .await?;
     }
     Ok(())
 }

@@ -347,7 +347,7 @@ impl AdminService {
         let raised_level = request.node && !self.member.records_access();
         let mut ticket = self
             .member
-            .issue_ticket_for(class, expires_ms, request.uses, &access::reason())
+            .issue_ticket(class, expires_ms, request.uses, &access::reason())
             .await
             .map_err(|error| self.admin_failure(error))?;
         if let Some(vip) = self.own_api_vip() {

@@ -44,7 +44,9 @@ pub(crate) fn encrypted(plaintext: &str, passphrase: &Passphrase) -> Vec<u8> {
 fn refusal(content: &[u8], passphrase: &Passphrase) -> String {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), content).unwrap();
-    inspect(file.path(), passphrase).unwrap_err().to_string()
+    inspect(file.path(), &passphrase.clone().into())
+        .unwrap_err()
+        .to_string()
 }
 
 #[test]
@@ -66,7 +68,7 @@ fn endless_input_is_refused_after_its_head() {
             assert!(error.to_string().contains("not a snapshot"), "{error}");
         }
     }
-    let error = inspect(Path::new("/dev/zero"), passphrases.first()).unwrap_err();
+    let error = inspect(Path::new("/dev/zero"), &passphrases).unwrap_err();
     assert!(error.to_string().contains("not a snapshot"), "{error}");
 }
 

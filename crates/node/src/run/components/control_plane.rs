@@ -17,7 +17,7 @@ use engenho_control::runtime::quarantine;
 use engenho_host::announcer::Announcer;
 use engenho_host::process_metrics::Process;
 use engenho_member::settings::ClusterSettings;
-use engenho_member::{KUBERNETES_VERSION, api, kubernetes, serve_requests_with_imports};
+use engenho_member::{KUBERNETES_VERSION, api, kubernetes, serve_requests};
 use engenho_pods::EgressDialer;
 use revoada::Member;
 use tokio::sync::watch;
@@ -120,7 +120,7 @@ impl ControlPlane {
             observers: observers.clone(),
         };
         let mut controllers = config.control.clone();
-        let traffic = calls.traffic.extension_for_profile(
+        let traffic = calls.traffic.extension(
             cx.member.clone(),
             !config.traffic.without_gateway,
             has_load_balancer,
@@ -149,7 +149,7 @@ impl ControlPlane {
         if let Err(error) = quarantine::install(&cx.data_dir.join("crashes")) {
             tracing::warn!(%error, "failed to set up crash reports; a reconcile that crashes this member is not quarantined");
         }
-        let local = serve_requests_with_imports(
+        let local = serve_requests(
             &cx.member,
             &cx.stores,
             &cx.key_store,

@@ -2,6 +2,7 @@
 
 use super::{Cause, Verdicts};
 use crate::id::MemberId;
+use crate::links::Links;
 use crate::planner::{Decision, plan};
 use crate::policy::Policy;
 use crate::transition::TransitionSpec;
@@ -46,13 +47,15 @@ impl Verdicts {
             let is_better = !self.has(id, impairs_consensus) && (verdict.is_some() || member.lag == Some(0));
             member.storage_ok &= is_better && *id != view.leader;
         }
-        plan(&view, policy).into_iter().find_map(|decision| match decision {
-            Decision::TransferLeadership { to, .. } => Some(Decision::TransferLeadership {
-                to,
-                reason: format!("the leader {predicate}"),
-            }),
-            _ => None,
-        })
+        plan(&view, &Links::default(), policy)
+            .into_iter()
+            .find_map(|decision| match decision {
+                Decision::TransferLeadership { to, .. } => Some(Decision::TransferLeadership {
+                    to,
+                    reason: format!("the leader {predicate}"),
+                }),
+                _ => None,
+            })
     }
 
     /// Names the cause in the reason of a transition that removes an unhealthy member. The chain records that reason.

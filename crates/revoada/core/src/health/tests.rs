@@ -2,6 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::formation::Formation;
+use crate::links::Links;
 use crate::planner::{Decision, plan};
 use crate::policy::Policy;
 use crate::role::Role::{self, Standby, Voter, Worker};
@@ -174,7 +175,7 @@ fn decide(verdicts: &Verdicts, roles: &[Role], is_slow: bool) -> Option<Decision
     };
     let hand_over = verdicts.hand_over(&view, &Policy::default(), is_slow);
     verdicts.apply(&mut view);
-    let mut decision = hand_over.or(plan(&view, &Policy::default()).pop());
+    let mut decision = hand_over.or(plan(&view, &Links::default(), &Policy::default()).pop());
     if let Some(Decision::Begin(spec)) = &mut decision {
         verdicts.explain(spec, &view);
     }

@@ -62,7 +62,7 @@ fn dead(view: &mut View, n: u8) {
 }
 
 fn begun(view: &View) -> Option<(MemberId, Role, Role, Option<MemberId>)> {
-    match plan(view, &Policy::default()).as_slice() {
+    match plan(view, &Links::default(), &Policy::default()).as_slice() {
         [] => None,
         [Decision::Begin(spec)] => Some((spec.member, spec.from, spec.to, spec.replaces)),
         other => panic!("want a transition: {other:?}"),
@@ -82,7 +82,11 @@ fn converged_cluster_needs_no_decision() {
         &[Voter, Voter, Witness],
         &[Voter, Voter, Voter, Voter, Witness],
     ] {
-        assert_eq!(plan(&view(roles), &Policy::default()), [], "{roles:?}");
+        assert_eq!(
+            plan(&view(roles), &Links::default(), &Policy::default()),
+            [],
+            "{roles:?}"
+        );
     }
 }
 
@@ -194,7 +198,7 @@ fn voter_is_added_only_if_a_second_is_available() {
 fn witness_leader_transfers_leadership() {
     let mut view = view(&[Witness, Voter, Voter]);
     assert_eq!(
-        plan(&view, &Policy::default()),
+        plan(&view, &Links::default(), &Policy::default()),
         [Decision::TransferLeadership {
             to: id(2),
             reason: "a witness does not lead".into()
@@ -202,9 +206,11 @@ fn witness_leader_transfers_leadership() {
     );
     // Leadership is not transferred to a lagging or dead voter.
     view.members.get_mut(&id(2)).unwrap().lag = Some(101);
-    assert!(matches!(&plan(&view, &Policy::default())[..], [Decision::TransferLeadership { to, .. }] if *to == id(3)));
+    assert!(
+        matches!(&plan(&view, &Links::default(), &Policy::default())[..], [Decision::TransferLeadership { to, .. }] if *to == id(3))
+    );
     dead(&mut view, 3);
-    assert_eq!(plan(&view, &Policy::default()), []);
+    assert_eq!(plan(&view, &Links::default(), &Policy::default()), []);
 }
 
 #[test]
@@ -223,11 +229,16 @@ fn raft_configuration_is_recorded_first() {
 fn unadmitted_keys_and_leftover_joint_consensus_are_cleared() {
     let mut stray = view(&[Voter, Voter, Voter]);
     stray.raft.learners.insert(id(9));
-    assert!(matches!(&plan(&stray, &Policy::default())[..], [Decision::Forget { member, .. }] if *member == id(9)));
+    assert!(
+        matches!(&plan(&stray, &Links::default(), &Policy::default())[..], [Decision::Forget { member, .. }] if *member == id(9))
+    );
     let mut joint = view(&[Voter, Voter, Voter]);
     joint.raft.outgoing = Some([1, 2].map(id).into());
     let voters = joint.raft.voters.clone();
-    assert_eq!(plan(&joint, &Policy::default()), [Decision::FinishJoint { voters }]);
+    assert_eq!(
+        plan(&joint, &Links::default(), &Policy::default()),
+        [Decision::FinishJoint { voters }]
+    );
 }
 
 #[test]
@@ -323,8 +334,8 @@ proptest! {
     #[test]
     fn decisions_satisfy_the_safety_rules(view in any_view()) {
         let policy = Policy::default();
-        let decisions = plan(&view, &policy);
-        prop_assert_eq!(&decisions, &plan(&view, &policy), "not deterministic");
+        let decisions = plan(&view, &Links::default(), &policy);
+        prop_assert_eq!(&decisions, &plan(&view, &Links::default(), &policy), "not deterministic");
         prop_assert!(decisions.len() <= 1);
         let alive = |id: &MemberId| *id == view.leader || view.members[id].liveness.is_alive();
         let before = &view.raft.voters;
@@ -375,7 +386,7 @@ proptest! {
         let spec = TransitionSpec { member: id(1), from: Worker, to: Standby, replaces: None, reason: "".into() };
         let phase = Phase::Learning;
         view.in_flight = Some(Transition { id: 1, spec, phase, since_ms: 0, phase_since_ms: 0, block: None });
-        for decision in plan(&view, &Policy::default()) {
+        for decision in plan(&view, &Links::default(), &Policy::default()) {
             let allowed = matches!(decision, Decision::TransferLeadership { .. });
             prop_assert!(allowed);
         }
@@ -482,9 +493,9 @@ fn dead_voter_replacement_preempts_a_slow_learner() {
     });
     view.raft.learners.insert(id(5));
     let policy = Policy::default();
-    assert_eq!(preempt(&view, &policy), None);
+    assert_eq!(preempt(&view, &Links::default(), &policy), None);
     dead(&mut view, 3);
-    let Some(Step::Abort { undo, .. }) = preempt(&view, &policy) else {
+    let Some(Step::Abort { undo, .. }) = preempt(&view, &Links::default(), &policy) else {
         panic!("not aborted")
     };
     assert_eq!(undo, Some(id(5)));
@@ -492,12 +503,15 @@ fn dead_voter_replacement_preempts_a_slow_learner() {
     // it.
     let spec = &mut view.in_flight.as_mut().unwrap().spec;
     (spec.member, spec.from, spec.to, spec.replaces) = (id(4), Standby, Voter, Some(id(3)));
-    assert_eq!(preempt(&view, &policy), None);
+    assert_eq!(preempt(&view, &Links::default(), &policy), None);
     dead(&mut view, 4);
-    assert!(matches!(preempt(&view, &policy), Some(Step::Abort { undo: None, .. })));
+    assert!(matches!(
+        preempt(&view, &Links::default(), &policy),
+        Some(Step::Abort { undo: None, .. })
+    ));
     // A change that Raft has begun is never preempted.
     view.raft.outgoing = Some(view.raft.voters.clone());
-    assert_eq!(preempt(&view, &policy), None);
+    assert_eq!(preempt(&view, &Links::default(), &policy), None);
 }
 
 #[test]
@@ -521,7 +535,7 @@ fn demotion_that_leaves_only_a_witness_is_aborted() {
             phase_since_ms: 0,
             block: None,
         });
-        let step = preempt(&view, &Policy::default());
+        let step = preempt(&view, &Links::default(), &Policy::default());
         assert_eq!(matches!(step, Some(Step::Abort { .. })), is_aborted, "{step:?}");
     }
 }
@@ -550,15 +564,18 @@ fn dead_voter_replacement_preempts_an_unsafe_demotion() {
         block: None,
     });
     let policy = Policy::default();
-    assert_eq!(preempt(&view, &policy), None);
+    assert_eq!(preempt(&view, &Links::default(), &policy), None);
     dead(&mut view, 3);
-    assert!(matches!(preempt(&view, &policy), Some(Step::Abort { undo: None, .. })));
+    assert!(matches!(
+        preempt(&view, &Links::default(), &policy),
+        Some(Step::Abort { undo: None, .. })
+    ));
     // No preemption without a replacement, or once Raft has begun the change.
     let mut alone = view.clone();
     dead(&mut alone, 4);
-    assert_eq!(preempt(&alone, &policy), None);
+    assert_eq!(preempt(&alone, &Links::default(), &policy), None);
     view.raft.outgoing = Some(view.raft.voters.clone());
-    assert_eq!(preempt(&view, &policy), None);
+    assert_eq!(preempt(&view, &Links::default(), &policy), None);
 }
 
 proptest! {
@@ -577,7 +594,7 @@ proptest! {
         let mut links = Links::default();
         links.update(&Vec::from_iter(reports.into_iter().map(report)), view.live(), 0);
         let mut seen = BTreeSet::new();
-        while let [Decision::Begin(spec)] = &plan_with_links(&view, &links, &Policy::default())[..] {
+        while let [Decision::Begin(spec)] = &plan(&view, &links, &Policy::default())[..] {
             prop_assert!(seen.insert(view.raft.voters.clone()), "{spec:?}");
             let leaving = spec.replaces.unwrap();
             view.raft.voters = spec.target_voters(&view.raft.voters);

@@ -1,10 +1,6 @@
 //! String formats that CRD validation supports (upstream's `strfmt`).
 
-use engenho_apimachinery::json::text;
 use engenho_features::KubernetesVersion;
-use serde_json::Value;
-
-use super::DEPTH_MAX;
 
 /// Supported formats, without dashes, which are ignored in format names. `k8s-short-name` and `k8s-long-name` are
 /// excluded: kube-apiserver 1.34 validates with the formats of 1.33, so that it can be rolled back.
@@ -62,44 +58,12 @@ pub(super) fn is_enforced(name: &str, types: &[String], kubernetes: KubernetesVe
     }
 }
 
-/// Returns the unrecognised string formats in a schema, in document order. Creating the CRD warns about them.
-pub fn unrecognized_formats(schema: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    collect(schema, 0, &mut found);
-    found
-}
-
-fn collect(schema: &Value, depth: usize, found: &mut Vec<String>) {
-    if depth > DEPTH_MAX || !schema.is_object() {
-        return;
-    }
-    let format = text(&schema["format"]);
-    if !format.is_empty() && text(&schema["type"]) == "string" && !is_known(format) {
-        found.push(format.to_owned());
-    }
-    for key in ["items", "not", "additionalProperties"] {
-        collect(&schema[key], depth + 1, found);
-    }
-    for key in ["allOf", "anyOf", "oneOf"] {
-        for inner in schema[key].as_array().into_iter().flatten() {
-            collect(inner, depth + 1, found);
-        }
-    }
-    for (_, inner) in schema["properties"].as_object().into_iter().flatten() {
-        collect(inner, depth + 1, found);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
-    fn unrecognized_formats_are_listed() {
-        let schema = json!({"properties": {"a": {"type": "string", "format": "foo"}, "b": {"type": "string", "format": "date-time"},
-            "c": {"type": "integer", "format": "int32"}}});
-        assert_eq!(unrecognized_formats(&schema), ["foo"]);
+    fn known_formats_are_those_of_strings() {
         assert!(is_known("date-time") && !is_known("int64") && !is_known("k8s-short-name"));
     }
 }

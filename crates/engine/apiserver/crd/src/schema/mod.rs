@@ -16,7 +16,6 @@ use serde_json::Value;
 
 pub use defaults::apply as default;
 pub(crate) use format::is_numeric as is_numeric_format;
-pub use format::{is_known as is_known_format, unrecognized_formats};
 pub(crate) use metadata::{coerce, decode as decode_metadata};
 pub use pattern::Pattern;
 pub use prune::{UnknownFields, nulls as prune_nulls, prune};

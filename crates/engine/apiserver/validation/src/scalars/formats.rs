@@ -137,15 +137,6 @@ pub fn domain_prefixed_path(text: &str) -> Vec<(String, String)> {
     wrong
 }
 
-/// Validates `domain/key`. The caller checks for an empty string.
-pub fn domain_prefixed_key(text: &str) -> Vec<String> {
-    let wrong = qualified(text);
-    match wrong.is_empty() && !text.contains('/') {
-        true => vec!["must be a domain-prefixed key (such as \"acme.io/foo\")".to_owned()],
-        false => wrong,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,6 +157,5 @@ mod tests {
         assert_eq!(percent("10").len(), 1);
         assert_eq!(domain_prefixed_path("a.io/b").len(), 0);
         assert_eq!(domain_prefixed_path("a.io").len(), 1);
-        assert_eq!(domain_prefixed_key("foo").len(), 1);
     }
 }

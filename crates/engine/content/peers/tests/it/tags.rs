@@ -109,7 +109,7 @@ async fn pushes_and_imports_replace_each_other_in_order() {
     }
     world.close_registry();
     assert!(matches!(first.pulled(name).await, (2, TagSource::Unconfirmed(why)) if why.contains("unavailable")));
-    let resolved = first.images.resolve_with_warning(&name.parse().unwrap(), None).await;
+    let resolved = first.images.resolve(&name.parse().unwrap(), None).await;
     assert!(resolved.unwrap().1.unwrap().contains("unavailable"));
     first.import(name, 3).await;
     world.registry.fail(Faults::default());
@@ -237,7 +237,7 @@ async fn admission_prefers_a_later_import_only_if_it_is_signed_and_trusted() {
     let world = World::new(3, 1_000).await;
     world.nodes.lock().push(world.machines[2].id);
     let tag: Reference = world.name.parse().unwrap();
-    let resolve = async || world.machines[0].images.resolve_with_warning(&tag, None).await.unwrap();
+    let resolve = async || world.machines[0].images.resolve(&tag, None).await.unwrap();
     let sign = async |machine: &Machine| {
         let digest = machine.images.find(&world.name).unwrap().manifest.clone();
         let signature = Signature {

@@ -35,7 +35,15 @@ async fn shared_address_leaves_an_excluded_node_and_outlives_its_first_service()
         gateway: false,
         load_balancer: true,
     };
-    let term = world.run(1, |manager| drop(add(manager, hosts.subscribe(), options)));
+    let term = world.run(1, |manager| {
+        drop(add(
+            manager,
+            hosts.subscribe(),
+            watch::Sender::default().subscribe(),
+            options,
+            false,
+        ))
+    });
     for name in ["tcp", "udp"] {
         let service = json!({
             "metadata": {"name": name, "annotations": {

@@ -48,7 +48,13 @@ pub(crate) fn lead(world: &World, hosts: &watch::Sender<Vec<Host>>, term: u64) -
         load_balancer: false,
     };
     world.run(term, |manager| {
-        drop(crate::controllers::add(manager, hosts.subscribe(), options))
+        drop(crate::controllers::add(
+            manager,
+            hosts.subscribe(),
+            watch::Sender::default().subscribe(),
+            options,
+            false,
+        ))
     })
 }
 

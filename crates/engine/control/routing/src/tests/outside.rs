@@ -4,7 +4,7 @@ use engenho_gateway_config::Entry;
 use engenho_gateway_config::outside::CLUSTER_ADDRESSES;
 
 use super::*;
-use crate::controllers::add_for_profile;
+use crate::controllers::add;
 use crate::feed::Poll;
 use crate::member_report::{MemberReport, MemberReports};
 
@@ -19,13 +19,7 @@ async fn reports_and_pods_extend_the_clusters_addresses_and_a_fault_becomes_an_e
     };
     let mut feed = None;
     let term = world.run(1, |manager| {
-        feed = Some(add_for_profile(
-            manager,
-            hosts.subscribe(),
-            reports.subscribe(),
-            options,
-            false,
-        ));
+        feed = Some(add(manager, hosts.subscribe(), reports.subscribe(), options, false));
     });
     let poll = Poll {
         wants_config: true,

@@ -35,7 +35,15 @@ async fn replica_translates_the_same_routes_as_the_leader() {
 
     let (gateway, load_balancer, mut feed) = (true, false, None);
     let options = Options { gateway, load_balancer };
-    let term = world.run(1, |manager| feed = Some(add(manager, hosts.subscribe(), options)));
+    let term = world.run(1, |manager| {
+        feed = Some(add(
+            manager,
+            hosts.subscribe(),
+            tokio::sync::watch::Sender::default().subscribe(),
+            options,
+            false,
+        ))
+    });
     let poll = Poll {
         wants_config: true,
         ..Poll::default()

@@ -102,7 +102,7 @@ impl Fixture {
         let running = tokio::spawn(async move {
             let report = Box::new(move |warnings| drop(warn.send_replace(warnings)));
             let reclaiming = engenho_mounts::run_reclaimer(&agent, roots, client.into(), report, ended.clone());
-            let ((), reclaimed) = tokio::join!(running.run(ended.clone()), reclaiming);
+            let ((), reclaimed) = tokio::join!(running.run(&[], ended.clone()), reclaiming);
             reclaimed.unwrap();
         });
         Self {
