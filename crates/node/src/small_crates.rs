@@ -8,15 +8,15 @@ mod otlp;
 mod snapshot;
 
 // Source files whose tests need private items.
-#[allow(dead_code)]
+#[allow(dead_code, unreachable_pub)]
 #[path = "../admin/src/caller.rs"]
 mod admin_caller;
-#[allow(dead_code)]
+#[allow(dead_code, unreachable_pub)]
 #[path = "../apiconfig/src/lib.rs"]
 mod apiconfig;
-#[allow(dead_code)]
+#[allow(dead_code, unreachable_pub)]
 #[path = "../console/src/guard.rs"]
 mod console_guard;
-#[allow(dead_code, unused_imports)]
+#[allow(dead_code, unreachable_pub, unused_imports)]
 #[path = "../doctor/src/lib.rs"]
 mod doctor;

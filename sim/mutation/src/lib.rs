@@ -7,11 +7,11 @@ use std::sync::OnceLock;
 
 mod table;
 
-pub(crate) use table::MUTATIONS;
+pub use table::MUTATIONS;
 
 /// A deliberately injected bug.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mutation {
+pub struct Mutation {
     /// Name used on the command line.
     pub name: &'static str,
     /// The faulty behaviour that the mutation enables.
@@ -36,14 +36,14 @@ static ON: OnceLock<&'static str> = OnceLock::new();
 
 /// Permanently enables a mutation for the whole process. Returns false if the name is unknown or a mutation is already
 /// enabled.
-pub(crate) fn set(name: &str) -> bool {
+pub fn set(name: &str) -> bool {
     let mut names = MUTATIONS.iter().map(|mutation| mutation.name).chain(MODEL_MUTATIONS);
     let known = names.find(|known| *known == name);
     known.is_some_and(|known| ON.set(known).is_ok())
 }
 
 /// Returns true if the named mutation is enabled.
-pub(crate) fn is(name: &str) -> bool {
+pub fn is(name: &str) -> bool {
     ON.get().is_some_and(|on| *on == name)
 }
 

@@ -3,7 +3,7 @@
 use super::Mutation;
 
 /// All mutations, sorted by name.
-pub(crate) const MUTATIONS: &[Mutation] = &[
+pub const MUTATIONS: &[Mutation] = &[
     Mutation {
         name: "accept-old-fence",
         description: "a write fenced with a different term is applied",

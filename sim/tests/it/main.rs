@@ -9,7 +9,7 @@ mod plan;
 mod volumes;
 
 // A copy of the crate, so that its test enables no mutation for the other tests.
-#[allow(dead_code)]
+#[allow(dead_code, unreachable_pub)]
 #[path = "../../mutation/src/lib.rs"]
 mod mutation;
 

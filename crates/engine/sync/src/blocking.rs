@@ -4,7 +4,7 @@ use tokio::task::{JoinError, JoinHandle};
 
 /// Runs `work` on the blocking pool and resumes its panic in the caller. Returns `None` if the runtime shut down before
 /// the work started.
-pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     match spawn(work).await {
         Ok(done) => Some(done),
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -13,7 +13,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + S
 }
 
 /// Runs fallible `work` on the blocking pool. `interrupted` converts a panic, or a shutdown of the runtime, to an error.
-pub(crate) async fn try_blocking<T: Send + 'static, E: Send + 'static>(
+pub async fn try_blocking<T: Send + 'static, E: Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
     interrupted: impl FnOnce(JoinError) -> E,
 ) -> Result<T, E> {

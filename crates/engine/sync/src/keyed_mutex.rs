@@ -11,11 +11,11 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 const SWEEP_MIN: usize = 64;
 
 /// Holds the lock of one key until it is dropped.
-pub(crate) type KeyGuard = OwnedMutexGuard<()>;
+pub type KeyGuard = OwnedMutexGuard<()>;
 
 /// One first-in, first-out mutex for each key that is locked or waited for.
 #[derive(Debug)]
-pub(crate) struct KeyedMutex<K>(parking_lot::Mutex<Table<K>>);
+pub struct KeyedMutex<K>(parking_lot::Mutex<Table<K>>);
 
 #[derive(Debug)]
 struct Table<K> {
@@ -35,12 +35,12 @@ impl<K> Default for KeyedMutex<K> {
 
 impl<K: Eq + Hash> KeyedMutex<K> {
     /// Locks a key. Cancel-safe.
-    pub(crate) async fn lock(&self, key: K) -> KeyGuard {
+    pub async fn lock(&self, key: K) -> KeyGuard {
         self.mutex_of(key).lock_owned().await
     }
 
     /// Locks a key, or returns `None` if it is not free within `timeout`.
-    pub(crate) async fn lock_timeout(&self, key: K, timeout: Duration) -> Option<KeyGuard> {
+    pub async fn lock_timeout(&self, key: K, timeout: Duration) -> Option<KeyGuard> {
         tokio::time::timeout(timeout, self.lock(key)).await.ok()
     }
 

@@ -4,6 +4,6 @@ mod blocking;
 mod keyed_mutex;
 mod revocable;
 
-pub(crate) use blocking::{run_blocking, try_blocking};
-pub(crate) use keyed_mutex::{KeyGuard, KeyedMutex};
-pub(crate) use revocable::Revocable;
+pub use blocking::{run_blocking, try_blocking};
+pub use keyed_mutex::{KeyGuard, KeyedMutex};
+pub use revocable::Revocable;

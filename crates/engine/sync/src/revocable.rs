@@ -10,7 +10,7 @@ type Revoked = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A stream that fails once `revoked` completes. The check is in the stream instead of its task, because exec and
 /// port-forward move the stream to other tasks.
-pub(crate) struct Revocable<S> {
+pub struct Revocable<S> {
     stream: S,
     /// `None` after the future has completed.
     revoked: Option<Revoked>,
@@ -18,7 +18,7 @@ pub(crate) struct Revocable<S> {
 
 impl<S: Unpin> Revocable<S> {
     /// Wraps `stream`.
-    pub(crate) fn new(stream: S, revoked: Revoked) -> Self {
+    pub fn new(stream: S, revoked: Revoked) -> Self {
         Self {
             stream,
             revoked: Some(revoked),

@@ -16,9 +16,9 @@ mod versioned;
 mod volume_api;
 
 // Source files whose tests need private items.
-#[allow(dead_code, unused_imports)]
+#[allow(dead_code, unreachable_pub, unused_imports)]
 #[path = "../../sync/cork/src/lib.rs"]
 mod cork;
-#[allow(dead_code, unused_imports)]
+#[allow(dead_code, unreachable_pub, unused_imports)]
 #[path = "../../sync/src/lib.rs"]
 mod sync;

@@ -16,7 +16,7 @@ use ipnet::IpNet;
 use serde::Serialize;
 
 /// The settings of the member that the host is checked for.
-pub(crate) struct CheckOptions {
+pub struct CheckOptions {
     /// The data directory, which need not exist yet.
     pub data_dir: PathBuf,
     /// True if a member runs with that data directory. Its ports are then expected to be in use.
@@ -42,7 +42,7 @@ pub(crate) struct CheckOptions {
 /// Severity of a check's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Level {
+pub enum Level {
     /// The check passed.
     Ok,
     /// An optional feature is unavailable, or a check does not work in this environment.
@@ -55,7 +55,7 @@ pub(crate) enum Level {
 
 impl Level {
     /// Returns the level as the report prints it.
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Level::Ok => "ok",
             Level::Info => "info",
@@ -67,7 +67,7 @@ impl Level {
 
 /// The result of one check.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Check {
+pub struct Check {
     /// Name of the check. It appears in the JSON output, so it must stay stable.
     pub name: &'static str,
     /// Severity.
@@ -80,12 +80,12 @@ pub(crate) struct Check {
 
 impl Check {
     /// Returns a passed check.
-    pub(crate) fn ok(name: &'static str, found: impl Into<String>) -> Self {
+    pub fn ok(name: &'static str, found: impl Into<String>) -> Self {
         Self::new(name, Level::Ok, found, "")
     }
 
     /// Returns a result with a level and a remedy.
-    pub(crate) fn new(name: &'static str, level: Level, found: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub fn new(name: &'static str, level: Level, found: impl Into<String>, advice: impl Into<String>) -> Self {
         let (found, advice) = (found.into(), advice.into());
         Self {
             name,
@@ -97,7 +97,7 @@ impl Check {
 }
 
 /// Runs all checks. Blocks, and must not be called from an async runtime.
-pub(crate) fn run(options: &CheckOptions) -> Vec<Check> {
+pub fn run(options: &CheckOptions) -> Vec<Check> {
     let mut checks = system::checks(&options.default_name);
     checks.extend(storage::checks(&options.data_dir, options.runtime != Runtime::None));
     checks.extend(network::checks(options));

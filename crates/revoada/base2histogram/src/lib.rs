@@ -8,24 +8,24 @@ use std::marker::PhantomData;
 
 /// Counts of values by their number of significant bits. The type parameter only matches openraft's calls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Histogram<T = ()> {
+pub struct Histogram<T = ()> {
     counts: Vec<u64>,
     parameter: PhantomData<T>,
 }
 
 impl Histogram {
     /// Creates an empty histogram.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self::default()
     }
 
     /// Counts `value` once.
-    pub(crate) fn record(&mut self, value: u64) {
+    pub fn record(&mut self, value: u64) {
         self.record_n(value, 1);
     }
 
     /// Counts `value` several times.
-    pub(crate) fn record_n(&mut self, value: u64, times: u64) {
+    pub fn record_n(&mut self, value: u64, times: u64) {
         let bits = (u64::BITS - value.leading_zeros()) as usize;
         if self.counts.len() <= bits {
             self.counts.resize(bits + 1, 0);
@@ -34,7 +34,7 @@ impl Histogram {
     }
 
     /// Returns the percentiles by nearest rank, each rounded down to a power of two.
-    pub(crate) fn percentile_stats(&self) -> PercentileStats {
+    pub fn percentile_stats(&self) -> PercentileStats {
         let samples: u64 = self.counts.iter().sum();
         let at = |permille: u128| {
             let mut seen = 0;
@@ -56,7 +56,7 @@ impl Histogram {
 
 /// The number of values in a [`Histogram`], and their percentiles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PercentileStats {
+pub struct PercentileStats {
     pub samples: u64,
     pub p50: u64,
     pub p90: u64,
@@ -72,16 +72,16 @@ impl fmt::Display for PercentileStats {
 
 /// Named histograms. openraft collects them in every build, but draws them only with `runtime-stats`.
 #[derive(Debug, Default)]
-pub(crate) struct AsciiChart(Vec<(&'static str, Histogram)>);
+pub struct AsciiChart(Vec<(&'static str, Histogram)>);
 
 impl AsciiChart {
     /// Creates an empty list.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self::default()
     }
 
     /// Appends a histogram.
-    pub(crate) fn add(mut self, name: &'static str, histogram: Histogram) -> Self {
+    pub fn add(mut self, name: &'static str, histogram: Histogram) -> Self {
         self.0.push((name, histogram));
         self
     }

@@ -1,6 +1,6 @@
 //! Tests of the volume simulation, and of a replica on its disk.
 
-#[allow(dead_code)]
+#[allow(dead_code, unreachable_pub)]
 #[path = "../../src/disk.rs"]
 mod disk;
 

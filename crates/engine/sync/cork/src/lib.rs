@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const BUFFER_BYTES_MAX: usize = 60 * 1024;
 
 /// A stream that only [`Corked::drive`] flushes.
-pub(crate) struct Corked<S>(Arc<Mutex<Inner<S>>>);
+pub struct Corked<S>(Arc<Mutex<Inner<S>>>);
 
 struct Inner<S> {
     stream: S,
@@ -51,7 +51,7 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
 impl<S: AsyncWrite + Unpin> Corked<S> {
     /// Runs the future that `connection` builds on the stream, and flushes its writes. No other task may use the
     /// stream.
-    pub(crate) async fn drive<F: Future>(stream: S, connection: impl FnOnce(Self) -> F) -> io::Result<F::Output> {
+    pub async fn drive<F: Future>(stream: S, connection: impl FnOnce(Self) -> F) -> io::Result<F::Output> {
         let inner = Arc::new(Mutex::new(Inner {
             stream,
             buffer: BytesMut::new(),
