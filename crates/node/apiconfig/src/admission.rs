@@ -20,7 +20,7 @@ const PLUGIN_VERSIONS: [&str; 3] = [
 
 /// The parsed admission configuration.
 #[derive(Debug, Default)]
-pub(crate) struct Admission {
+pub struct Admission {
     /// Settings of the PodSecurity plugin.
     pub pod_security: Config,
     /// The file that the plugin's `path` refers to, if its settings are not inline.
@@ -70,7 +70,7 @@ struct Exempt {
 
 /// Reads an AdmissionConfiguration or a bare PodSecurityConfiguration. Without a file, or with an empty one, nothing is
 /// restricted.
-pub(crate) fn read(path: Option<&Path>) -> Result<Admission> {
+pub fn read(path: Option<&Path>) -> Result<Admission> {
     let Some(path) = path else {
         return Ok(Admission::default());
     };
@@ -78,7 +78,7 @@ pub(crate) fn read(path: Option<&Path>) -> Result<Admission> {
 }
 
 /// Like [`read`], but without a file, the profile decides.
-pub(crate) fn read_for_profile(path: Option<&Path>, is_hardened: bool) -> Result<Admission> {
+pub fn read_for_profile(path: Option<&Path>, is_hardened: bool) -> Result<Admission> {
     match path {
         None if is_hardened => Ok(Admission {
             pod_security: super::hardened::pod_security(),
@@ -201,7 +201,7 @@ mod tests {
         (want.exemptions.namespaces, want.exemptions.runtime_classes) =
             (vec!["kube-system".into()], vec!["a.b".into()]);
         for text in [
-            format!("\u{feff}---\r\n{bare}\r\n"),
+            foundation::text::as_saved_on_windows(&format!("---\n{bare}\n")),
             wrapped(&format!(
                 "{{name: PodSecurity, path: missing.yaml, configuration: {bare}}}"
             )),

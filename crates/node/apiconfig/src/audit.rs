@@ -11,7 +11,7 @@ use super::file;
 const AUDIT_NOTHING: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}";
 
 /// Reads an audit policy.
-pub(crate) fn read_policy(path: &Path) -> Result<AuditPolicy> {
+pub fn read_policy(path: &Path) -> Result<AuditPolicy> {
     let failed = |error: anyhow::Error| file::load_error("audit policy", path, "--audit-policy", &error);
     let text = file::read_text(path).map_err(failed)?;
     let text = if file::is_blank(&text) { AUDIT_NOTHING } else { &text };

@@ -27,7 +27,7 @@ const WEBHOOK_CACHE_TTL_MS: u64 = 2 * 60 * 1000;
 
 /// The authentication flags.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AuthenticationFiles {
+pub struct AuthenticationFiles {
     /// CSV file of static bearer tokens.
     pub tokens: Option<PathBuf>,
     /// An AuthenticationConfiguration.
@@ -46,11 +46,11 @@ pub(crate) struct AuthenticationFiles {
 
 /// A chain of token authenticators that can be replaced while requests are being served.
 #[derive(Default)]
-pub(crate) struct Authenticators(RwLock<Vec<Arc<dyn TokenAuthenticator>>>);
+pub struct Authenticators(RwLock<Vec<Arc<dyn TokenAuthenticator>>>);
 
 impl Authenticators {
     /// Returns true if none is configured.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.read().is_empty()
     }
 
@@ -79,7 +79,7 @@ impl TokenAuthenticator for Authenticators {
 }
 
 /// The authenticators of this member. A failed reload keeps the previous ones.
-pub(crate) struct Authentication {
+pub struct Authentication {
     /// Static tokens.
     pub tokens: Arc<Authenticators>,
     providers: Arc<Authenticators>,
@@ -98,16 +98,12 @@ pub(crate) struct Authentication {
 
 impl Authentication {
     /// Loads all authentication files.
-    pub(crate) fn read(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>) -> Result<Self> {
+    pub fn read(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>) -> Result<Self> {
         Self::read_for_issuer(files, outbound, ISSUER)
     }
 
     /// Like [`Self::read`], for a cluster with this service account issuer.
-    pub(crate) fn read_for_issuer(
-        files: &AuthenticationFiles,
-        outbound: &Arc<dyn Outbound>,
-        issuer: &str,
-    ) -> Result<Self> {
+    pub fn read_for_issuer(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>, issuer: &str) -> Result<Self> {
         let all = Self {
             tokens: Arc::default(),
             providers: Arc::default(),
@@ -126,12 +122,12 @@ impl Authentication {
     }
 
     /// Returns the OIDC and webhook authenticators, which a replica tries last.
-    pub(crate) fn further(&self) -> Vec<Arc<dyn TokenAuthenticator>> {
+    pub fn further(&self) -> Vec<Arc<dyn TokenAuthenticator>> {
         vec![Arc::clone(&self.providers) as _, Arc::clone(&self.webhook) as _]
     }
 
     /// Loads the static tokens.
-    pub(crate) fn load_tokens(&self, files: &AuthenticationFiles) -> Result<()> {
+    pub fn load_tokens(&self, files: &AuthenticationFiles) -> Result<()> {
         let tokens = files.tokens.as_deref().map(StaticTokens::read).transpose()?;
         self.tokens
             .replace(Vec::from_iter(tokens.map(|tokens| Arc::new(tokens) as _)));
@@ -139,7 +135,7 @@ impl Authentication {
     }
 
     /// Loads the AuthenticationConfiguration without contacting its issuers, which may run in this cluster.
-    pub(crate) fn load_providers(&self, files: &AuthenticationFiles) -> Result<()> {
+    pub fn load_providers(&self, files: &AuthenticationFiles) -> Result<()> {
         let (oidc, anonymous) = self.read_providers(files)?;
         self.set_providers(oidc, anonymous);
         Ok(())
@@ -147,7 +143,7 @@ impl Authentication {
 
     /// Replaces the AuthenticationConfiguration if every new issuer serves its keys, so that a wrong URL or CA locks
     /// nobody out.
-    pub(crate) async fn reload_providers(&self, files: &AuthenticationFiles) -> Result<()> {
+    pub async fn reload_providers(&self, files: &AuthenticationFiles) -> Result<()> {
         let (oidc, anonymous) = self.read_providers(files)?;
         let previous = self.oidc.read().clone();
         if let Some(path) = &files.config {
@@ -188,7 +184,7 @@ impl Authentication {
     }
 
     /// Loads the kubeconfig of the token webhook.
-    pub(crate) fn load_webhook(&self, files: &AuthenticationFiles) -> Result<()> {
+    pub fn load_webhook(&self, files: &AuthenticationFiles) -> Result<()> {
         let mut further: Vec<Arc<dyn TokenAuthenticator>> = Vec::new();
         if let Some(path) = &files.webhook {
             let flag = "--authentication-token-webhook-config-file";
@@ -229,8 +225,9 @@ fn front_proxy(files: &AuthenticationFiles) -> Result<Option<FrontProxy>> {
 }
 
 fn front_proxy_roots(path: &Path) -> Result<ClientRoots> {
-    let text = input::read(path, input::FILE_BYTES_MAX)?;
-    let authorities: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&text)
+    let content = input::read(path, input::FILE_BYTES_MAX)?;
+    let text = foundation::text::decode_lossy(&content);
+    let authorities: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|error| anyhow!("invalid PEM: {error}"))?;
     ensure!(!authorities.is_empty(), "the file contains no PEM certificate");

@@ -28,7 +28,7 @@ impl ConfigurationFiles for LocalFiles {
 }
 
 /// Returns the authorizers of an AuthorizationConfiguration, or the default ones.
-pub(crate) fn read(path: Option<&Path>, server: &str, outbound: &Arc<dyn Outbound>) -> Result<Arc<AuthorizerChain>> {
+pub fn read(path: Option<&Path>, server: &str, outbound: &Arc<dyn Outbound>) -> Result<Arc<AuthorizerChain>> {
     let Some(path) = path else {
         return Ok(Arc::default());
     };
@@ -44,7 +44,7 @@ pub(crate) fn read(path: Option<&Path>, server: &str, outbound: &Arc<dyn Outboun
 }
 
 /// Reloads the authorizers of a chain from its file. A failure keeps the previous ones.
-pub(crate) fn reload(chain: &AuthorizerChain, path: &Path) -> Result<()> {
+pub fn reload(chain: &AuthorizerChain, path: &Path) -> Result<()> {
     let text = file::read_text(path).inspect_err(|_| chain.unreadable());
     let text = text.map_err(|error| load_error(path, &error))?;
     let reloaded = chain.reload(&text, &LocalFiles).map_err(|error| anyhow!(error));

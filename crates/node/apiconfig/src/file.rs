@@ -8,18 +8,18 @@ use anyhow::{Context, Result, anyhow};
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Reads a file of at most 1 MiB.
-pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>> {
+pub fn read_file(path: &Path) -> Result<Vec<u8>> {
     foundation::input::read(path, FILE_BYTES_MAX).with_context(|| format!("failed to read {}", path.display()))
 }
 
-/// Reads a UTF-8 file of at most 1 MiB, and strips its byte order mark.
-pub(crate) fn read_text(path: &Path) -> Result<String> {
-    let text = String::from_utf8(read_file(path)?).map_err(|_| anyhow!("{} is not UTF-8 text", path.display()))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+/// Reads a text file of at most 1 MiB.
+pub fn read_text(path: &Path) -> Result<String> {
+    foundation::input::read_to_string(path, FILE_BYTES_MAX)
+        .with_context(|| format!("failed to read {}", path.display()))
 }
 
 /// Returns true if a YAML text has only comments, blank lines and document separators.
-pub(crate) fn is_blank(text: &str) -> bool {
+pub fn is_blank(text: &str) -> bool {
     let mut lines = text.lines().map(str::trim);
     lines.all(|line| line.is_empty() || line == "---" || line.starts_with('#'))
 }

@@ -20,7 +20,7 @@ rules:
 "#;
 
 /// Returns the audit policy.
-pub(crate) fn audit_policy() -> anyhow::Result<AuditPolicy> {
+pub fn audit_policy() -> anyhow::Result<AuditPolicy> {
     Ok(AuditPolicy::parse(AUDIT_POLICY)?)
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn anonymous() -> Anonymous {
 }
 
 /// Returns the Pod Security defaults: `restricted`, except for the add-ons in kube-system.
-pub(crate) fn pod_security() -> Config {
+pub fn pod_security() -> Config {
     let mut config = Config::default();
     for mode in [
         &mut config.defaults.enforce,
@@ -45,7 +45,7 @@ pub(crate) fn pod_security() -> Config {
 
 /// Upstream's admission plugin of this name, which the CIS benchmark asks for. It also refuses administrators, and ignores
 /// grants. A Service may keep the addresses that it has.
-pub(crate) struct DenyServiceExternalIps;
+pub struct DenyServiceExternalIps;
 
 #[async_trait::async_trait]
 impl Admitter for DenyServiceExternalIps {

@@ -2,10 +2,10 @@
 //!
 //! The formats are those of kube-apiserver.
 
-pub(crate) mod admission;
-pub(crate) mod audit;
-pub(crate) mod authentication;
-pub(crate) mod authorization;
-pub(crate) mod file;
-pub(crate) mod hardened;
+pub mod admission;
+pub mod audit;
+pub mod authentication;
+pub mod authorization;
+pub mod file;
+pub mod hardened;
 mod kubeconfig;

@@ -14,10 +14,10 @@ use foundation::helper::{self, Helper};
 use serde::{Deserialize, Serialize};
 
 /// The hidden subcommand that runs the data path.
-pub(crate) const COMMAND: &str = "volume-data-path";
+pub const COMMAND: &str = "volume-data-path";
 
 /// The hidden subcommand that holds the devices, and starts the data path again after each exit.
-pub(crate) const KEEPER_COMMAND: &str = "volume-keeper";
+pub const KEEPER_COMMAND: &str = "volume-keeper";
 
 pub(crate) const PROCESSES: Processes = Processes {
     keeper: Helper {
@@ -48,7 +48,7 @@ pub(crate) const STOP_STEP_MAX: Duration = Duration::from_secs(10);
 /// Settings of a node's data path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Config {
+pub struct Config {
     /// This node's name in the records.
     pub node: String,
     /// The root of the replica store.
@@ -62,7 +62,7 @@ pub(crate) struct Config {
 /// The features that a volume may use. The default is what every release can take over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct VolumeOptions {
+pub struct VolumeOptions {
     /// Whether snapshots, and the state before a resync, are stored as copy-on-write layers.
     pub allows_layers: bool,
     /// Whether the volume has a file system, so that a [view](crate::Client::take_view) can be a block device.
@@ -75,7 +75,7 @@ pub(crate) struct VolumeOptions {
 /// The identity of a running helper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Info {
+pub struct Info {
     /// The version of the control messages.
     pub protocol: u32,
     pub pid: u32,
@@ -91,7 +91,7 @@ pub(crate) struct Info {
 /// The state of every assigned volume.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Status {
+pub struct Status {
     /// Changes with everything except the statistics, and with each start of the helper. It is never 0.
     pub revision: u64,
     pub volumes: BTreeMap<String, VolumeStatus>,
@@ -100,7 +100,7 @@ pub(crate) struct Status {
 /// The state of one volume on this node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct VolumeStatus {
+pub struct VolumeStatus {
     /// The node's report to the planner. `None` while the volume starts: keep the published one.
     pub report: Option<Report>,
     pub device: Option<Device>,
@@ -114,7 +114,7 @@ pub(crate) struct VolumeStatus {
 /// The block device of an attached volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Device {
+pub struct Device {
     pub path: PathBuf,
     pub size_bytes: u64,
     /// The device fails all I/O for good. Unmount and close it, and open a new one.
@@ -124,7 +124,7 @@ pub(crate) struct Device {
 /// Counters of one volume since the helper started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Statistics {
+pub struct Statistics {
     pub reads: u64,
     pub read_bytes: u64,
     pub writes: u64,
@@ -145,7 +145,7 @@ pub(crate) struct Statistics {
 /// The reason why the helper refused a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// The volume is not assigned to this node.
     UnknownVolume,
     /// The request can succeed after the record or the peers have progressed.
@@ -161,7 +161,7 @@ pub(crate) enum Refusal {
 
 /// The failure of a request to the helper.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("failed to reach the volume data path: {0}")]
     Io(io::Error),
     #[error("{message}")]
@@ -177,19 +177,19 @@ impl From<io::Error> for Error {
 
 impl Error {
     /// Returns whether no helper is running, or it exited during the request.
-    pub(crate) fn is_absent(&self) -> bool {
+    pub fn is_absent(&self) -> bool {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
         matches!(self, Self::Io(error) if helper::is_absent(error)
             || matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof))
     }
 
     /// Returns whether the helper is slow or hung.
-    pub(crate) fn is_unanswered(&self) -> bool {
+    pub fn is_unanswered(&self) -> bool {
         matches!(self, Self::Io(error) if helper::is_unanswered(error))
     }
 
     /// Returns the reason, if the helper refused the request.
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
+    pub fn refusal(&self) -> Option<Refusal> {
         match self {
             Self::Io(_) => None,
             Self::Refused { reason, .. } => Some(*reason),

@@ -11,11 +11,11 @@ use rustix::fs::{major, minor};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 /// The UIDs of some pods.
-pub(crate) struct Users(BTreeSet<String>);
+pub struct Users(BTreeSet<String>);
 
 impl Users {
     /// Returns the pods to which one of these devices is published below `top`. It touches none of their file systems.
-    pub(crate) fn of<'a>(devices: impl IntoIterator<Item = &'a Path>, top: &Path) -> io::Result<Self> {
+    pub fn of<'a>(devices: impl IntoIterator<Item = &'a Path>, top: &Path) -> io::Result<Self> {
         let mut mounts = mountinfo::read()?;
         mounts.retain(|mount| mount.point.starts_with(top));
         let mut pods = BTreeSet::new();
@@ -34,12 +34,12 @@ impl Users {
     }
 
     /// Returns whether the pod with this UID is one of them.
-    pub(crate) fn contains(&self, uid: &str) -> bool {
+    pub fn contains(&self, uid: &str) -> bool {
         self.0.contains(uid)
     }
 
     /// Sends a signal to all processes of the pods.
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         for pid in self.processes() {
             // The pid may have been given to another process before it was opened.
             if let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
@@ -51,7 +51,7 @@ impl Users {
     }
 
     /// Returns whether the pods have no process left.
-    pub(crate) fn have_exited(&self) -> bool {
+    pub fn have_exited(&self) -> bool {
         self.processes().is_empty()
     }
 

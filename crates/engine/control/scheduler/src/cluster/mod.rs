@@ -24,9 +24,11 @@ use k8s_openapi::api::core::v1::Node;
 pub(crate) use budgets::Budget;
 pub(crate) use classes::Classes;
 pub(crate) use images::Images;
-pub(crate) use node::{NodeId, NodeInfo, Taint, declared_features};
+pub use node::NodeInfo;
+pub(crate) use node::{NodeId, Taint, declared_features};
 pub use owners::{OwnerKind, Owners};
-pub(crate) use pods::{NominatedPod, PodInfo, key_of};
+pub use pods::key_of;
+pub(crate) use pods::{NominatedPod, PodInfo};
 pub(crate) use storage::Storage;
 pub(crate) use topology::{Topologies, Topology};
 
