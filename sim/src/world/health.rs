@@ -142,12 +142,14 @@ impl World<'_> {
 }
 
 fn sample_of(host: &Host, status: HostStatus, newest: &HostStatus) -> MachineSample {
-    let mut sample = MachineSample::default();
-    sample.is_running = *host.running.lock();
-    sample.is_control = host.plan.is_control();
-    sample.disk = host.disk.state();
-    sample.drops_probes = host.health.drops_probes.load(Ordering::Relaxed);
-    sample.lies = host.health.lies.load(Ordering::Relaxed);
+    let mut sample = MachineSample {
+        is_running: *host.running.lock(),
+        is_control: host.plan.is_control(),
+        disk: host.disk.state(),
+        drops_probes: host.health.drops_probes.load(Ordering::Relaxed),
+        lies: host.health.lies.load(Ordering::Relaxed),
+        ..MachineSample::default()
+    };
     if let Some(member) = status.member {
         sample.role = newest.roles.iter().find(|(id, _)| *id == member).map(|(_, role)| *role);
         sample.is_held = newest.held.contains(&member);

@@ -12,7 +12,6 @@ use engenho_apiserver::{
 use engenho_authn::Accepted;
 use engenho_authn::structured::{AnonymousConfig, AuthenticationConfig};
 use engenho_authz::TokenTable;
-use engenho_member::keys::ISSUER;
 use engenho_member::os::OsClock;
 use foundation::input;
 use parking_lot::RwLock;
@@ -97,13 +96,8 @@ pub struct Authentication {
 }
 
 impl Authentication {
-    /// Loads all authentication files.
-    pub fn read(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>) -> Result<Self> {
-        Self::read_for_issuer(files, outbound, ISSUER)
-    }
-
-    /// Like [`Self::read`], for a cluster with this service account issuer.
-    pub fn read_for_issuer(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>, issuer: &str) -> Result<Self> {
+    /// Loads all authentication files, for a cluster with this service account issuer.
+    pub fn read(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>, issuer: &str) -> Result<Self> {
         let all = Self {
             tokens: Arc::default(),
             providers: Arc::default(),
@@ -283,7 +277,7 @@ mod tests {
         };
         let outbound: Arc<dyn Outbound> = Arc::new(Https::new());
         write("old", true);
-        let authentication = Authentication::read(&files, &outbound).unwrap();
+        let authentication = Authentication::read(&files, &outbound, engenho_member::keys::ISSUER).unwrap();
 
         write("new", false);
         let error = authentication.reload_providers(&files).await.unwrap_err();

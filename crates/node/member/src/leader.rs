@@ -280,8 +280,10 @@ impl Members for MemberNodes {
 }
 
 fn cluster_health(member: &Member, dead_machines: &BTreeSet<MemberId>) -> ClusterHealth {
-    let mut health = ClusterHealth::default();
-    health.verdicts = member.health();
+    let mut health = ClusterHealth {
+        verdicts: member.health(),
+        ..ClusterHealth::default()
+    };
     for (id, peer_state) in member.watch_peer_states().borrow().iter() {
         if matches!(peer_state.liveness, Liveness::Dead { .. } | Liveness::Unknown) {
             health.silent.insert(*id);

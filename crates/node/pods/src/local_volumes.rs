@@ -111,9 +111,11 @@ pub async fn guard_uninstallers(
         let pods = slot.get().map(|handles| handles.kubelet.pods()).unwrap_or_default();
         let pass = tokio::task::spawn_blocking(move || {
             let mark = &paths.external_components;
-            let mut data = MemberData::default();
-            data.kubelet = mark.exists().then(|| paths.kubelet.clone());
-            data.volumes = volume_inventory(&paths).directories()?;
+            let mut data = MemberData {
+                kubelet: mark.exists().then(|| paths.kubelet.clone()),
+                volumes: volume_inventory(&paths).directories()?,
+                ..MemberData::default()
+            };
             data.others.extend(mark.parent().map(Path::to_owned));
             data.others.extend(pods.iter().flat_map(|view| host_paths(&view.pod)));
             // A stable order keeps the warning from changing with each pass.

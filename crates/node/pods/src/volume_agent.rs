@@ -55,10 +55,10 @@ impl Host for KubeletDeps {
 
     async fn kubelet_share(&self) -> Option<KubeletShare> {
         let found = self.slot.get()?.kubelet.volume_disk_share().await;
-        let mut share = KubeletShare::default();
-        share.threshold_bytes = found.threshold_bytes;
-        share.unused_image_bytes = found.unused_image_bytes;
-        Some(share)
+        Some(KubeletShare {
+            threshold_bytes: found.threshold_bytes,
+            unused_image_bytes: found.unused_image_bytes,
+        })
     }
 
     async fn remove_images(&self, bytes: u64) {

@@ -59,7 +59,7 @@ pub fn check(config: &RunConfig) -> Result<()> {
 /// Validates those files, for a cluster with this service account issuer.
 pub(crate) fn check_files(config: &RunConfig, issuer: &str) -> Result<()> {
     let (live, outbound) = (&config.live, Arc::new(Https::new()) as Arc<dyn Outbound>);
-    Authentication::read_for_issuer(&live.authentication, &outbound, issuer)?;
+    Authentication::read(&live.authentication, &outbound, issuer)?;
     authorization::read(live.authorization.as_deref(), &config.name, &outbound)?;
     admission::read(live.admission.as_deref())?;
     live.audit_policy

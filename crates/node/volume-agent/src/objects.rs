@@ -36,12 +36,12 @@ pub(crate) async fn watch(agent: &Agent) {
 }
 
 fn options_of(volume: &Volume) -> VolumeOptions {
-    let mut options = VolumeOptions::default();
-    options.allows_layers = volume.allows_layers();
-    // An earlier release would take the device of a backup for a volume's.
-    options.has_file_system = volume.allows_layers() && volume.spec.fs_type.is_some();
-    options.is_kept = volume.is_kept();
-    options
+    VolumeOptions {
+        allows_layers: volume.allows_layers(),
+        // An earlier release would take the device of a backup for a volume's.
+        has_file_system: volume.allows_layers() && volume.spec.fs_type.is_some(),
+        is_kept: volume.is_kept(),
+    }
 }
 
 async fn pass_options(agent: &Agent) {

@@ -38,11 +38,13 @@ impl ProbeState {
     /// Returns the disk's evidence. `log_write` is the WAL's unfinished write.
     pub(crate) fn evidence(&self, log_write: Option<u64>) -> DiskEvidence {
         let state = self.0.lock();
-        let mut evidence = DiskEvidence::default();
-        evidence.log_write = log_write;
-        evidence.probe_write = state.is_running.then_some(state.finished);
-        evidence.error = state.final_error.clone().or_else(|| state.error.clone());
-        evidence.is_final = state.final_error.is_some();
+        let mut evidence = DiskEvidence {
+            log_write,
+            probe_write: state.is_running.then_some(state.finished),
+            error: state.final_error.clone().or_else(|| state.error.clone()),
+            is_final: state.final_error.is_some(),
+            ..DiskEvidence::default()
+        };
         if let Some(probe) = state.probe.as_ref().filter(|_| state.is_running || log_write.is_some()) {
             evidence.device_writes = probe.device_writes();
         }

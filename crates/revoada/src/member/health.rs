@@ -91,8 +91,10 @@ impl Shared {
     fn evidence(&self, membership: &MembershipView, peer_states: &PeerStates) -> Evidence {
         let replica = self.running();
         let is_alive = |id: &MemberId| peer_states.get(id).is_some_and(|state| state.liveness.is_alive());
-        let mut evidence = Evidence::default();
-        evidence.disk = (self.health.disk).evidence(replica.as_ref().and_then(|replica| replica.unfinished_write()));
+        let mut evidence = Evidence {
+            disk: (self.health.disk).evidence(replica.as_ref().and_then(|replica| replica.unfinished_write())),
+            ..Evidence::default()
+        };
         if let Some(replica) = replica.filter(|_| membership.config().contains(&self.me) && !self.is_recovering()) {
             let trusted = peer_states
                 .iter()

@@ -167,9 +167,10 @@ impl Contents {
         let labels = cache
             .get::<Snapshot>(&key)
             .and_then(|snapshot| snapshot.metadata.labels.clone());
-        let mut kept = KeptSnapshot::default();
-        kept.name = key.name.to_string();
-        kept.labels = labels.unwrap_or_default();
+        let mut kept = KeptSnapshot {
+            name: key.name.to_string(),
+            labels: labels.unwrap_or_default(),
+        };
         if json!(kept.labels).to_string().len() > KEPT_LABELS_BYTES_MAX {
             kept.labels.clear();
         }

@@ -72,7 +72,7 @@ impl Access {
                 .context("invalid --oidc-* flags")?;
             files.config = Some(write(dir, "oidc-flags.json", &document)?);
         }
-        let authentication = Authentication::read_for_issuer(&files, outbound, issuer)?;
+        let authentication = Authentication::read(&files, outbound, issuer)?;
         let mut further_tokens = authentication.further();
         if oidc.is_some() {
             let providers = Arc::clone(&further_tokens[0]);

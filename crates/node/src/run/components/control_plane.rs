@@ -75,11 +75,7 @@ impl ControlPlane {
         let dialer = Arc::new(EgressDialer::new(cx.member.clone(), Arc::clone(&cx.kubelet)));
         let outbound = Arc::clone(&dialer) as Arc<dyn Outbound>;
         let issuer = ClusterSettings::of(&cx.member.membership_view())?.issuer;
-        let authentication = Arc::new(Authentication::read_for_issuer(
-            &config.live.authentication,
-            &outbound,
-            &issuer,
-        )?);
+        let authentication = Arc::new(Authentication::read(&config.live.authentication, &outbound, &issuer)?);
         let observers = observers(cx)?;
         let authorizers = authorization::read(config.live.authorization.as_deref(), cx.name, &outbound)?;
         let admission = admission::read_for_profile(config.live.admission.as_deref(), config.is_hardened)?;

@@ -214,8 +214,10 @@ mod tests {
     #[test]
     fn frontend_of_a_private_virtual_ip_gets_no_public_address() {
         let [virtual_ip, private] = [[10_u8, 0, 0, 200], [10, 0, 0, 1]].map(IpAddr::from);
-        let mut routes = StoredRoutes::default();
-        routes.virtual_ips = [virtual_ip].into();
+        let mut routes = StoredRoutes {
+            virtual_ips: [virtual_ip].into(),
+            ..StoredRoutes::default()
+        };
         let entry = |addresses: Vec<IpAddr>| {
             Arc::new(Entry::Frontend(Frontend {
                 addresses,
@@ -236,8 +238,10 @@ mod tests {
 
     #[test]
     fn frontends_of_virtual_ips_move_to_the_host_with_ingresses_first() {
-        let mut routes = StoredRoutes::default();
-        routes.virtual_ips = [200, 201].map(address).into();
+        let mut routes = StoredRoutes {
+            virtual_ips: [200, 201].map(address).into(),
+            ..StoredRoutes::default()
+        };
         for (name, host, port) in [("a", 200, 80), ("b", 200, 81), ("c", 2, 82), ("ingress", 201, 80)] {
             let frontend = Frontend {
                 gateway: name.to_owned(),

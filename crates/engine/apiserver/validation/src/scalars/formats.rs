@@ -1,6 +1,6 @@
 //! Validation of short strings with a fixed alphabet and of numbers with a range.
 
-use crate::names::{dns_subdomain, pattern_text, qualified, too_many_characters};
+use crate::names::{dns_subdomain, pattern_text, too_many_characters};
 
 /// Returns upstream's message for a value outside an inclusive range.
 pub fn range_text(low: i64, high: i64) -> String {

@@ -13,9 +13,11 @@ use crate::workload::{assert_holds, pattern, write};
 const NODES: [&str; 2] = ["a", "b"];
 
 fn configure(cluster: &Cluster, is_kept: bool) {
-    let mut options = VolumeOptions::default();
-    options.allows_layers = true;
-    options.is_kept = is_kept;
+    let options = VolumeOptions {
+        allows_layers: true,
+        is_kept,
+        ..VolumeOptions::default()
+    };
     for node in NODES {
         block_on(cluster.nodes[node].client.configure("v", options)).unwrap();
     }
