@@ -3,8 +3,10 @@
 mod client;
 mod server;
 
-pub(crate) use client::{RpcClient, RpcError, call, from_status};
-pub(crate) use server::{JOIN_SERVER, JoinPeer, MESH_SERVER, PeerStream, RpcPeer, join_server, mesh_server};
+pub use client::RpcError;
+pub(crate) use client::{RpcClient, call, from_status};
+pub(crate) use server::{JOIN_SERVER, MESH_SERVER, RpcPeer, join_server, mesh_server};
+pub use server::{JoinPeer, PeerStream};
 
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all)]

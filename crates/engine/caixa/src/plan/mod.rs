@@ -18,7 +18,8 @@ use engenho_apimachinery::json::items;
 use engenho_controller_runtime::Readiness;
 use serde_json::{Value, json};
 
-pub(crate) use self::application::{Network, NodeTraffic};
+pub(crate) use self::application::Network;
+pub use self::application::NodeTraffic;
 pub(crate) use self::namespace::{Namespace, OwnedKind, owner_uid};
 use self::spec::{Caixa, Kind};
 use crate::API_VERSION;
