@@ -9,7 +9,7 @@ pub(crate) use server::{JOIN_SERVER, MESH_SERVER, RpcPeer, join_server, mesh_ser
 pub use server::{JoinPeer, PeerStream};
 
 /// Generated messages and services.
-#[allow(missing_docs, clippy::all)]
+#[allow(missing_docs, unreachable_pub, clippy::all)]
 pub(crate) mod pb {
     tonic::include_proto!("engenho.mesh.v1");
 }

@@ -35,7 +35,7 @@ use self::v1beta1::{Empty, RegisterRequest};
 
 /// Generated messages and services of the device plugin API.
 pub(crate) mod v1beta1 {
-    #![allow(missing_docs, clippy::all, clippy::pedantic)]
+    #![allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
     tonic::include_proto!("v1beta1");
 }
 

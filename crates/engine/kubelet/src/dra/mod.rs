@@ -37,19 +37,19 @@ use self::slices::SliceWiper;
 
 /// Messages and client of the v1 service.
 mod v1 {
-    #![allow(dead_code, missing_docs, clippy::all, clippy::pedantic)]
+    #![allow(dead_code, missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
 }
 
 /// Client of the v1beta1 service.
 mod v1beta1 {
-    #![allow(dead_code, missing_docs, clippy::all, clippy::pedantic)]
+    #![allow(dead_code, missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
 }
 
 /// Messages and client of the device health service.
 mod v1alpha1 {
-    #![allow(dead_code, missing_docs, clippy::all, clippy::pedantic)]
+    #![allow(dead_code, missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
     tonic::include_proto!("v1alpha1");
 }
 

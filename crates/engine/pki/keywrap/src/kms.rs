@@ -14,6 +14,7 @@ use self::v2::key_management_service_client::KeyManagementServiceClient;
 use self::v2::{DecryptRequest, EncryptRequest, EncryptResponse, StatusRequest};
 
 pub(crate) mod v2 {
+    #![allow(unreachable_pub)]
     tonic::include_proto!("v2");
 }
 
