@@ -44,7 +44,8 @@ pub struct Options {
     pub encryption: Option<Encryption>,
     /// The cluster's pod CIDRs. With encryption, no packet to them takes the host's default route.
     pub pod_ranges: Vec<ipnet::IpNet>,
-    /// MTU of pod interfaces. Defaults to the host's MTU minus the encapsulation overhead.
+    /// MTU of pod interfaces. Defaults to the host's MTU minus the encapsulation overhead, and is at most that with
+    /// encryption.
     pub mtu: Option<u32>,
     /// The cluster's Service CIDRs. They get a route on a host that has no default route.
     pub service_ranges: Vec<ipnet::IpNet>,

@@ -235,10 +235,10 @@ fn over_ipv6(nodes: &BTreeMap<String, NodeInfo>) -> bool {
 }
 
 /// Returns the pod MTU: the MTU of the interface with the node's address, minus the encapsulation overhead.
+///
+/// With encryption, that also caps a configured MTU. It may have been chosen for VXLAN's smaller overhead, and every
+/// full WireGuard packet would then need two fragments, which many networks drop.
 fn mtu(options: &Options, own: &NodeInfo, machine: &HostInterfaces, over_ipv6: bool) -> u32 {
-    if let Some(mtu) = options.mtu {
-        return mtu;
-    }
     let mut own_addresses = own.addresses.iter().filter(|address| address.is_ipv6() == over_ipv6);
     let uplink = own_addresses.find_map(|address| machine.with_address(*address));
     let least = || machine.interfaces.iter().map(|interface| interface.mtu).min();
@@ -254,7 +254,13 @@ fn mtu(options: &Options, own: &NodeInfo, machine: &HostInterfaces, over_ipv6: b
     };
     let has_ipv6 = own.ranges.iter().any(|range| matches!(range, IpNet::V6(_)));
     let floor = if has_ipv6 { MTU_MIN_IPV6 } else { MTU_MIN_IPV4 };
-    carried.saturating_sub(overhead).max(floor)
+    let fitting = carried.saturating_sub(overhead).max(floor);
+    match options.mtu {
+        // Without an uplink, `fitting` is a guess.
+        Some(mtu) if options.encryption.is_some() && uplink.is_some() => mtu.min(fitting),
+        Some(mtu) => mtu,
+        None => fitting,
+    }
 }
 
 struct Planner<'a> {

@@ -290,6 +290,29 @@ fn plan_encrypted(nodes: &BTreeMap<String, NodeInfo>, peers: &[(&str, Peer)], ad
 }
 
 #[test]
+fn configured_mtu_is_capped_to_leave_room_for_wireguard() {
+    let machine = machine(&[("eth0", 1500, "192.0.2.1/24"), ("vpn", 1280, "198.51.100.1/24")]);
+    let table = [
+        ("192.0.2.1", "10.0.1.0/24", 1450, true, 1420),
+        ("192.0.2.1", "10.0.1.0/24", 1400, true, 1400),
+        ("192.0.2.1", "10.0.1.0/24", 1500, false, 1500),
+        ("198.51.100.1", "10.0.1.0/24", 1400, true, 1200),
+        ("198.51.100.1", "fd00:1::/64", 1400, true, 1280),
+        // No interface has the node's address.
+        ("203.0.113.1", "10.0.1.0/24", 1400, true, 1400),
+    ];
+    for (address, range, mtu, is_encrypted, expected) in table {
+        let options = Options {
+            mtu: Some(mtu),
+            encryption: is_encrypted.then(crate::Encryption::default),
+            ..options(false)
+        };
+        let plan = plan(&options, &nodes(&[("a", range, address)]), &machine).unwrap();
+        assert_eq!(plan.settings.mtu, expected, "{address} {range} {mtu}");
+    }
+}
+
+#[test]
 fn unknown_member_blocks_only_addresses_of_pods() {
     let nodes = nodes(&[
         ("a", "10.244.1.0/24", "192.168.9.1"),
