@@ -541,6 +541,7 @@ impl Network {
         };
         let machine = kernel.machine(&inner.options.interfaces()).await?;
         let keyring = inner.keyring.borrow().clone();
+        let was_clear = inner.routes.borrow().is_some() && !wireguard::is_installed(&inner.options.state_dir);
         let peers = match (&inner.wireguard, &keyring) {
             (Some(wireguard), Some(keyring)) if keyring.mode != EncryptionMode::Off => {
                 Some(wireguard.lock().await.resolve(keyring)?)
@@ -574,7 +575,16 @@ impl Network {
                 .await;
             problems.append(&mut encrypted.problems);
         }
-        problems.extend(self.sync_local_network(&options, &plan, &kernel).await?);
+        // When encryption is turned on, pods lose their packets from the new rules until the new routes. The slow local
+        // steps then come first, and the rules follow even if those fail.
+        if !was_clear {
+            problems.extend(self.guard_encryption(&plan, encrypted.index).await);
+        }
+        let local = self.sync_local_network(&options, &plan, &kernel).await;
+        if was_clear {
+            problems.extend(self.guard_encryption(&plan, encrypted.index).await);
+        }
+        problems.extend(local?);
         let tunnel = inner.options.tunnel.as_ref().filter(|_| plan.needs_vxlan());
         let tunnel = tunnel.map(|tunnel| tunnel.interface.as_str());
         problems.extend(self.guard_overlay(&plan, nodes).await);
@@ -597,6 +607,17 @@ impl Network {
             problems,
         });
         Ok(())
+    }
+
+    /// Confines pod traffic to the WireGuard interface `index`, if the plan encrypts. Returns the problem if that fails.
+    async fn guard_encryption(&self, plan: &Plan, index: Option<u32>) -> Option<String> {
+        let port = self.inner.options.encryption.as_ref()?.port;
+        let encrypted = plan.encrypted.as_ref()?;
+        let protected = encrypted.protected.clone();
+        let clear = encrypted.clear.clone();
+        let guard = move || Ok(wireguard::guard::apply(index, port, &protected, &clear)?);
+        let error = blocking(guard).await.err()?;
+        Some(format!("failed to block unencrypted pod traffic: {error}"))
     }
 
     /// Restricts the overlay to members. Returns the problem if that fails.

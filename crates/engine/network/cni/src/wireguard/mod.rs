@@ -157,7 +157,7 @@ impl WireGuard {
         blocking(move || Ok(guard::apply(None, port, &protected, &own)?)).await
     }
 
-    /// Sets up the device and the rules. A node that has never had a peer needs no device.
+    /// Sets up the device. A node that has never had a peer needs no device.
     pub(crate) async fn apply(
         &mut self,
         kernel: &Kernel,
@@ -165,7 +165,6 @@ impl WireGuard {
         settings: &Settings,
         plan: &WireGuardPlan,
     ) -> Applied {
-        let mut problems = Vec::new();
         let is_needed = !plan.peers.is_empty() || !matches!(kernel.link(INTERFACE).await, Ok(None));
         let prepared = match is_needed {
             true => prepare(kernel, settings).await.map(Some),
@@ -185,17 +184,10 @@ impl WireGuard {
         }
         self.target = target;
         self.check().await;
-        problems.extend(self.problems.iter().cloned());
-
-        let index = link.map(|link| link.index);
-        let (port, protected, clear) = (self.port, plan.protected.clone(), plan.clear.clone());
-        if let Err(error) = blocking(move || Ok(guard::apply(index, port, &protected, &clear)?)).await {
-            problems.push(format!("failed to block unencrypted pod traffic: {error}"));
-        }
         Applied {
-            index,
+            index: link.map(|link| link.index),
             failure,
-            problems,
+            problems: self.problems.clone(),
         }
     }
 
