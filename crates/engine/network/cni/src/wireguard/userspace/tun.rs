@@ -7,8 +7,11 @@ use tun_rs::{DeviceBuilder, GROTable, SyncDevice, VIRTIO_NET_HDR_LEN};
 
 use crate::wireguard::os;
 
-/// Maximum number of packets in one read or write. The interface's `gso_max_segs` must not be higher.
+/// Maximum number of packets in one read. The interface's `gso_max_segs` must not be higher.
 pub(crate) const SEGMENTS_MAX: u16 = 64;
+/// Maximum number of packets that are merged at once. Each flush may cut a sender's 64 KiB in two, which costs a write,
+/// a wake-up and an acknowledgement.
+const QUEUED_MAX: usize = 128;
 /// Size of a buffer for any packet and its virtio header, in bytes. tun-rs reserves the header twice.
 const BUFFER_BYTES: usize = u16::MAX as usize + 2 * VIRTIO_NET_HDR_LEN;
 
@@ -38,7 +41,7 @@ impl Tun {
             segments: (0..SEGMENTS_MAX).map(|_| vec![0; BUFFER_BYTES]).collect(),
             lengths: vec![0; SEGMENTS_MAX.into()],
             flows: GROTable::new(),
-            queue: (0..SEGMENTS_MAX).map(|_| Vec::with_capacity(BUFFER_BYTES)).collect(),
+            queue: (0..QUEUED_MAX).map(|_| Vec::with_capacity(BUFFER_BYTES)).collect(),
             queued: 0,
         })
     }
