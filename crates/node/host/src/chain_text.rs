@@ -82,7 +82,6 @@ fn describe_release(record: &ReleaseRecord) -> String {
             ),
             None => "rollback without a signature".to_owned(),
         },
-        _ => "release record".to_owned(),
     }
 }
 

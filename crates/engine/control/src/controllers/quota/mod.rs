@@ -39,7 +39,6 @@ pub(crate) struct Quotas {
 }
 
 /// Usage of one quota by object, cached so that only changed objects are decoded again.
-#[derive(Default)]
 struct QuotaUsage {
     /// The quota spec for which the usage was calculated.
     spec: Value,
@@ -187,7 +186,13 @@ impl Reconciler for Quotas {
         for quota in &listing.objects {
             let field = |name: &str| quota["metadata"][name].as_str().unwrap_or_default().to_owned();
             let (namespace, name) = (field("namespace"), field("name"));
-            let mut tally = before.remove(&Key::new(&namespace, &name)).unwrap_or_default();
+            let mut tally = before
+                .remove(&Key::new(&namespace, &name))
+                .unwrap_or_else(|| QuotaUsage {
+                    spec: Value::Null,
+                    extended: ExtendedResources::new(self.client.features()),
+                    objects: BTreeMap::new(),
+                });
             if let Err(error) = self.load_extended(quota, &mut tally) {
                 errors.push(error);
                 continue;
