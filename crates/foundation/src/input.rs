@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
+use crate::text;
+
 pub const KIB: u64 = 1024;
 pub const MIB: u64 = 1024 * KIB;
 
@@ -74,10 +76,9 @@ pub fn read(path: impl AsRef<Path>, bytes_max: u64) -> io::Result<Vec<u8>> {
     read_path(path.as_ref(), bytes_max)
 }
 
-/// [`read`] for UTF-8 text, which is returned unchanged. Other content fails with [`ErrorKind::InvalidData`].
+/// [`read`] for text, which [`text::decode`] decodes. Other content fails with [`ErrorKind::InvalidData`].
 pub fn read_to_string(path: impl AsRef<Path>, bytes_max: u64) -> io::Result<String> {
-    String::from_utf8(read_path(path.as_ref(), bytes_max)?)
-        .map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 text"))
+    Ok(text::decode(&read_path(path.as_ref(), bytes_max)?)?.into_owned())
 }
 
 /// [`read`] for an open file or a stream, such as standard input. Consumes at most one byte more than `bytes_max`.
@@ -142,7 +143,7 @@ mod tests {
         let path = directory.path().join("text");
         assert_eq!(read(directory.path(), 1).unwrap_err().kind(), ErrorKind::IsADirectory);
         assert_eq!(read(&path, KIB).unwrap_err().kind(), ErrorKind::NotFound);
-        std::fs::write(&path, b"\xff\xfe").unwrap();
+        std::fs::write(&path, b"caf\xe9").unwrap();
         assert_eq!(read_to_string(&path, KIB).unwrap_err().kind(), ErrorKind::InvalidData);
     }
 

@@ -2,6 +2,7 @@
 
 mod backoff;
 pub mod boot;
+pub mod clock;
 pub mod disposal;
 pub mod file;
 pub mod helper;
@@ -10,6 +11,7 @@ pub mod mountinfo;
 pub mod ordered;
 pub mod sock_diag;
 pub mod task;
+pub mod text;
 mod wait;
 
 pub use backoff::Backoff;

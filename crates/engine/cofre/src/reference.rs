@@ -23,11 +23,8 @@ pub(crate) struct Reference {
 impl Reference {
     /// Returns `None` for a plain value. A byte order mark and surrounding white space, as files have, are ignored.
     pub(crate) fn parse(value: &[u8]) -> Option<Result<Self, ReferenceError>> {
-        let rest = std::str::from_utf8(value)
-            .ok()?
-            .trim_start_matches('\u{feff}')
-            .trim()
-            .strip_prefix(SCHEME)?;
+        let text = foundation::text::decode(value).ok()?;
+        let rest = text.trim().strip_prefix(SCHEME)?;
         let parse = || {
             let (source, path) = rest.split_once('/').ok_or(ReferenceError::NoPath)?;
             check_path(rest)?;
@@ -90,9 +87,8 @@ mod tests {
 
     #[test]
     fn references_are_read_as_files_hold_them() {
-        let parsed = Reference::parse("\u{feff}cofre://vault/shop/db#password\r\n".as_bytes())
-            .unwrap()
-            .unwrap();
+        let saved = foundation::text::as_saved_on_windows("cofre://vault/shop/db#password\n");
+        let parsed = Reference::parse(saved.as_bytes()).unwrap().unwrap();
         assert_eq!((&*parsed.source, &*parsed.path), ("vault", "shop/db#password"));
         assert!(Reference::parse(b"see cofre://a/b").is_none() && Reference::parse(&[0xff]).is_none());
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use foundation::task;
+use foundation::text::decode_lossy;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
@@ -206,9 +207,8 @@ impl Resolver {
                 let (text, key) = (text.to_owned(), self.secret_value(&age_key.secret, &age_key.key)?);
                 // A file that fails to decrypt has taken time too.
                 self.total_bytes += text.len() + key.len() + DECRYPTION_BYTES;
-                OpenSource::Sops(
-                    tokio::task::spawn_blocking(move || sops::decrypt(&text, &String::from_utf8_lossy(&key))).await??,
-                )
+                let decrypt = move || sops::decrypt(&decode_lossy(text.as_bytes()), &decode_lossy(&key));
+                OpenSource::Sops(tokio::task::spawn_blocking(decrypt).await??)
             }
             Source::Vault(vault) => OpenSource::Vault(vault.log_in(&self.server, &self.namespace).await?),
             Source::Generate(generator) => {

@@ -10,18 +10,10 @@ use crate::Error;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// Returns well-formed PEM for text in UTF-16, with byte order marks or indentation, or joined without a line break.
+/// Returns well-formed PEM for text that is indented, or joined from several files.
 pub fn normalize(saved: &[u8]) -> Vec<u8> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = saved.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match saved {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(saved).into_owned(),
-    };
-    let text = text
+    // Each of the files may have had a byte order mark, and no final line break.
+    let text = foundation::text::decode_lossy(saved)
         .replace('\u{feff}', "")
         .replace("CERTIFICATE----------BEGIN ", "CERTIFICATE-----\n-----BEGIN ");
     let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());

@@ -201,11 +201,7 @@ fn has_several_documents(yaml: &str) -> bool {
         let trimmed = line.trim_start();
         !trimmed.is_empty() && !trimmed.starts_with('#') && !line.starts_with('%')
     };
-    let lines: Vec<&str> = yaml
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .filter(|line| is_content(line))
-        .collect();
+    let lines: Vec<&str> = yaml.lines().filter(|line| is_content(line)).collect();
     lines
         .windows(2)
         .any(|pair| is_marker(pair[0], "...") || is_marker(pair[1], "---"))

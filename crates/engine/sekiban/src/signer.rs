@@ -146,7 +146,8 @@ impl Signer {
         if pem.contains("PRIVATE KEY") {
             return Err(SignerError::PrivateKey);
         }
-        let der = DerPublicKey::from_pem(pem.trim_start_matches('\u{feff}').trim()).map_err(SignerError::PublicKey)?;
+        let pem = foundation::text::decode_lossy(pem.as_bytes());
+        let der = DerPublicKey::from_pem(pem.trim()).map_err(SignerError::PublicKey)?;
         let mut keys = vec![VerificationKey::from_spki(&der)?];
         crate::crypto::algorithm(keys[0].scheme())?;
         let others = [SigningScheme::EcdsaP384Sha256, SigningScheme::Ed25519Ph];
@@ -164,8 +165,8 @@ impl Signer {
     /// Reads a `trusted_root.json`.
     pub(crate) fn keyless(trusted_root: &str, identities: Vec<(String, Regex)>) -> Result<Self> {
         crate::crypto::install();
-        let root =
-            TrustedRoot::from_json(trusted_root.trim_start_matches('\u{feff}')).map_err(SignerError::TrustedRoot)?;
+        let trusted_root = foundation::text::decode_lossy(trusted_root.as_bytes());
+        let root = TrustedRoot::from_json(&trusted_root).map_err(SignerError::TrustedRoot)?;
         Ok(Self::Keyless {
             verifier: Verifier::new(&root)?,
             identities,

@@ -72,23 +72,15 @@ pub(crate) async fn parse_in_background(content: Vec<u8>) -> Result<Vec<Object>>
     parsed.map_err(|_| anyhow!("the parser was interrupted"))?
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which is what `>` writes in Windows PowerShell.
+/// Decodes a file. An error names the line.
 fn decode_text(content: &[u8]) -> Result<Cow<'_, str>> {
-    let (unit, rest): (fn([u8; 2]) -> u16, _) = match content {
-        [0xff, 0xfe, rest @ ..] => (u16::from_le_bytes, rest),
-        [0xfe, 0xff, rest @ ..] => (u16::from_be_bytes, rest),
-        _ => {
-            let text = str::from_utf8(content).map_err(|error| {
-                let line = content[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-                anyhow!("line {line} is not UTF-8 text")
-            })?;
-            return Ok(text.trim_start_matches('\u{feff}').into());
-        }
-    };
-    let (pairs, odd) = rest.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    let text = text.ok().filter(|_| odd.is_empty());
-    Ok(text.context("the file is not valid UTF-16")?.into())
+    foundation::text::decode(content).map_err(|_| {
+        let text = foundation::text::decode_lossy(content);
+        let valid = text
+            .lines()
+            .take_while(|line| !line.contains(char::REPLACEMENT_CHARACTER));
+        anyhow!("line {} is not UTF-8 text", valid.count() + 1)
+    })
 }
 
 /// Rewrites JSON's escapes of surrogate pairs, which YAML does not have.

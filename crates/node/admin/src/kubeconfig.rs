@@ -12,10 +12,10 @@ const FILE_BYTES_MAX: u64 = 16 * MIB;
 /// Reads a kubeconfig for the use of `context`, or of the current one.
 pub(crate) fn read(path: &Path, context: Option<&str>) -> Result<Kubeconfig> {
     let content = input::read(path, FILE_BYTES_MAX)?;
-    // kube resolves relative paths and decodes UTF-16 only in a file that it reads itself.
+    // kube resolves relative paths only in a file that it reads itself.
     let parsed = match path.is_file() {
         true => Kubeconfig::read_from(path),
-        false => Kubeconfig::from_yaml(str::from_utf8(&content)?.trim_start_matches('\u{feff}')),
+        false => Kubeconfig::from_yaml(&foundation::text::decode(&content)?),
     };
     // Further lines of a syntax error quote the file, which holds keys.
     let mut file = parsed.map_err(|error| anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
@@ -51,7 +51,7 @@ fn embed_files(file: &mut Kubeconfig, context: Option<&str>) -> Result<()> {
         let token = read_named(path)?;
         // kube reloads a regular file, so that the token can rotate.
         if !Path::new(path).is_file() {
-            user.token = Some(str::from_utf8(&token)?.trim().into());
+            user.token = Some(foundation::text::decode(&token)?.trim().into());
             user.token_file = None;
         }
     }

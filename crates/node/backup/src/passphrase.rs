@@ -69,7 +69,8 @@ impl Passphrases {
     }
 
     fn parse(raw: &[u8], path: &Path) -> Result<Self> {
-        let text = str::from_utf8(raw).ok().filter(|_| raw.len() as u64 <= LIST_BYTES_MAX);
+        let decoded = foundation::text::decode(raw).ok();
+        let text = decoded.as_deref().filter(|_| raw.len() as u64 <= LIST_BYTES_MAX);
         let lines = text.unwrap_or_default().lines().filter(|line| !line.is_empty());
         let mut list = lines
             .map(generated)
@@ -78,7 +79,7 @@ impl Passphrases {
             .into_iter();
         let whole = Passphrase::parse(raw, path);
         let Some(first) = list.next() else {
-            // A copy from a password manager or an editor may have gained spaces, notes or a byte order mark.
+            // A copy from a password manager or an editor may have gained spaces or notes.
             let words = text
                 .unwrap_or_default()
                 .split(|letter: char| !letter.is_ascii_alphanumeric());
@@ -200,12 +201,15 @@ pub(crate) mod tests {
         let (new, old) = ("a".repeat(64), "b".repeat(64));
         for file in [
             format!("{new} \n\t{old}"),
-            format!("\u{feff}{new}\r\n{old}"),
             format!("# production\ncurrent: \"{new}\"\n{old} until May"),
         ] {
             let found = texts(&Passphrases::parse(file.as_bytes(), Path::new("f")).unwrap());
-            assert_eq!(found, [file.trim_start_matches('\u{feff}'), &new, &old]);
+            assert_eq!(found, [&*file, &new, &old]);
         }
+        let list = format!("{new}\n{old}");
+        let saved = foundation::text::as_saved_on_windows(&list);
+        let found = texts(&Passphrases::parse(saved.as_bytes(), Path::new("f")).unwrap());
+        assert_eq!(found, [&*new, &list.replace('\n', "\r\n"), &old]);
     }
 
     #[test]

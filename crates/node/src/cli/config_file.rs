@@ -58,7 +58,6 @@ impl ConfigFile {
     }
 
     fn parse(path: &Path, text: &str, known: &BTreeSet<String>) -> Result<Self, CommandError> {
-        let text = text.trim_start_matches('\u{feff}');
         let table: toml::Table = toml::from_str(text).map_err(|error| {
             let line = error
                 .span()

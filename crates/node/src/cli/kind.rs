@@ -303,7 +303,8 @@ mod tests {
 
     #[test]
     fn yaml_file_gets_the_command_with_its_size() {
-        let kind = "\u{feff}apiVersion: kind.x-k8s.io/v1alpha4\r\nnodes:\r\n- role: a\r\n- role: b\r\n  extraMounts:\r\n# role: c";
+        let kind = "apiVersion: kind.x-k8s.io/v1alpha4\nnodes:\n- role: a\n- role: b\n  extraMounts:\n# role: c";
+        let kind: &str = &foundation::text::as_saved_on_windows(kind);
         let k3d = "apiVersion: 'k3d.io/v1alpha5'\nagents: 2 # a\n";
         for (text, expected) in [(kind, "--nodes 2` without it. For extraMounts"), (k3d, "--nodes 3`")] {
             let file = tempfile::NamedTempFile::new().unwrap();

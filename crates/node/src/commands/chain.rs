@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use engenho_admin::chain::{GetAttachments, GetChain, IssueReceipts};
 use engenho_admin::{Client, Target};
 use engenho_tameshi::Export;
 use revoada_core::chain::{BUNDLE_BYTES_MAX, Bundle, BundleError, ChainState, Event, verify_bundle};
@@ -25,16 +26,23 @@ pub(crate) async fn chain(command: ChainCommand, target: &Target) -> Result<(), 
 async fn read(flag: &BundleFlag, target: &Target) -> Result<Bundle, CommandError> {
     match &flag.bundle {
         Some(path) => Ok(read_file(path)?.bundle),
-        None => Ok(Client::open(target).await?.chain().await?),
+        None => Ok(Client::open(target).await?.call(&GetChain).await?),
     }
 }
 
 /// The attachments are fetched first, because receipts may add a block.
 async fn fetch(target: &Target, receipts: Option<String>) -> Result<Export, CommandError> {
     let client = Client::open(target).await?;
-    let attachments = client.attachments(receipts).await?;
+    let attachments = match receipts {
+        Some(selector) => client.call(&IssueReceipts(selector)).await?,
+        None => match client.call(&GetAttachments).await {
+            // An older member has no such route, and no attachments.
+            Err(error) if error.is_usage() => Default::default(),
+            attachments => attachments?,
+        },
+    };
     Ok(Export {
-        bundle: client.chain().await?,
+        bundle: client.call(&GetChain).await?,
         attachments,
     })
 }
@@ -46,7 +54,7 @@ fn read_file(path: &Path) -> Result<Export, CommandError> {
             "set --bundle to a file written by `engenho chain export`",
         )
     })?;
-    Export::from_json(raw.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&raw)).map_err(|error| broken(&error))
+    Export::from_json(foundation::text::decode_lossy(&raw).as_bytes()).map_err(|error| broken(&error))
 }
 
 /// Returns the error for a chain that fails verification, with the first failure and its causes.

@@ -2,14 +2,16 @@
 
 use std::path::Path;
 
+use engenho_admin::Client;
+use engenho_admin::api::GetStatus;
 use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
-use engenho_admin::{Client, Target};
+use revoada_core::format;
 use revoada_core::release::{KEY_FILE_BYTES_MAX, ReleaseKey};
 use serde_json::json;
 
 use super::snapshot::note;
 use super::{confirm, print_json};
-use crate::cli::{Output, ReleaseKeysTask};
+use crate::cli::{Output, ReleaseKeysCommand};
 use crate::output::{CommandError, clean, print};
 
 const PREFIX: &str = "sha256:";
@@ -19,30 +21,29 @@ const DIGITS_MIN: usize = 8;
 const DIGITS_SHOWN: usize = 16;
 
 /// Runs the command.
-pub(crate) async fn run(task: &ReleaseKeysTask, target: &Target) -> Result<(), CommandError> {
-    let client = Client::open(target).await?;
-    let output = match task {
-        ReleaseKeysTask::List(output) => output,
-        ReleaseKeysTask::Add { file, output } => {
-            send(&client, &ReleaseRequest::AddKeys(read_keys(file)?)).await?;
+pub async fn run(command: &ReleaseKeysCommand, client: &Client) -> Result<(), CommandError> {
+    let output = match command {
+        ReleaseKeysCommand::List(output) => output,
+        ReleaseKeysCommand::Add { file, output } => {
+            send(client, &ReleaseRequest::AddKeys(read_keys(file)?)).await?;
             output
         }
-        ReleaseKeysTask::Remove {
+        ReleaseKeysCommand::Remove {
             fingerprint,
             yes,
             output,
         } => {
-            let keys = status(&client).await?.keys;
+            let keys = status(client).await?.keys;
             let key = select(&keys, fingerprint)?;
             if keys.len() == 1 && !yes {
                 let question = "Without a release key, the members run any binary that `engenho upgrade` is given.";
                 confirm("removing the last release key", question, "add the next key first")?;
             }
-            send(&client, &ReleaseRequest::RemoveKey(key.to_owned())).await?;
+            send(client, &ReleaseRequest::RemoveKey(key.to_owned())).await?;
             output
         }
     };
-    let status = status(&client).await?;
+    let status = status(client).await?;
     if !status.keys.is_empty() && !status.opted_out.is_empty() {
         note(&format!(
             "warning: these members opted out of upgrades, and do not verify a binary that is replaced by other means: {}",
@@ -58,23 +59,18 @@ pub(crate) async fn run(task: &ReleaseKeysTask, target: &Target) -> Result<(), C
 
 /// Sends a request that needs release keys.
 pub(super) async fn send(client: &Client, request: &ReleaseRequest) -> Result<(), CommandError> {
-    let sent = client.release(request).await;
-    sent.map_err(|error| explain_old_member(error.into()))
-}
-
-/// Replaces the answer of an older member, whose advice is to use its own version of the command.
-fn explain_old_member(error: CommandError) -> CommandError {
-    match error.message.contains("does not support POST") {
-        true => CommandError::usage(
+    match client.call(request).await {
+        // The advice of an older member is to use its own version of the command.
+        Err(error) if client.is_too_old(&error, format::RELEASE_KEYS).await => Err(CommandError::usage(
             "this member's version has no release keys",
             "upgrade all members without --manifest and --rollback, run `engenho upgrade finalize`, then add a key",
-        ),
-        false => error,
+        )),
+        sent => Ok(sent?),
     }
 }
 
 async fn status(client: &Client) -> Result<ReleaseStatus, CommandError> {
-    Ok(client.status_reply().await?.release.unwrap_or_default())
+    Ok(client.call(&GetStatus).await?.release.unwrap_or_default())
 }
 
 /// Returns the public keys of a file as PEM, so that nothing else in it leaves this process.
@@ -84,7 +80,7 @@ fn read_keys(file: &Path) -> Result<String, CommandError> {
         let hint = "give a file with an Ed25519 public key in PEM";
         CommandError::usage(format!("failed to read {name}: {error}"), hint)
     })?;
-    let keys = ReleaseKey::parse_all(&pem).map_err(|error| {
+    let keys = ReleaseKey::parse_all(foundation::text::decode_lossy(&pem).as_bytes()).map_err(|error| {
         let error = CommandError::from(anyhow::anyhow!("{name} is refused, because {error}"));
         CommandError::usage(error.message, error.hint)
     })?;

@@ -177,7 +177,7 @@ impl PinnedPath {
             Err(Errno::NOENT) => return Ok(String::new()),
             opened => File::from(opened?),
         };
-        io::read_to_string(foundation::input::read_from(&mut file, FILE_BYTES_MAX)?.as_slice())
+        Ok(foundation::text::decode(&input::read_from(&mut file, FILE_BYTES_MAX)?)?.into_owned())
     }
 
     fn replace(&self, text: &str) -> io::Result<()> {

@@ -7,8 +7,8 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use engenho_apiconfig::file::read_file;
+use anyhow::{Context, Result, ensure};
+use engenho_apiconfig::file::read_text;
 use engenho_s3::variables;
 use parking_lot::Mutex;
 use regex::Regex;
@@ -89,6 +89,8 @@ impl Format {
 
     /// Parses a text, without the parts that its reader ignores.
     fn parse(self, text: &str) -> Result<Value> {
+        // A stored text can begin with a byte order mark.
+        let text: &str = &foundation::text::decode_lossy(text.as_bytes());
         let strings: &[&str] = match self {
             Self::Plain => return Ok(Value::Null),
             Self::S3 => return Ok(serde_json::to_value(variables::parse(text)?)?),
@@ -103,7 +105,7 @@ impl Format {
             Self::Authorization => &["authorizers/*/name"],
             Self::Admission => &[],
         };
-        let mut value = engenho_yaml::config::value_with_strings(text.trim_start_matches('\u{feff}'), strings)?;
+        let mut value = engenho_yaml::config::value_with_strings(text, strings)?;
         match self {
             Self::Kubeconfig => keep_current_context(&mut value),
             Self::Admission => drop_shadowed(&mut value, "plugins/*", "path", "configuration"),
@@ -183,7 +185,7 @@ impl Document {
     }
 
     fn read_as(format: Format, path: &Path) -> Result<Self> {
-        let text = String::from_utf8(read_file(path)?).map_err(|_| anyhow!("{} is not UTF-8 text", path.display()))?;
+        let text = read_text(path)?;
         // The readers of the other formats resolve paths from the working directory.
         let directory = path
             .parent()

@@ -219,7 +219,9 @@ fn converted_binario_runs_again_only_when_its_program_changes() {
         );
         std::fs::write(
             &file,
-            "\u{feff}(defcaixa :nome \"once\" :kind Binario\r\n  :exe (\"a\") :limits (:wall-clock \"90s\"))",
+            foundation::text::as_saved_on_windows(
+                "(defcaixa :nome \"once\" :kind Binario\n  :exe (\"a\") :limits (:wall-clock \"90s\"))",
+            ),
         )?;
         let convert = ["caixa", "convert", file.to_str().unwrap(), "--strict"];
         assert_contains(

@@ -181,7 +181,7 @@ impl TokenTable {
     /// `token,user,uid[,"group1,group2"]`. A line with an empty token is skipped. A duplicate token is an error,
     /// whereas upstream uses the last one.
     pub fn parse(text: &str) -> Result<Self, TokenFileError> {
-        let text = &unpad(text.trim_start_matches('\u{feff}'));
+        let text = &unpad(text);
         let mut reader = csv::ReaderBuilder::new()
             .trim(csv::Trim::All)
             .has_headers(false)
@@ -417,7 +417,7 @@ mod tests {
 
     #[test]
     fn token_file_ignores_padding_and_blank_lines() {
-        let table = TokenTable::parse("\u{feff} t , ana , 1 , \"a, b\" \r\n  \r\n,,\r\n").unwrap();
+        let table = TokenTable::parse(" t , ana , 1 , \"a, b\" \r\n  \r\n,,\r\n").unwrap();
         let who = table.lookup("t").unwrap();
         assert_eq!(
             (&*who.user, &*who.uid, who.groups.join("+")),

@@ -203,7 +203,7 @@ async fn self_signed_vault_or_witness_needs_its_ca_bundle() {
             .fetch(request, ca_pem, Duration::from_secs(60))
             .await
     };
-    let saved = format!("\u{feff}  {}", own.pem().replace('\n', "\r\n  "));
+    let saved = foundation::text::as_saved_on_windows(&format!("  {}", own.pem().replace('\n', "\n  ")));
     assert_eq!(fetch(&saved).await.expect("a response").status(), StatusCode::OK);
     let error = fetch(&authority().0).await.unwrap_err();
     assert!(error.contains("set caBundle"), "{error}");

@@ -60,7 +60,6 @@ pub(crate) struct Document {
 
 impl Document {
     pub(crate) fn parse(text: &str) -> Result<Self, SopsError> {
-        let text = text.trim_start_matches('\u{feff}');
         if text.lines().any(|line| line.starts_with("sops_mac=")) {
             if text.lines().count() > BYTES_MAX / NODE_BYTES {
                 return Err(SopsError::TooLarge);

@@ -51,7 +51,7 @@ pub(crate) fn decrypt(file: &str, identities: &str) -> Result<BTreeMap<String, V
 }
 
 fn data_key(document: &Document, identities: &str) -> Result<Cipher, SopsError> {
-    let lines = identities.trim_start_matches('\u{feff}').lines();
+    let lines = identities.lines();
     let identities: Vec<age::x25519::Identity> = lines.filter_map(|line| line.trim().parse().ok()).take(32).collect();
     if identities.is_empty() {
         return Err(SopsError::NoIdentity);
@@ -196,7 +196,7 @@ mod tests {
             "z_unencrypted/2=no",
         ];
         assert_eq!(values(YAML), all);
-        assert_eq!(values(&format!("\u{feff}{}", YAML.replace('\n', "\r\n"))), all);
+        assert_eq!(values(&YAML.replace('\n', "\r\n")), all);
         assert_eq!(values(include_str!("testdata/all.json")), all);
         assert_eq!(values(include_str!("testdata/mac-only.yaml")), all[1..7]);
         assert_eq!(values(include_str!("testdata/all.env")), ["A=x=y", "B=two words"]);

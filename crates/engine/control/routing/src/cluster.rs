@@ -232,9 +232,9 @@ pub(crate) fn certificate(secret: &Secret) -> Result<Arc<Certificate>, String> {
     Ok(Arc::new(Certificate::new(pair, names)))
 }
 
-/// Returns PEM text without a byte order mark.
+/// Decodes PEM text. Returns `None` if it is too large.
 fn text(bytes: &[u8]) -> Option<String> {
-    (bytes.len() <= PEM_BYTES_MAX).then(|| String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned())
+    (bytes.len() <= PEM_BYTES_MAX).then(|| foundation::text::decode_lossy(bytes).into_owned())
 }
 
 fn key_pair(secret: &Secret) -> Result<KeyPair, String> {

@@ -60,7 +60,7 @@ pub(super) fn entries(auths: &Value) -> Entries {
 }
 
 fn parse(json: &[u8]) -> serde_json::Result<Value> {
-    serde_json::from_slice(json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(json))
+    serde_json::from_str(&foundation::text::decode_lossy(json))
 }
 
 /// Reads Docker's `config.json`.
@@ -308,7 +308,8 @@ mod tests {
             r#"{"auth": "dXNlcjpw\nYXNzMQ==\n", "email": null}"#,
             r#"{"Username": "user", "Password": "pass1", "auth": null}"#,
         ] {
-            let file = format!("\u{feff}{{\"Auths\": {{\"r.example\": {entry}, \"other\": null}}}}");
+            let file = format!("{{\"Auths\": {{\"r.example\": {entry}, \"other\": null}}}}");
+            let file = foundation::text::as_saved_on_windows(&file);
             let found = lookup(vec![parse_config(file.as_bytes()).unwrap()], "r.example", "app");
             assert_eq!((&*found[0].username, &*found[0].password), ("user", "pass1"), "{entry}");
         }

@@ -72,7 +72,10 @@ async fn key_file_ignores_bom_and_trailing_newline() {
     let provider = Provider::File(path.clone());
     std::fs::write(&path, &text).unwrap();
     let file = DataKey::generate(&provider).await.unwrap().wrap(b"the keys").unwrap();
-    for saved in [format!("{text}\n"), format!("\u{feff}{text}\r\n")] {
+    for saved in [
+        format!("{text}\n"),
+        foundation::text::as_saved_on_windows(&format!("{text}\n")),
+    ] {
         std::fs::write(&path, saved).unwrap();
         assert_eq!(open(&file, &provider).await.unwrap(), b"the keys");
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
 use super::Server;
@@ -111,12 +111,8 @@ fn keys(get: &dyn Fn(&str) -> Option<String>) -> Option<Credentials> {
 
 fn read_text(path: &str) -> Result<String> {
     let bytes = foundation::input::read(path, FILE_BYTES_MAX).with_context(|| format!("failed to read {path}"))?;
-    ensure!(
-        !bytes.starts_with(b"\xff\xfe") && !bytes.starts_with(b"\xfe\xff"),
-        "{path} is saved as UTF-16: use UTF-8"
-    );
     // The settings are ASCII, but a comment can be in a legacy encoding.
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(foundation::text::decode_lossy(&bytes).into_owned())
 }
 
 fn read_profile(name: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<BTreeMap<String, String>> {
@@ -138,7 +134,7 @@ fn read_profile(name: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result
 /// Returns the settings under the heading with these words. One that is indented below `s3 =` is called `s3.KEY`.
 fn section(file: &str, heading: &[&str]) -> BTreeMap<String, String> {
     let (mut settings, mut is_inside, mut parent) = (BTreeMap::new(), false, None::<(usize, String)>);
-    for line in file.trim_start_matches('\u{feff}').lines() {
+    for line in file.lines() {
         let content = line.trim_start();
         let indent = line.len() - content.len();
         if let Some((words, _)) = content.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
@@ -232,7 +228,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn credentials_saved_on_windows_are_read_or_their_encoding_is_named() {
+    fn credentials_saved_on_windows_are_read() {
         assert_eq!(resolve(&format!("{KEYS}\r")).unwrap().credentials.secret(), "key");
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |content: &[u8]| {
@@ -241,7 +237,9 @@ pub(super) mod tests {
         };
         let legacy = read(b"# Jos\xe9\r\n[default]\r\naws_access_key_id=a\r\naws_secret_access_key=b\r\n");
         assert_eq!(legacy.unwrap().credentials.secret(), "b");
-        assert!(read(b"\xff\xfe[\0").unwrap_err().to_string().contains("UTF-16"));
+        let saved = foundation::text::as_saved_on_windows("[default]\naws_access_key_id=a\naws_secret_access_key=c\n");
+        let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(read(&utf16).unwrap().credentials.secret(), "c");
     }
 
     proptest! {

@@ -238,7 +238,7 @@ async fn self_signed_server_needs_the_ca_bundle_and_is_not_retried_without_it() 
         .unwrap();
     let tls = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), format!("\u{feff}{}", certificate.pem())).unwrap();
+    std::fs::write(file.path(), foundation::text::as_saved_on_windows(&certificate.pem())).unwrap();
     for (bundle, refusal) in [
         (format!(" AWS_CA_BUNDLE={}", file.path().display()), None),
         (String::new(), Some("set AWS_CA_BUNDLE")),

@@ -30,15 +30,17 @@ impl Passphrase {
         Self { text, is_random: true }
     }
 
-    /// Reads a file. A byte order mark and trailing line breaks are not part of the passphrase.
+    /// Reads a file. Leading byte order marks and trailing line breaks are not part of the passphrase.
     pub fn read(path: &Path) -> Result<Self> {
         Self::parse(&read_passphrase_file(path, FILE_BYTES_MAX)?, path)
     }
 
     /// Parses the content of a passphrase file. `path` names it in errors.
     pub fn parse(raw: &[u8], path: &Path) -> Result<Self> {
-        let text = str::from_utf8(raw).ok().filter(|text| !text.contains('\0'));
-        let text = text.map(|text| text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
+        let text = foundation::text::decode(raw).ok().filter(|text| !text.contains('\0'));
+        let text = text
+            .as_deref()
+            .map(|text| text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
         let fault = match text {
             _ if raw.len() as u64 > FILE_BYTES_MAX => "is longer than 4096 bytes",
             None => "is not UTF-8 text",

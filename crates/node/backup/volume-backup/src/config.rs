@@ -19,6 +19,8 @@ pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(120);
 pub struct BackupConfig {
     /// `None` if the member makes no backups by itself.
     pub schedule: Option<Schedule>,
+    /// Time between two checks of the schedule's repository; `None` for no checks.
+    pub check_interval: Option<Duration>,
     /// Time limit of one volume's backup.
     pub timeout: Duration,
     /// Time for which a backup of a local-path volume may pause its pods.
@@ -66,6 +68,14 @@ pub struct RepositoryConfig {
 }
 
 impl RepositoryConfig {
+    /// Stands for the passphrase file on a member of the class node.
+    pub const RELAYED: &str = "(on the control members)";
+
+    /// Returns whether only a [relay](crate::relay) can open the repository.
+    pub fn is_relayed(&self) -> bool {
+        self.passphrase_file == Path::new(Self::RELAYED)
+    }
+
     /// Parses the location, without accessing it.
     pub fn parse_location(&self) -> Result<Location> {
         let text = self.location.as_str();
@@ -93,7 +103,8 @@ impl RepositoryConfig {
 
     /// Opens an existing repository. Blocks.
     pub fn open(&self) -> Result<Repository> {
-        Ok(Repository::open(self.parse_location()?, &self.passphrase()?)?)
+        let passphrase = self.passphrase()?;
+        Ok(Repository::open(self.parse_location()?, &passphrase)?)
     }
 
     /// Runs `open` for a job, which must fail if the repository hangs. Blocks.
@@ -142,6 +153,12 @@ impl RepositoryConfig {
 
     /// restic ignores white space around the passphrase, and the same file must work there.
     fn passphrase(&self) -> Result<String> {
+        ensure!(
+            !self.is_relayed(),
+            "a member of the class node has no passphrase for {}: run the command on a control member, or pass \
+             --repository and --passphrase-file",
+            self.location
+        );
         Ok(Passphrase::read(&self.passphrase_file)?.text().trim().to_owned())
     }
 }
@@ -173,7 +190,8 @@ pub(crate) mod tests {
     #[test]
     fn passphrase_file_is_read_as_by_restic() {
         let home = tempfile::tempdir().unwrap();
-        for saved in ["a b \n", "\n\ta b", "\u{feff} a b\u{a0}\r\n"] {
+        let windows = foundation::text::as_saved_on_windows(" a b\u{a0}\n");
+        for saved in ["a b \n", "\n\ta b", &windows] {
             assert_eq!(config_in(&home, saved).passphrase().unwrap(), "a b");
         }
     }

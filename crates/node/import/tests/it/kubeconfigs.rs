@@ -20,7 +20,7 @@ async fn encodings_credentials_and_contexts_are_accepted() {
     let mut server = Server::start(Box::new(|_| None)).await;
     std::fs::write(server.directory.path().join("token"), "s3cret").unwrap();
     let plain = server.kubeconfig.clone();
-    let windows = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
+    let windows = foundation::text::as_saved_on_windows(&plain);
     let plugin = exec("sh", r#"echo '{"status": {"token": "s3cret"}}'"#);
     for content in [
         Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes)),

@@ -28,10 +28,7 @@ pub(crate) fn kubelet_config(given: Option<&Path>) -> Result<String, CommandErro
     });
     let read = |path: &Path| -> Result<Value> {
         let text = input::read_to_string(path, input::FILE_BYTES_MAX)?;
-        Ok(engenho_yaml::config::value_with_strings(
-            text.trim_start_matches('\u{feff}'),
-            &[],
-        )?)
+        Ok(engenho_yaml::config::value_with_strings(&text, &[])?)
     };
     if let Some(Value::Object(own)) = given.map(read).transpose()? {
         own.into_iter().for_each(|(key, value)| config[key] = value);

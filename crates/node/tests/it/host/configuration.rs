@@ -18,7 +18,8 @@ fn config_shows_origins_and_checks_named_files() {
         let dir = tempfile::tempdir()?;
         let (file, policy) = (dir.path().join("c.toml"), dir.path().join("audit.yaml"));
         let name = file.to_string_lossy();
-        fs::write(&file, format!("\u{feff}zone = 'a'\r\naudit-policy = {policy:?}\r\n"))?;
+        let saved = foundation::text::as_saved_on_windows(&format!("zone = 'a'\naudit-policy = {policy:?}\n"));
+        fs::write(&file, saved)?;
         let shown = run_cli(
             binary(),
             &["config", "show", "--config", &name, "--tls-san=x.example", "-o", "json"],

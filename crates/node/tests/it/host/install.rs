@@ -49,7 +49,8 @@ fn dry_run_predicts_the_changes_and_a_second_run_has_none() {
         assert_eq!(changes(root, &["--zone=a", "--dry-run"]).await?, all);
         assert_eq!(fs::read_dir(root)?.count(), 0);
         assert_eq!(changes(root, &["--zone=a"]).await?, all);
-        fs::write(root.join("etc/engenho/config.toml"), "\u{feff}zone = 'a'\r\n")?;
+        let saved = foundation::text::as_saved_on_windows("zone = 'a'\n");
+        fs::write(root.join("etc/engenho/config.toml"), saved)?;
         assert_eq!(changes(root, &["--zone=a"]).await?, [""; 0]);
 
         fs::set_permissions(root.join("usr/local/bin/engenho"), fs::Permissions::from_mode(0o644))?;
@@ -296,9 +297,15 @@ fn voters_take_turns_to_restart() {
         let mut cluster = Cluster::start(binary(), 3).await?;
         cluster.settled(READY).await?;
         // The request that `install` sends before it changes anything.
+        #[derive(serde::Serialize, serde::Deserialize)]
+        struct SettingsRequest(String);
+        engenho_admin::call!(
+            SettingsRequest => Option<String>,
+            engenho_admin::Route::post("/v1/settings", engenho_admin::Reach::Member)
+        );
         let ask = async |member: &MemberProcess| {
             let client = engenho_admin::Client::new(member.data_dir());
-            anyhow::Ok(client.request_settings::<Option<String>>(&"takeTurn").await?)
+            anyhow::Ok(client.call(&SettingsRequest("takeTurn".into())).await?)
         };
         let expect = async |member: &MemberProcess, wanted: Option<&str>| {
             eventually("the answer to a request for the turn", READY, async || {

@@ -19,8 +19,8 @@ const BINDING: &str = "engenho-acme-eab";
 pub(crate) const ZONE_PREFIX: &str = "engenho-acme-dns";
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
-fn trimmed(text: &str) -> String {
-    text.trim_start_matches('\u{feff}').trim().to_owned()
+fn trimmed(value: &[u8]) -> String {
+    foundation::text::decode_lossy(value).trim().to_owned()
 }
 
 /// Returns whether a Secret holds settings.
@@ -37,7 +37,7 @@ pub(crate) struct Fields {
 
 impl Fields {
     pub(crate) fn new<'a>(secret: &str, values: impl Iterator<Item = (&'a str, &'a [u8])>) -> Self {
-        let values = values.map(|(key, value)| (key.to_owned(), trimmed(&String::from_utf8_lossy(value))));
+        let values = values.map(|(key, value)| (key.to_owned(), trimmed(value)));
         Self {
             secret: secret.to_owned(),
             values: values.filter(|(_, value)| !value.is_empty()).collect(),
@@ -97,7 +97,7 @@ impl Server {
     /// Returns `None` if ACME is not set up.
     pub(crate) fn read(cache: &Cache) -> Option<Arc<Self>> {
         let settings = cache.get::<ConfigMap>(&Key::new(SYSTEM, SETTINGS))?;
-        let field = |name: &str| Some(trimmed(settings.data.as_ref()?.get(name)?));
+        let field = |name: &str| Some(trimmed(settings.data.as_ref()?.get(name)?.as_bytes()));
         let mut zones = Vec::new();
         for secret in cache.in_namespace::<Secret>(SYSTEM) {
             if Key::of(&*secret).name.starts_with(ZONE_PREFIX) {

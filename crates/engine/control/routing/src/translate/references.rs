@@ -79,8 +79,7 @@ impl References<'_> {
                     SECRET_BYTES_MAX / 1024
                 ));
             }
-            let text = String::from_utf8_lossy(&value.0);
-            values.insert(name.clone(), text.trim_start_matches('\u{feff}').to_owned());
+            values.insert(name.clone(), foundation::text::decode_lossy(&value.0).into_owned());
         }
         Ok(values)
     }

@@ -27,9 +27,10 @@ const DEPTH: u64 = 10_000;
 const NESTING_MAX: usize = 2_000;
 
 fn run(mut program: Program) -> Result<i32> {
-    let source = String::from_utf8(program.read().context("failed to read the program")?)
+    let source = program.read().context("failed to read the program")?;
+    let source: &str = &foundation::text::decode(&source)
+        .ok()
         .context("the program is not UTF-8 text")?;
-    let source = source.trim_start_matches('\u{feff}');
     let nest = |depth: usize, byte| {
         Some((depth + usize::from(byte == b'(')).saturating_sub((byte == b')').into()))
             .filter(|depth| *depth <= NESTING_MAX)

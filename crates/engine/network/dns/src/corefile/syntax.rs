@@ -32,7 +32,8 @@ enum Token {
 /// Returns the tokens, each with its line.
 fn tokens(text: &str) -> Result<Vec<(usize, Token)>, String> {
     let (mut tokens, mut line) = (Vec::new(), 1);
-    let mut chars = text.trim_start_matches('\u{feff}').chars().peekable();
+    let text = foundation::text::decode_lossy(text.as_bytes());
+    let mut chars = text.chars().peekable();
     while let Some(first) = chars.next() {
         let (start, mut word) = (line, String::new());
         let token = match first {

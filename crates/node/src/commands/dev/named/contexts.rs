@@ -100,7 +100,7 @@ fn without(yaml: &[u8], access: &Kubeconfig) -> Option<String> {
     let found = own_entries(yaml, access)?;
     // The merge refuses a file that could not be written back in full.
     let current = engenho_yaml::decode(yaml).ok()?.value["current-context"].clone();
-    let merged = found.merge(std::str::from_utf8(yaml).ok()?).ok()?;
+    let merged = found.merge(&foundation::text::decode(yaml).ok()?).ok()?;
     let mut root = engenho_yaml::decode(merged.as_bytes()).ok()?.value;
     for section in ["clusters", "users", "contexts"] {
         root[section]

@@ -41,9 +41,11 @@ fn engine(is_metered: bool) -> wasmtime::Result<Engine> {
 }
 
 fn compile(engine: &Engine, source: &[u8]) -> wasmtime::Result<Code> {
+    let is_binary = source.starts_with(b"\0asm");
+    let text = (!is_binary).then(|| foundation::text::decode(source).ok()).flatten();
     let mut builder = CodeBuilder::new(engine);
     match builder
-        .wasm_binary_or_text(source.strip_prefix("\u{feff}".as_bytes()).unwrap_or(source), None)?
+        .wasm_binary_or_text(text.as_deref().map_or(source, str::as_bytes), None)?
         .hint()
     {
         Some(CodeHint::Component) => builder.compile_component().map(Code::Component),
