@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use dotenv::{EnvLoader, EnvSequence};
 use foundation::input;
 
 /// Caches have their full size from this much memory on.
@@ -104,8 +105,9 @@ fn number(group: &Path, file: &str, index: usize) -> Option<u64> {
 /// Returns the name of the operating system release, for `nodeInfo.osImage`.
 pub fn os_image() -> String {
     let release = read_trimmed("/etc/os-release");
-    let pretty = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    pretty.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
+    let loader = EnvLoader::with_reader(release.as_bytes()).sequence(EnvSequence::InputOnly);
+    let pretty = loader.load().ok().and_then(|mut fields| fields.remove("PRETTY_NAME"));
+    pretty.unwrap_or_else(|| "Linux".to_owned())
 }
 
 /// Returns this machine's architecture as Go and Kubernetes name it.

@@ -1,13 +1,11 @@
 //! Join secrets on the command line: `engenho join-secret`, and the settings with which a machine uses a secret.
-//!
-//! The released argument types cannot grow, so [`Cli`](super::Cli) adds these, and its field `effective` has their values.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Subcommand};
+use clap::{Args, Subcommand};
 use foundation::input;
 use revoada_core::join_secret::{JoinSecret, JoinSecretError, PREFIX};
 use revoada_core::ticket::{TICKET_ADDRESSES_MAX, is_host_port};
@@ -20,14 +18,13 @@ pub(crate) const VARIABLE: &str = "ENGENHO_JOIN_SECRET";
 pub(crate) const FILE_KEY: &str = "join-secret-file";
 pub(crate) const PEERS_KEY: &str = "join-peers";
 
-const COMMAND: &str = "join-secret";
 const FILE_BYTES_MAX: u64 = 4096;
 const MESH_PORT: u16 = 7443;
 const GENERATE_HINT: &str = "give all machines the same output of `engenho join-secret generate`";
 
-// A doc comment here would replace the help text of `join-secret`.
+/// Subcommands of `join-secret`.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum JoinSecretTask {
+pub enum JoinSecretCommand {
     /// Generate a join secret; needs no cluster
     #[command(after_help = "Examples:\n  \
         engenho join-secret generate --out join-secret\n  \
@@ -54,28 +51,18 @@ pub(crate) enum JoinSecretTask {
     },
 }
 
-impl JoinSecretTask {
-    /// Returns the command `join-secret`.
-    pub(super) fn command() -> clap::Command {
-        Self::augment_subcommands(clap::Command::new(COMMAND))
-            .subcommand_required(true)
-            .arg_required_else_help(true)
-            .about("Generate or add a join secret, with which machines form a cluster unattended")
-            .after_help(
-                "Examples:\n  \
-                engenho join-secret generate --out join-secret\n  \
-                engenho install --join-secret-file join-secret --join-peers n1,n2,n3  # on each machine\n\n\
-                `engenho ticket list` and `engenho ticket revoke` also list and revoke join secrets.",
-            )
-    }
-
-    /// Returns the task that the matches of the whole command line name, if they do.
-    pub(super) fn of(matches: &ArgMatches) -> Result<Option<Box<Self>>, clap::Error> {
-        let inner = matches.subcommand().filter(|(name, _)| *name == COMMAND);
-        inner
-            .map(|(_, inner)| Self::from_arg_matches(inner).map(Box::new))
-            .transpose()
-    }
+/// Flags with which a member uses a join secret.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Unattended setup")]
+pub struct JoinSecretFlags {
+    /// Create or join a cluster with the join secret in this file, or in ENGENHO_JOIN_SECRET; ignored once the member
+    /// has joined
+    #[arg(long, value_name = "FILE", value_parser = secret_path())]
+    pub join_secret_file: Option<PathBuf>,
+    /// Machines that create the cluster together, and through which later ones join; the same list everywhere; the
+    /// default port is 7443
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = peer, value_delimiter = ',')]
+    pub join_peers: Vec<String>,
 }
 
 /// Returns the error for a secret in the place of an argument. Unlike clap's, it does not print the value.
@@ -92,26 +79,6 @@ pub(super) fn secret_path() -> impl TypedValueParser<Value = PathBuf> {
         true => Err("expected the path of a file"),
         false => Ok(path.clone()),
     })
-}
-
-/// Returns the flags of the commands that configure a member.
-pub(super) fn flags() -> [Arg; 2] {
-    [
-        Arg::new(FILE_KEY)
-            .long(FILE_KEY)
-            .value_name("FILE")
-            .value_parser(secret_path())
-            .help_heading("Unattended setup")
-            .help("Create or join a cluster with the join secret in this file, or in ENGENHO_JOIN_SECRET; ignored once the member has joined"),
-        Arg::new(PEERS_KEY)
-            .long(PEERS_KEY)
-            .value_name("HOST[:PORT]")
-            .value_parser(peer)
-            .value_delimiter(',')
-            .action(ArgAction::Append)
-            .help_heading("Unattended setup")
-            .help("Machines that create the cluster together, and through which later ones join; the same list everywhere; the default port is 7443"),
-    ]
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -147,9 +114,18 @@ pub(crate) struct SecretSettings {
     pub peers: Vec<String>,
 }
 
+/// Returns the text of a saved ticket or join secret without its comments. Neither contains a `#`.
+pub(crate) fn without_comments(saved: &[u8]) -> String {
+    // A comment can be in a legacy encoding.
+    let text = foundation::text::decode_lossy(saved);
+    let lines = text.split(['\r', '\n']);
+    lines
+        .map(|line| line.split_once('#').map_or(line, |(content, _)| content))
+        .collect()
+}
+
 fn parse(raw: &[u8], source: &str) -> Result<JoinSecret, CommandError> {
-    // Windows PowerShell redirects output as UTF-16, whose ASCII has a zero in every other byte.
-    let text = String::from_utf8_lossy(raw.strip_prefix(b"\xff\xfe").unwrap_or(raw)).replace('\0', "");
+    let text = without_comments(raw);
     let invalid = |error: JoinSecretError| format!("{source} has no valid join secret: {error}");
     text.parse()
         .map_err(|error| CommandError::usage(invalid(error), GENERATE_HINT))
@@ -246,6 +222,22 @@ mod tests {
         for text in ["", "n1:", "n1:0", "n1:70000", "0.0.0.0", "https://n1:6443", "n1 n2"] {
             assert!(peer(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn secret_is_read_between_comments() {
+        let [old, secret] = [(); 2].map(|()| JoinSecret::generate(&engenho_member::os::OsEntropy));
+        let text = format!("# home lab\n#{}\n\n{} # since May\n", old.encode(), secret.encode());
+        let windows = foundation::text::as_saved_on_windows(&text);
+        for saved in [
+            [b"# Jos\xe9\n", text.as_bytes()].concat(),
+            windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            windows.into_bytes(),
+        ] {
+            assert_eq!(parse(&saved, "f").unwrap().id(), secret.id());
+        }
+        let error = parse(format!("# {}\n", old.encode()).as_bytes(), "f").unwrap_err();
+        assert_eq!(error.message, "f has no valid join secret: it is empty");
     }
 
     #[test]

@@ -76,21 +76,19 @@ pub(crate) fn join(args: JoinArgs, data_dir: &Path, effective: EffectiveConfig) 
 
 /// Parses a ticket; `-` reads it from standard input.
 pub(super) fn ticket(given: &str) -> Result<Ticket, CommandError> {
-    let mut text = given.to_owned();
-    if given == "-" {
-        text.clear();
-        // Read past the maximum, which does not count line breaks and indentation.
-        let limit = TICKET_TEXT_BYTES_MAX as u64 * 16;
-        std::io::stdin()
-            .take(limit)
-            .read_to_string(&mut text)
-            .map_err(|error| {
+    let saved = match given {
+        // The maximum does not count line breaks, indentation and comments.
+        "-" => {
+            foundation::input::read_from(&mut std::io::stdin(), TICKET_TEXT_BYTES_MAX as u64 * 16).map_err(|error| {
                 CommandError::usage(
                     format!("failed to read a ticket from standard input: {error}"),
                     "pipe the output of `engenho ticket` into this command",
                 )
-            })?;
-    }
+            })?
+        }
+        _ => given.into(),
+    };
+    let text = join_secret::without_comments(&saved);
     text.parse().map_err(|error: TicketError| {
         let hint = match &error {
             TicketError::UnsupportedVersion { .. } => "use the same engenho version as the cluster",

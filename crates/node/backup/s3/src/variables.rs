@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail, ensure};
+use dotenv::{EnvLoader, EnvSequence};
 
 use super::Server;
 use super::settings::Settings;
@@ -13,6 +14,8 @@ use super::settings::Settings;
 /// The variable through which a child process gets the file.
 const FILE_VARIABLE: &str = "ENGENHO_S3_CREDENTIALS_FILE";
 const FILE_BYTES_MAX: u64 = 64 << 10;
+
+const QUOTES: [char; 2] = ['"', '\''];
 
 const KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
@@ -52,34 +55,63 @@ pub fn for_child() -> Option<(&'static str, PathBuf)> {
     INSTALLED.get().map(|file| (FILE_VARIABLE, file.clone()))
 }
 
-/// Parses lines of the form `NAME=VALUE`. An AWS credentials file with only the default profile has that form too.
+/// Parses a dotenv file, or an AWS credentials file with only the default profile. `$` and `\` stand for themselves.
 pub fn parse(text: &str) -> Result<BTreeMap<String, String>> {
     let mut variables = BTreeMap::new();
-    for (number, line) in (1_u32..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
-        if line.is_empty() || line.starts_with(['#', ';']) || line == "[default]" {
+    let lines = text.lines().flat_map(|line| line.split('\r'));
+    for (number, line) in (1_u32..).zip(lines.map(str::trim)) {
+        // The syntax that only an AWS credentials file has.
+        if line.starts_with(';') || line.split(['#', ';']).next().map(str::trim_end) == Some("[default]") {
             continue;
         }
-        let pair = line.strip_prefix("export ").unwrap_or(line).split_once('=');
-        let pair = pair.map(|(name, value)| (name.trim().to_ascii_uppercase(), value.trim()));
-        let Some((name, value)) = pair.filter(|(name, _)| NAMES.contains(&name.as_str())) else {
-            bail!(
-                "line {number} is invalid: use NAME=VALUE with one of {}",
-                NAMES.join(", ")
-            );
-        };
-        let unquoted = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
-        variables.insert(name, unquoted('"').or(unquoted('\'')).unwrap_or(value).to_owned());
+        let assignment = parse_line(line).with_context(|| format!("line {number} is invalid"))?;
+        variables.extend(assignment);
     }
     for name in [KEY, SECRET] {
         let is_set = variables.get(name).is_some_and(|value| !value.trim().is_empty());
-        ensure!(is_set, "{name} is missing: add it");
+        ensure!(is_set, "{name} is missing: add it, in quotes if it starts with #");
     }
     Ok(variables)
 }
 
-/// Returns the text that [`parse`] reads as these variables.
+/// Returns the name and the value, or `None` for a blank line or a comment. Errors do not quote the line.
+fn parse_line(line: &str) -> Result<Option<(String, String)>> {
+    // The parser decodes escapes, but a backslash in a secret is none.
+    let escaped = line.replace('\\', r"\\");
+    let loader = EnvLoader::with_reader(escaped.as_bytes()).sequence(EnvSequence::InputOnly);
+    let Ok(assignments) = loader.substitution(false).load() else {
+        bail!("use NAME=VALUE, and quotes that the value does not contain");
+    };
+    let Some((name, value)) = assignments.into_iter().next() else {
+        return Ok(None);
+    };
+    let name = name.to_ascii_uppercase();
+    ensure!(
+        NAMES.contains(&name.as_str()),
+        "use NAME=VALUE with one of {}",
+        NAMES.join(", ")
+    );
+    let is_quoted = line
+        .split_once('=')
+        .is_some_and(|(_, rest)| rest.trim_start().starts_with(QUOTES));
+    let has_comment = value
+        .split_whitespace()
+        .skip(1)
+        .any(|word| word.starts_with([';', '#']));
+    ensure!(
+        is_quoted || !has_comment,
+        "put the comment on a line of its own, or the value in quotes"
+    );
+    Ok(Some((name, value)))
+}
+
+/// Returns the text that [`parse`] reads as these variables, if they are a result of it.
 pub fn render(variables: &BTreeMap<String, String>) -> String {
-    String::from_iter(variables.iter().map(|(name, value)| format!("{name}=\"{value}\"\n")))
+    let line = |(name, value): (&String, &String)| match QUOTES.into_iter().find(|quote| !value.contains(*quote)) {
+        Some(quote) => format!("{name}={quote}{value}{quote}\n"),
+        None => format!("{name}={value}\n"),
+    };
+    variables.iter().map(line).collect()
 }
 
 /// Reads and parses a file.
@@ -107,7 +139,12 @@ pub fn of_environment() -> Result<BTreeMap<String, String>> {
     let set = all
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())));
-    Ok(set.collect())
+    let variables: BTreeMap<String, String> = set.collect();
+    ensure!(
+        parse(&render(&variables)).is_ok_and(|parsed| parsed == variables),
+        "the S3 credentials of the environment have a line break or both kinds of quotes: use other credentials"
+    );
+    Ok(variables)
 }
 
 /// Returns the lookup of a variable in the current file, and then in the environment.
@@ -142,18 +179,55 @@ mod tests {
         );
     }
 
+    fn secret(written: &str) -> Result<String> {
+        Ok(parse(&format!("{KEY}=id\n{SECRET}={written}\n"))?[SECRET].clone())
+    }
+
     #[test]
-    fn errors_quote_no_line() {
-        for text in ["hunter2", "AWS_CONFIG_FILE=hunter2", "AWS_SECRET_ACCESS_KEY=hunter2"] {
-            assert!(!parse(text).unwrap_err().to_string().contains("hunter2"));
+    fn comments_are_not_part_of_values() {
+        for (written, value) in [
+            ("key  # user for backups", "key"),
+            ("key\t#it's \"old\"", "key"),
+            ("'a # b' # c", "a # b"),
+            ("\"#a ;b\"", "#a ;b"),
+            ("two words", "two words"),
+        ] {
+            assert_eq!(secret(written).unwrap(), value);
         }
+        let ini = "; a\n[default] # b\n# c\naws_access_key_id = id # d\naws_secret_access_key = key\n";
+        assert_eq!(Vec::from_iter(parse(ini).unwrap().into_values()), ["id", "key"]);
+    }
+
+    #[test]
+    fn ambiguous_lines_are_refused_and_not_quoted() {
+        for written in [
+            "hunter2 ; old",
+            "hunter2' # old",
+            "\"hunter2",
+            "\"hunter2\"x\"",
+            "x\nhunter2",
+            "x\nhunter2=x",
+            "x\nAWS_CONFIG_FILE=hunter2",
+            "x\n[hunter2]",
+        ] {
+            let error = format!("{:#}", secret(written).unwrap_err());
+            let line = format!("line {} is invalid: ", 1 + written.lines().count());
+            assert!(error.starts_with(&line) && !error.contains("hunter2"), "{error}");
+        }
+        assert!(secret("#hunter2").unwrap_err().to_string().contains("in quotes"));
     }
 
     proptest! {
         #[test]
-        fn rendered_variables_parse_back(key in "[!-~][ -~]{0,20}", secret in "[!-~][ -~]{0,20}", other in ".*") {
-            let variables = BTreeMap::from([(KEY.to_owned(), key), (SECRET.to_owned(), secret)]);
-            prop_assert_eq!(parse(&render(&variables)).unwrap(), variables);
+        fn secrets_keep_their_value(value in r"[a-z$/+=\\]([nt$#/+=;{}\\]|\$PATH|\$\{PATH\}){0,8}", quote in "['\"]?") {
+            prop_assert_eq!(secret(&format!("{quote}{value}{quote}")).unwrap(), value);
+        }
+
+        #[test]
+        fn parsed_variables_are_rendered_back(written in "[a '\"#;$\\\\]{1,8}", other in ".*") {
+            if let Ok(variables) = parse(&format!("{KEY}=id\n{SECRET}={written}")) {
+                prop_assert_eq!(parse(&render(&variables)).unwrap(), variables);
+            }
             prop_assert!(parse(&other).is_err());
         }
     }
