@@ -1,49 +1,78 @@
-//! DER encoding (X.690) of the parts of X.509 certificates (RFC 5280) that rcgen cannot write.
+//! X.509 certificates (RFC 5280) that rcgen cannot write.
 
+use der::asn1::{Any, AnyRef, BitStringRef, ObjectIdentifier, Utf8StringRef};
+use der::oid::db::rfc4519::{COMMON_NAME, ORGANIZATION_NAME};
+use der::oid::db::rfc5912::ECDSA_WITH_SHA_256;
+use der::{Decode, Encode, Sequence};
 use rcgen::SigningKey;
 use rustls_pki_types::CertificateDer;
-use x509_parser::asn1_rs::Header;
-use x509_parser::prelude::{FromDer, X509Certificate};
-use yasna::DERWriter;
-use yasna::models::ObjectIdentifier;
+use x509_cert::Version;
+use x509_cert::attr::AttributeTypeAndValue;
+use x509_cert::ext::Extension;
+use x509_cert::name::{RdnSequence, RelativeDistinguishedName};
+use x509_cert::serial_number::SerialNumber;
+use x509_cert::spki::AlgorithmIdentifierRef;
+use x509_cert::time::Validity;
 
 use crate::names::ClientSubject;
 
-const COMMON_NAME: &[u64] = &[2, 5, 4, 3];
-const ORGANIZATION: &[u64] = &[2, 5, 4, 10];
+/// The only algorithm that the cluster's CAs sign with (RFC 5758).
+pub const ECDSA_SHA256: AlgorithmIdentifierRef<'static> = AlgorithmIdentifierRef {
+    oid: ECDSA_WITH_SHA_256,
+    parameters: None,
+};
 
-/// The encoded `AlgorithmIdentifier` of ecdsa-with-SHA256 (RFC 5758), the only algorithm that the cluster's CAs sign with.
-pub const ECDSA_SHA256: [u8; 12] = [0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
-
-/// Encodes a certificate from an encoded `TBSCertificate` and its [`ECDSA_SHA256`] signature.
-pub fn signed_certificate(tbs: &[u8], signature: &[u8]) -> Vec<u8> {
-    yasna::construct_der(|writer| {
-        writer.write_sequence(|certificate| {
-            certificate.next().write_der(tbs);
-            certificate.next().write_der(&ECDSA_SHA256);
-            certificate.next().write_bitvec_bytes(signature, 8 * signature.len());
-        });
-    })
+/// A `TBSCertificate` whose names and key stay verbatim.
+///
+/// x509-cert's own would sort the attributes of a name, and refuse a repeated one, which Go writes.
+#[derive(Sequence)]
+pub struct TbsCertificate<'a> {
+    /// The version, which is 3 with extensions.
+    #[asn1(context_specific = "0")]
+    pub version: Version,
+    /// The serial number.
+    pub serial_number: SerialNumber,
+    /// The algorithm of the signature.
+    pub signature: AlgorithmIdentifierRef<'a>,
+    /// The `Name` of the CA.
+    pub issuer: AnyRef<'a>,
+    /// The period of validity.
+    pub validity: Validity,
+    /// The `Name` of the holder.
+    pub subject: AnyRef<'a>,
+    /// The `SubjectPublicKeyInfo`.
+    pub public_key: AnyRef<'a>,
+    /// The extensions.
+    #[asn1(context_specific = "3")]
+    pub extensions: Vec<Extension>,
 }
 
-/// Writes an `RDNSequence`: one organisation for each group, then the user as the common name.
-fn write_subject(writer: DERWriter<'_>, subject: &ClientSubject) {
-    writer.write_sequence(|names| {
-        for group in &subject.groups {
-            write_attribute(names.next(), ORGANIZATION, group);
-        }
-        write_attribute(names.next(), COMMON_NAME, &subject.user);
-    });
+#[derive(Sequence)]
+struct Certificate<'a> {
+    tbs: AnyRef<'a>,
+    algorithm: AlgorithmIdentifierRef<'a>,
+    signature: BitStringRef<'a>,
 }
 
-/// Writes a `RelativeDistinguishedName` of one attribute.
-fn write_attribute(writer: DERWriter<'_>, oid: &[u64], value: &str) {
-    writer.write_set_of(|set| {
-        set.next().write_sequence(|attribute| {
-            attribute.next().write_oid(&ObjectIdentifier::from_slice(oid));
-            attribute.next().write_utf8_string(value);
-        });
-    });
+/// Encodes a certificate from an encoded [`TbsCertificate`] and its [`ECDSA_SHA256`] signature.
+pub fn signed_certificate(tbs: &[u8], signature: &[u8]) -> der::Result<Vec<u8>> {
+    let certificate = Certificate {
+        tbs: AnyRef::from_der(tbs)?,
+        algorithm: ECDSA_SHA256,
+        signature: BitStringRef::from_bytes(signature)?,
+    };
+    certificate.to_der()
+}
+
+/// Returns one organisation for each group, then the user as the common name.
+fn name(subject: &ClientSubject) -> der::Result<Any> {
+    let attribute = |oid: ObjectIdentifier, text: &str| {
+        let value = Utf8StringRef::new(text)?.into();
+        RelativeDistinguishedName::try_from(vec![AttributeTypeAndValue { oid, value }])
+    };
+    let groups = subject.groups.iter().map(|group| attribute(ORGANIZATION_NAME, group));
+    let attributes = groups.chain([attribute(COMMON_NAME, &subject.user)]);
+    Any::encode_from(&RdnSequence(attributes.collect::<der::Result<_>>()?))
 }
 
 /// Replaces the subject of a certificate and signs it again with `key`. Returns `None` if the certificate cannot be
@@ -55,21 +84,10 @@ pub(crate) fn with_subject(
     subject: &ClientSubject,
     key: &impl SigningKey,
 ) -> Option<CertificateDer<'static>> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let tbs: &[u8] = parsed.tbs_certificate.as_ref();
-    let old = parsed.subject().as_raw();
-    // Both are slices of the certificate, so their distance is the offset of the subject.
-    let at = (old.as_ptr() as usize).checked_sub(tbs.as_ptr() as usize)?;
-    let (content, _) = Header::from_der(tbs).ok()?;
-    let content_at = tbs.len() - content.len();
-    let (before, after) = (tbs.get(content_at..at)?, tbs.get(at + old.len()..)?);
-    let tbs = yasna::construct_der(|writer| {
-        writer.write_sequence(|fields| {
-            fields.next().write_der(before);
-            write_subject(fields.next(), subject);
-            fields.next().write_der(after);
-        });
-    });
+    let name = name(subject).ok()?;
+    let mut tbs: TbsCertificate<'_> = Certificate::from_der(certificate).ok()?.tbs.decode_as().ok()?;
+    tbs.subject = AnyRef::from(&name);
+    let tbs = tbs.to_der().ok()?;
     let signature = key.sign(&tbs).ok()?;
-    Some(CertificateDer::from(signed_certificate(&tbs, &signature)))
+    signed_certificate(&tbs, &signature).ok().map(CertificateDer::from)
 }

@@ -1,14 +1,18 @@
 //! Service account keys in the PEM forms that kube-apiserver reads.
 
+use pkcs8::der::Encode;
+use pkcs8::der::asn1::{AnyRef, BitStringRef, OctetStringRef};
+use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
-/// DER of the AlgorithmIdentifiers of P-256 (RFC 5480) and RSA (RFC 3279) keys.
-const P256: &[u8] = b"\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
-const RSA: &[u8] = b"\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
-const SEQUENCE: u8 = 0x30;
+/// The algorithm of elliptic curve keys, and its parameter for P-256 (RFC 5480).
+const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
+static P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
+/// The algorithm of RSA keys (RFC 3279).
+const RSA_ENCRYPTION: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 
 /// One key of a PEM file.
 pub(crate) enum Key {
@@ -22,12 +26,12 @@ pub(crate) enum Key {
 pub(crate) fn keys(pem: &[u8]) -> Option<Vec<Key>> {
     let bits = |info: &SubjectPublicKeyInfo<'_>| Key::Public(info.subject_public_key.data.to_vec());
     let mut keys = Vec::new();
-    for block in Pem::iter_from_buffer(pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(pem)) {
+    for block in Pem::iter_from_buffer(pem) {
         let Pem { label, contents } = block.ok()?;
         keys.push(match label.as_str() {
             "PRIVATE KEY" => Key::Private(contents),
-            "EC PRIVATE KEY" => Key::Private(pkcs8(P256, &contents)),
-            "RSA PRIVATE KEY" => Key::Private(pkcs8(RSA, &contents)),
+            "EC PRIVATE KEY" => Key::Private(private_key_info(false, &contents)?),
+            "RSA PRIVATE KEY" => Key::Private(private_key_info(true, &contents)?),
             "RSA PUBLIC KEY" => Key::Public(contents),
             "PUBLIC KEY" => bits(&SubjectPublicKeyInfo::from_der(&contents).ok()?.1),
             "CERTIFICATE" => bits(X509Certificate::from_der(&contents).ok()?.1.public_key()),
@@ -37,44 +41,46 @@ pub(crate) fn keys(pem: &[u8]) -> Option<Vec<Key>> {
     Some(keys)
 }
 
-fn pkcs8(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
-    der(SEQUENCE, &[&b"\x02\x01\x00"[..], algorithm, &der(0x04, key)].concat())
+fn algorithm(is_rsa: bool) -> AlgorithmIdentifierRef<'static> {
+    let (oid, parameters) = match is_rsa {
+        true => (RSA_ENCRYPTION, AnyRef::NULL),
+        false => (EC_PUBLIC_KEY, AnyRef::from(&P256)),
+    };
+    AlgorithmIdentifierRef {
+        oid,
+        parameters: Some(parameters),
+    }
+}
+
+/// Wraps a key of PKCS #1 or SEC 1 in PKCS #8.
+fn private_key_info(is_rsa: bool, key: &[u8]) -> Option<Vec<u8>> {
+    PrivateKeyInfoRef::new(algorithm(is_rsa), OctetStringRef::new(key).ok()?)
+        .to_der()
+        .ok()
 }
 
 /// Returns the SubjectPublicKeyInfo of a public key's bits.
-pub(crate) fn public_key_info(is_rsa: bool, bits: &[u8]) -> Vec<u8> {
-    let algorithm = if is_rsa { RSA } else { P256 };
-    der(SEQUENCE, &[algorithm, &der(0x03, &[&[0][..], bits].concat())].concat())
-}
-
-fn der(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = content.len().to_be_bytes();
-    let length = &length[length.iter().take_while(|byte| **byte == 0).count()..];
-    let mut out = vec![tag];
-    match u8::try_from(content.len()) {
-        Ok(short) if short < 0x80 => out.push(short),
-        _ => {
-            out.push(0x80 | length.len() as u8);
-            out.extend(length);
-        }
-    }
-    out.extend(content);
-    out
+pub(crate) fn public_key_info(is_rsa: bool, bits: &[u8]) -> Option<Vec<u8>> {
+    let info = SubjectPublicKeyInfoRef {
+        algorithm: algorithm(is_rsa),
+        subject_public_key: BitStringRef::from_bytes(bits).ok()?,
+    };
+    info.to_der().ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use pkcs8::der::Decode;
     use proptest::prelude::*;
     use ring::rand::SystemRandom;
     use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
-    use x509_parser::asn1_rs::Any;
 
     use super::*;
     use crate::TokenKeys;
 
     fn pem(label: &str, der: &[u8]) -> Vec<u8> {
         let text = data_encoding::BASE64.encode(der);
-        format!("\u{feff}-----BEGIN {label}-----\r\n{text}\r\n-----END {label}-----\r\n").into_bytes()
+        format!("-----BEGIN {label}-----\r\n{text}\r\n-----END {label}-----\r\n").into_bytes()
     }
 
     #[test]
@@ -83,12 +89,17 @@ mod tests {
         let private = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("a key");
         let private = private.as_ref();
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, private, &random).expect("a key");
-        let public = pem("PUBLIC KEY", &public_key_info(false, pair.public_key().as_ref()));
+        let public = pem(
+            "PUBLIC KEY",
+            &public_key_info(false, pair.public_key().as_ref()).expect("DER"),
+        );
         let signing = TokenKeys::from_pem(&pem("PRIVATE KEY", private)).expect("keys");
         let token = signing.sign(&serde_json::json!({"iss": "x"})).expect("a token");
         assert!(TokenKeys::from_pem(&public).is_err());
-        // The key in SEC 1 follows the headers, the version and the algorithm.
-        let sec1 = &private[3 + 3 + P256.len() + 2..];
+        let sec1 = PrivateKeyInfoRef::from_der(private)
+            .expect("PKCS #8")
+            .private_key
+            .as_bytes();
         for file in [pem("PRIVATE KEY", private), pem("EC PRIVATE KEY", sec1), public] {
             let other = TokenKeys::generate().expect("keys");
             assert!(other.verify(&token).expect("a token").is_err());
@@ -98,14 +109,6 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn der_of_any_length_is_read_back(length in 0_usize..70_000) {
-            let content = vec![7; length];
-            let encoded = der(0x04, &content);
-            let (rest, read) = Any::from_der(&encoded).expect("DER");
-            prop_assert!(rest.is_empty() && read.data == content);
-        }
-
         #[test]
         fn random_content_is_no_key(label in "((EC |RSA )?(PRIVATE|PUBLIC) KEY|CERTIFICATE)", bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let keys = TokenKeys::generate().expect("keys");

@@ -72,7 +72,7 @@ impl PublicKey {
             x: BASE64URL_NOPAD.encode(x),
             y: BASE64URL_NOPAD.encode(y),
         };
-        Some(Self::new(point, Algorithm::ES256, parameters))
+        Self::new(point, Algorithm::ES256, parameters)
     }
 
     fn rsa(bits: &[u8]) -> Option<Self> {
@@ -83,17 +83,17 @@ impl PublicKey {
             n: BASE64URL_NOPAD.encode(modulus),
             e: BASE64URL_NOPAD.encode(jose::significant(key.exponent)),
         };
-        (modulus.len() >= MODULUS_BYTES_MIN).then(|| Self::new(bits, Algorithm::RS256, parameters))
+        Self::new(bits, Algorithm::RS256, parameters).filter(|_| modulus.len() >= MODULUS_BYTES_MIN)
     }
 
-    fn new(bits: &[u8], algorithm: Algorithm, parameters: Parameters) -> Self {
-        let der = key_files::public_key_info(algorithm == Algorithm::RS256, bits);
-        Self {
+    fn new(bits: &[u8], algorithm: Algorithm, parameters: Parameters) -> Option<Self> {
+        let der = key_files::public_key_info(algorithm == Algorithm::RS256, bits)?;
+        Some(Self {
             id: BASE64URL_NOPAD.encode(digest(&SHA256, &der).as_ref()),
             bits: bits.to_vec(),
             algorithm,
             parameters,
-        }
+        })
     }
 
     fn is_rsa(&self) -> bool {

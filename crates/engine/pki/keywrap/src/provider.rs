@@ -127,6 +127,8 @@ impl Provider {
 }
 
 /// Derives a key from a file. If the file is text, a byte order mark and surrounding white space are ignored.
+///
+/// The file is not decoded, because random bytes can look like UTF-16.
 fn read_key(path: &Path) -> Result<Zeroizing<[u8; 32]>> {
     let raw = Zeroizing::new(match foundation::input::read(path, FILE_BYTES_MAX as u64) {
         // The check of the length says what the file should hold.

@@ -1,59 +1,57 @@
-//! X.509 certificate construction for the CSR signer (X.690 DER, RFC 5280).
+//! X.509 certificate construction for the CSR signer (RFC 5280).
 //!
 //! The subject, public key and subject alternative names are copied verbatim from the request, so any key type and
 //! subject work. Everything else is set here; in particular, the request's other extensions are ignored.
 
-use engenho_pki::der::{ECDSA_SHA256, signed_certificate};
-use k8s_openapi::jiff::Timestamp;
+use std::time::Duration;
+
+use der::asn1::{AnyRef, GeneralizedTime, ObjectIdentifier, OctetString, UtcTime};
+use der::flagset::FlagSet;
+use der::oid::AssociatedOid;
+use der::{Decode, Encode};
+use engenho_pki::der::{ECDSA_SHA256, TbsCertificate, signed_certificate};
+use x509_cert::Version;
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::{
+    AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage, KeyUsages, SubjectAltName,
+};
+use x509_cert::serial_number::SerialNumber;
+use x509_cert::time::{Time, Validity};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
-use yasna::models::{ObjectIdentifier, TaggedDerValue};
-use yasna::tags::{TAG_GENERALIZEDTIME, TAG_UTCTIME};
-use yasna::{DERWriter, Tag, construct_der};
 
 use super::authority::{Authority, AuthorityError};
 
-/// The value of the `version` field for X.509 v3.
-const VERSION_3: u8 = 2;
-/// The last arcs of the extensions' object identifiers, under 2.5.29.
-const KEY_USAGE: u64 = 15;
-const SUBJECT_ALT_NAME: u64 = 17;
-const BASIC_CONSTRAINTS: u64 = 19;
-const AUTHORITY_KEY_IDENTIFIER: u64 = 35;
-const EXTENDED_KEY_USAGE: u64 = 37;
-/// Start of 2050, from which times are encoded as `GeneralizedTime`.
-const GENERALIZED_FROM_S: i64 = 2_524_608_000;
-
 /// API usage names and their bits in the keyUsage extension.
-const KEY_USAGES: [(&str, u32); 10] = [
-    ("signing", 0),
-    ("digital signature", 0),
-    ("content commitment", 1),
-    ("key encipherment", 2),
-    ("data encipherment", 3),
-    ("key agreement", 4),
-    ("cert sign", 5),
-    ("crl sign", 6),
-    ("encipher only", 7),
-    ("decipher only", 8),
+const KEY_USAGES: [(&str, KeyUsages); 10] = [
+    ("signing", KeyUsages::DigitalSignature),
+    ("digital signature", KeyUsages::DigitalSignature),
+    ("content commitment", KeyUsages::NonRepudiation),
+    ("key encipherment", KeyUsages::KeyEncipherment),
+    ("data encipherment", KeyUsages::DataEncipherment),
+    ("key agreement", KeyUsages::KeyAgreement),
+    ("cert sign", KeyUsages::KeyCertSign),
+    ("crl sign", KeyUsages::CRLSign),
+    ("encipher only", KeyUsages::EncipherOnly),
+    ("decipher only", KeyUsages::DecipherOnly),
 ];
 /// API usage names and their extKeyUsage OIDs.
-const PURPOSES: [(&str, &[u64]); 13] = [
-    ("any", &[2, 5, 29, 37, 0]),
-    ("server auth", &[1, 3, 6, 1, 5, 5, 7, 3, 1]),
-    ("client auth", &[1, 3, 6, 1, 5, 5, 7, 3, 2]),
-    ("code signing", &[1, 3, 6, 1, 5, 5, 7, 3, 3]),
-    ("email protection", &[1, 3, 6, 1, 5, 5, 7, 3, 4]),
-    ("s/mime", &[1, 3, 6, 1, 5, 5, 7, 3, 4]),
-    ("ipsec end system", &[1, 3, 6, 1, 5, 5, 7, 3, 5]),
-    ("ipsec tunnel", &[1, 3, 6, 1, 5, 5, 7, 3, 6]),
-    ("ipsec user", &[1, 3, 6, 1, 5, 5, 7, 3, 7]),
-    ("timestamping", &[1, 3, 6, 1, 5, 5, 7, 3, 8]),
-    ("ocsp signing", &[1, 3, 6, 1, 5, 5, 7, 3, 9]),
-    ("microsoft sgc", &[1, 3, 6, 1, 4, 1, 311, 10, 3, 3]),
-    ("netscape sgc", &[2, 16, 840, 1, 113730, 4, 1]),
+const PURPOSES: [(&str, ObjectIdentifier); 13] = [
+    ("any", ObjectIdentifier::new_unwrap("2.5.29.37.0")),
+    ("server auth", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1")),
+    ("client auth", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2")),
+    ("code signing", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.3")),
+    ("email protection", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.4")),
+    ("s/mime", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.4")),
+    ("ipsec end system", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.5")),
+    ("ipsec tunnel", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.6")),
+    ("ipsec user", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.7")),
+    ("timestamping", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.8")),
+    ("ocsp signing", ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.9")),
+    ("microsoft sgc", ObjectIdentifier::new_unwrap("1.3.6.1.4.1.311.10.3.3")),
+    ("netscape sgc", ObjectIdentifier::new_unwrap("2.16.840.1.113730.4.1")),
 ];
 
 /// Error of issuing a certificate.
@@ -68,6 +66,9 @@ pub(super) enum CertificateError {
     /// The CA certificate is missing on this member or cannot be parsed.
     #[error("no usable cluster CA certificate on this member")]
     NoAuthority,
+    /// A field has a value that a certificate cannot hold.
+    #[error("failed to encode the certificate: {0}")]
+    Encoding(#[from] der::Error),
     /// Signing failed.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
@@ -100,43 +101,47 @@ pub(super) fn issue(
     let asked = &request.certification_request_info;
     let is_nameless = asked.subject.iter_attributes().next().is_none();
     let mut extensions = usages(terms.usages)?;
-    let not_a_ca = construct_der(|writer| writer.write_sequence(|_| {}));
-    extensions.extend(extension(BASIC_CONSTRAINTS, true, &not_a_ca));
+    let not_a_ca = BasicConstraints {
+        ca: false,
+        path_len_constraint: None,
+    };
+    extensions.push(extension(&not_a_ca, true)?);
     if let Some(id) = key_id(&issuer) {
-        extensions.extend(extension(
-            AUTHORITY_KEY_IDENTIFIER,
-            false,
-            &authority_key_identifier(id),
-        ));
+        let identifier = AuthorityKeyIdentifier {
+            key_identifier: Some(OctetString::new(id)?),
+            authority_cert_issuer: None,
+            authority_cert_serial_number: None,
+        };
+        extensions.push(extension(&identifier, false)?);
     }
     if let Some(names) = names(&request) {
-        extensions.extend(extension(SUBJECT_ALT_NAME, is_nameless, names));
+        extensions.push(Extension {
+            extn_id: SubjectAltName::OID,
+            critical: is_nameless,
+            extn_value: OctetString::new(names)?,
+        });
     }
 
     let not_after_s = terms.not_after_s.min(issuer.validity().not_after.timestamp());
     let mut serial = terms.serial;
     // Make the serial number positive and exactly 16 bytes long.
     serial[0] = (serial[0] & 0x7f) | 0x40;
-    let tbs = construct_der(|writer| {
-        writer.write_sequence(|tbs| {
-            tbs.next()
-                .write_tagged(Tag::context(0), |version| version.write_u8(VERSION_3));
-            tbs.next().write_bigint_bytes(&serial, true);
-            tbs.next().write_der(&ECDSA_SHA256);
-            tbs.next().write_der(issuer.subject().as_raw());
-            tbs.next().write_sequence(|validity| {
-                write_time(validity.next(), terms.not_before_s);
-                write_time(validity.next(), not_after_s);
-            });
-            tbs.next().write_der(asked.subject.as_raw());
-            tbs.next().write_der(asked.subject_pki.raw);
-            tbs.next().write_tagged(Tag::context(3), |tagged| {
-                tagged.write_sequence(|list| list.next().write_der(&extensions));
-            });
-        });
-    });
+    let tbs = TbsCertificate {
+        version: Version::V3,
+        serial_number: SerialNumber::new(&serial)?,
+        signature: ECDSA_SHA256,
+        issuer: AnyRef::from_der(issuer.subject().as_raw())?,
+        validity: Validity {
+            not_before: time(terms.not_before_s)?,
+            not_after: time(not_after_s)?,
+        },
+        subject: AnyRef::from_der(asked.subject.as_raw()).map_err(|error| csr_error(&error))?,
+        public_key: AnyRef::from_der(asked.subject_pki.raw).map_err(|error| csr_error(&error))?,
+        extensions,
+    };
+    let tbs = tbs.to_der()?;
     let signature = authority.sign(&tbs)?;
-    Ok(signed_certificate(&tbs, &signature))
+    Ok(signed_certificate(&tbs, &signature)?)
 }
 
 /// Encodes a certificate as PEM (RFC 7468).
@@ -145,62 +150,35 @@ pub(super) fn pem(der: &[u8]) -> String {
     ::pem::encode_config(&::pem::Pem::new("CERTIFICATE", der), config)
 }
 
-/// Encodes the extension 2.5.29.`arc` with an encoded value.
-fn extension(arc: u64, is_critical: bool, value: &[u8]) -> Vec<u8> {
-    construct_der(|writer| {
-        writer.write_sequence(|fields| {
-            fields.next().write_oid(&ObjectIdentifier::from_slice(&[2, 5, 29, arc]));
-            if is_critical {
-                fields.next().write_bool(true);
-            }
-            fields.next().write_bytes(value);
-        });
+fn extension<T: AssociatedOid + Encode>(value: &T, critical: bool) -> der::Result<Extension> {
+    Ok(Extension {
+        extn_id: T::OID,
+        critical,
+        extn_value: OctetString::new(value.to_der()?)?,
     })
 }
 
-/// Encodes an `AuthorityKeyIdentifier` that holds only the key identifier.
-fn authority_key_identifier(id: &[u8]) -> Vec<u8> {
-    construct_der(|writer| {
-        writer.write_sequence(|fields| {
-            fields
-                .next()
-                .write_tagged_implicit(Tag::context(0), |field| field.write_bytes(id));
-        });
-    })
-}
-
-/// Encodes the keyUsage and extKeyUsage extensions.
-fn usages(usages: &[String]) -> Result<Vec<u8>, CertificateError> {
-    let mut bits = 0_u16;
-    let mut purposes: Vec<&[u64]> = Vec::new();
+/// Returns the keyUsage and extKeyUsage extensions.
+fn usages(usages: &[String]) -> Result<Vec<Extension>, CertificateError> {
+    let mut bits = FlagSet::<KeyUsages>::default();
+    let mut purposes = Vec::new();
     for usage in usages {
         if let Some((_, bit)) = KEY_USAGES.iter().find(|(name, _)| name == usage) {
-            bits |= 0x8000 >> bit;
+            bits |= *bit;
         } else if let Some((_, purpose)) = PURPOSES.iter().find(|(name, _)| name == usage) {
             if !purposes.contains(purpose) {
-                purposes.push(purpose);
+                purposes.push(*purpose);
             }
         } else {
             return Err(CertificateError::Usage(usage.clone()));
         }
     }
     let mut extensions = Vec::new();
-    if bits != 0 {
-        // DER leaves out the trailing zeros of a named bit list.
-        let length = (u16::BITS - bits.trailing_zeros()) as usize;
-        let bytes = bits.to_be_bytes();
-        let value = construct_der(|writer| writer.write_bitvec_bytes(&bytes[..length.div_ceil(8)], length));
-        extensions.extend(extension(KEY_USAGE, true, &value));
+    if !bits.is_empty() {
+        extensions.push(extension(&KeyUsage(bits), true)?);
     }
     if !purposes.is_empty() {
-        let value = construct_der(|writer| {
-            writer.write_sequence(|list| {
-                for purpose in &purposes {
-                    list.next().write_oid(&ObjectIdentifier::from_slice(purpose));
-                }
-            });
-        });
-        extensions.extend(extension(EXTENDED_KEY_USAGE, false, &value));
+        extensions.push(extension(&ExtendedKeyUsage(purposes), false)?);
     }
     Ok(extensions)
 }
@@ -234,16 +212,11 @@ fn names<'a>(request: &'a X509CertificationRequest<'_>) -> Option<&'a [u8]> {
         })
 }
 
-/// Writes a validity bound as `UTCTime`, or from 2050 on as `GeneralizedTime`.
-fn write_time(writer: DERWriter<'_>, unix_s: i64) {
-    let at = Timestamp::from_second(unix_s).unwrap_or(Timestamp::MAX);
-    let (tag, format) = if unix_s < GENERALIZED_FROM_S {
-        (TAG_UTCTIME, "%y%m%d%H%M%SZ")
-    } else {
-        (TAG_GENERALIZEDTIME, "%Y%m%d%H%M%SZ")
-    };
-    let text = at.strftime(format).to_string();
-    writer.write_tagged_der(&TaggedDerValue::from_tag_and_bytes(tag, text.into_bytes()));
+/// Returns a validity bound as `UTCTime`, or from 2050 on as `GeneralizedTime`.
+fn time(unix_s: i64) -> der::Result<Time> {
+    let since_1970 = Duration::from_secs(u64::try_from(unix_s).unwrap_or(0));
+    let short = UtcTime::from_unix_duration(since_1970).map(Time::from);
+    short.or_else(|_| GeneralizedTime::from_unix_duration(since_1970).map(Time::from))
 }
 
 #[cfg(test)]

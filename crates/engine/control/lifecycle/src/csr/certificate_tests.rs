@@ -108,5 +108,25 @@ fn expiry_is_capped_by_the_ca_and_invalid_requests_are_rejected() {
         refused.expect_err("no such usage").to_string(),
         "unrecognized usage values: [\"magic\"]"
     );
-    assert!(usages(&["decipher only".to_owned()]).is_ok_and(|out| out.ends_with(&[0x03, 3, 7, 0, 0x80])));
+    let last_bit = usages(&["decipher only".to_owned()]).expect("a usage");
+    assert_eq!(last_bit[0].extn_value.as_bytes(), [0x03, 3, 7, 0, 0x80]);
+}
+
+#[test]
+fn subject_with_unsorted_and_repeated_attributes_is_copied_verbatim() {
+    let organization = |name: u8| [0x30, 8, 0x06, 3, 0x55, 4, 10, 0x0c, 1, name];
+    let subject = [&[0x30, 32, 0x31, 30][..], &b"baa".map(organization).concat()].concat();
+    let key = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
+    let plain = CertificateParams::default().serialize_request(&key).expect("a request");
+    let mut request = Vec::<AnyRef<'_>>::from_der(plain.der()).expect("a sequence");
+    let mut info: Vec<AnyRef<'_>> = request[0].decode_as().expect("a sequence");
+    info[1] = AnyRef::from_der(&subject).expect("a name");
+    let info = info.to_der().expect("DER");
+    let signature = [vec![0], key.sign(&info).expect("a signature")].concat();
+    request[0] = AnyRef::from_der(&info).expect("DER");
+    request[2] = AnyRef::new(der::Tag::BitString, &signature).expect("DER");
+
+    let issued = issue(&request.to_der().expect("DER"), &terms(&[]), &TestCa::new()).expect("a certificate");
+    let (_, certificate) = X509Certificate::from_der(&issued).expect("a sound certificate");
+    assert_eq!(certificate.subject().as_raw(), subject);
 }
