@@ -15,6 +15,8 @@ mod api;
 mod client;
 mod collection;
 mod error;
+#[cfg(feature = "testing")]
+pub mod fake;
 mod informer;
 #[cfg(feature = "kube")]
 mod kube_client;

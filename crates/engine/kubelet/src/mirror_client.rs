@@ -89,10 +89,8 @@ impl MirrorClient {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
+    use engenho_client::fake;
     use futures_util::FutureExt;
-    use kube::client::Body;
     use serde_json::json;
 
     use super::*;
@@ -100,11 +98,7 @@ mod tests {
 
     #[tokio::test]
     async fn mirror_pod_is_deleted_only_after_the_manifests_are_read() {
-        let service = tower::service_fn(|_: http::Request<Body>| async {
-            let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}});
-            Ok::<_, Infallible>(http::Response::new(Body::from(pod.to_string().into_bytes())))
-        });
-        let client = Client::from(kube::Client::new(service, "n"));
+        let client = fake::scripted(|_| (200, json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}})));
         let mirrors = Arc::new(MirrorClient {
             status_manager: Arc::new(StatusManager::new(client.clone(), Arc::default())),
             client,

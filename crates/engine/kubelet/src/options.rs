@@ -50,13 +50,12 @@ pub struct KubeletSetup {
 impl KubeletSetup {
     /// Creates options with the default tuning, and without static pods, log symlinks or an image store.
     pub fn new(
-        client: impl Into<Client>,
+        client: Client,
         runtime: Arc<dyn Runtime>,
         settings: NodeSettings,
         dir: PathBuf,
         stop: CancellationToken,
     ) -> Self {
-        let client: Client = client.into();
         Self {
             reader: client.clone(),
             client,

@@ -37,8 +37,8 @@ impl Destination {
         inventory: Inventory,
     ) -> LocalBoxFuture<'_, anyhow::Result<Self>> {
         Box::pin(async move {
-            let api = kube::Client::try_from(context.load().await?)?;
-            let client = Client::new(api.clone().into());
+            let api = engenho_client::Client::from(kube::Client::try_from(context.load().await?)?);
+            let client = Client::new(api.clone());
             let facts = client.facts().await.map_err(failure)?;
             let node = local
                 .filter(|local| local.cluster == facts.cluster)

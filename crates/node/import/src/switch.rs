@@ -300,7 +300,7 @@ struct Api(Client);
 
 impl Api {
     fn of(target: &Destination) -> Self {
-        Self(Client::from(&target.member.client))
+        Self(target.member.client.clone())
     }
 
     /// Returns null if the object is missing.

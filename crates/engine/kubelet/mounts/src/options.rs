@@ -27,14 +27,14 @@ impl VolumesSetup {
     /// Creates the configuration from its required fields.
     pub fn new(
         dir: PathBuf,
-        client: impl Into<Client>,
+        client: Client,
         node_name: String,
         allocatable: Amounts,
         events: mpsc::Sender<VolumeEvent>,
     ) -> Self {
         Self {
             dir,
-            client: client.into(),
+            client,
             node_name,
             allocatable,
             events,

@@ -287,10 +287,8 @@ impl PluginHandler for Plugins {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
+    use engenho_client::fake;
     use k8s_openapi::api::core::v1::Node;
-    use kube::client::Body;
     use tokio::net::UnixListener;
     use tokio::sync::{mpsc, watch};
 
@@ -300,7 +298,7 @@ mod tests {
 
     struct Fixture {
         plugins: Arc<Plugins>,
-        /// Method and decoded URI of each API request.
+        /// Method, path and field selector of each API request.
         requests: mpsc::Receiver<String>,
         dir: tempfile::TempDir,
     }
@@ -308,19 +306,14 @@ mod tests {
     impl Fixture {
         fn new(wipe_delay: Duration) -> Self {
             let (sender, requests) = mpsc::channel(16);
-            let api = tower::service_fn(move |request: http::Request<Body>| {
-                let uri = request.uri().to_string();
-                let uri = percent_encoding::percent_decode_str(&uri).decode_utf8_lossy();
-                let _ = sender.try_send(format!("{} {uri}", request.method()));
-                let list = Body::from(br#"{"metadata": {}, "items": []}"#.to_vec());
-                std::future::ready(Ok::<_, Infallible>(http::Response::new(list)))
+            let client = fake::scripted(move |request| {
+                let fields = request.query.get("fieldSelector").map_or("", String::as_str);
+                let _ = sender.try_send(format!("{} {}?fieldSelector={fields}", request.method, request.path));
+                (200, serde_json::json!({"metadata": {}, "items": []}))
             });
             let mut node = Node::default();
             node.metadata.name = Some("n1".to_owned());
-            let wiper = SliceWiper::new(
-                kube::Client::new(api, "default").into(),
-                watch::channel(Some(Arc::new(node))).1,
-            );
+            let wiper = SliceWiper::new(client, watch::channel(Some(Arc::new(node))).1);
             Self {
                 plugins: Plugins::new(wiper, wipe_delay, false, TaskTracker::new(), CancellationToken::new()),
                 requests,

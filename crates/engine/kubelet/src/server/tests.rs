@@ -1,14 +1,11 @@
 //! Tests of the kubelet API, against a kubelet whose containers are local processes.
 
-#[allow(dead_code, clippy::duplicate_mod)]
-#[path = "../../tests/it/api.rs"]
-mod api;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_client::fake::FakeApi;
 use engenho_cri::testing::local::Local;
 use engenho_podspec::{CgroupVersion, NodeSettings};
 use http_body_util::BodyExt;
@@ -23,7 +20,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
-use self::api::Api;
 use super::*;
 use crate::eviction::Thresholds;
 use crate::kubelet::Kubelet;
@@ -66,31 +62,22 @@ fn remove(group: &Path) {
 
 /// Returns an API client for which the token `good` belongs to bob, and `best` to alice. bob may read the kubelet's
 /// metrics, and alice may do everything.
-fn client(api: &Arc<Api>, reviews: &Reviews) -> kube::Client {
-    let (inner, reviews) = (api.client(), reviews.clone());
-    let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-        let (inner, reviews) = (inner.clone(), reviews.clone());
-        async move {
-            if !request.uri().path().ends_with("reviews") {
-                return inner.send(request).await;
+fn client(api: &FakeApi, reviews: &Reviews) -> engenho_client::Client {
+    let reviews = reviews.clone();
+    api.client_with(move |request| {
+        let mut review = request.path.ends_with("reviews").then(|| request.body.clone())?;
+        reviews.lock().push(review["spec"].clone());
+        review["status"] = match &review["spec"] {
+            spec if spec["token"] == "good" => json!({"authenticated": true, "user": {"username": "bob"}}),
+            spec if spec["token"] == "best" => json!({"authenticated": true, "user": {"username": "alice"}}),
+            spec if spec["token"].is_string() => json!({"authenticated": false}),
+            spec => {
+                let subresource = &spec["resourceAttributes"]["subresource"];
+                json!({"allowed": spec["user"] == "alice" || *subresource == "metrics"})
             }
-            let sent = request.into_body().collect().await.unwrap().to_bytes();
-            let mut review: Value = serde_json::from_slice(&sent).unwrap();
-            reviews.lock().push(review["spec"].clone());
-            review["status"] = match &review["spec"] {
-                spec if spec["token"] == "good" => json!({"authenticated": true, "user": {"username": "bob"}}),
-                spec if spec["token"] == "best" => json!({"authenticated": true, "user": {"username": "alice"}}),
-                spec if spec["token"].is_string() => json!({"authenticated": false}),
-                spec => {
-                    let subresource = &spec["resourceAttributes"]["subresource"];
-                    json!({"allowed": spec["user"] == "alice" || *subresource == "metrics"})
-                }
-            };
-            let answer = kube::client::Body::from(review.to_string().into_bytes());
-            Ok::<_, kube::Error>(Response::new(answer))
-        }
-    });
-    kube::Client::new(service, "default")
+        };
+        Some((200, review))
+    })
 }
 
 impl Fixture {
@@ -114,7 +101,7 @@ impl Fixture {
             println!("skipped: failed to create cgroups: {error}");
             return None;
         }
-        let (api, reviews, dir) = (Api::new(), Reviews::default(), tempfile::tempdir().unwrap());
+        let (api, reviews, dir) = (FakeApi::default(), Reviews::default(), tempfile::tempdir().unwrap());
         let amounts = json!({"cpu": "4", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi"});
         let status = json!({"allocatable": amounts, "capacity": amounts});
         api.put(

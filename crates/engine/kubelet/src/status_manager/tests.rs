@@ -1,11 +1,9 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
+use bytes::Bytes;
 use foundation::Wait;
-use futures_util::FutureExt;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::BodyExt;
-use kube::client::Body;
 use serde_json::{Value, json};
 
 use super::*;
@@ -19,9 +17,10 @@ struct Server {
 }
 
 impl Server {
-    async fn answer(&self, request: Request<Body>) -> Response<Body> {
-        let (parts, body) = request.into_parts();
-        let sent = body.collect().await.unwrap().to_bytes();
+    async fn answer(&self, request: Request<Bytes>) -> Response<String> {
+        // No real response is ready at once.
+        tokio::task::yield_now().await;
+        let (parts, sent) = request.into_parts();
         let sent: Value = serde_json::from_slice(&sent).unwrap_or_default();
         let name = parts.uri.path().split('/').nth(6).unwrap().to_owned();
         if self.silent.contains(&name) {
@@ -50,7 +49,7 @@ impl Server {
                 json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata}),
             )
         };
-        let mut response = Response::new(Body::from(answer.to_string().into_bytes()));
+        let mut response = Response::new(answer.to_string());
         *response.status_mut() = code;
         response
     }
@@ -59,12 +58,11 @@ impl Server {
 fn statuses(server: Server) -> (Arc<Server>, Arc<StatusManager>) {
     let server = Arc::new(server);
     let own = server.clone();
-    let service = tower::service_fn(move |request: Request<Body>| {
+    let client = engenho_client::Client::new(move |request| {
         let server = own.clone();
-        async move { Ok::<_, Infallible>(server.answer(request).await) }.boxed()
+        async move { Ok::<_, Infallible>(server.answer(request).await) }
     });
-    let client = kube::Client::new(service, "n");
-    (server, Arc::new(StatusManager::new(client.into(), Arc::default())))
+    (server, Arc::new(StatusManager::new(client, Arc::default())))
 }
 
 fn pod(name: &str, version: &str, phase: &str) -> Arc<Pod> {

@@ -3,7 +3,6 @@
 #![allow(clippy::disallowed_methods)]
 
 #[allow(clippy::duplicate_mod)]
-mod api;
 mod deletion;
 mod devices;
 mod dra;
@@ -21,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use engenho_client::fake::FakeApi;
 use engenho_features::Features;
 use engenho_kubelet::{Kubelet, KubeletSetup, Thresholds, Tuning};
 use engenho_podspec::{CgroupVersion, NodeSettings};
@@ -28,7 +28,6 @@ use foundation::Wait;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use self::api::Api;
 use self::runtime::FakeRuntime;
 
 /// Timeout of each wait, long enough for a busy machine.
@@ -36,7 +35,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A node's API server, runtime and directories, which outlive kubelet restarts.
 struct Fixture {
-    api: Arc<Api>,
+    api: FakeApi,
     runtime: Arc<FakeRuntime>,
     dir: tempfile::TempDir,
     cgroup: String,
@@ -57,7 +56,7 @@ impl Fixture {
             println!("skipped: failed to create cgroups: {error}");
             return None;
         }
-        let api = Api::new();
+        let api = FakeApi::default();
         let amounts = json!({"cpu": "4", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi"});
         api.put(
             "nodes",

@@ -66,9 +66,9 @@ pub struct ProxySetup {
 
 impl ProxySetup {
     /// Returns options that enable Services and NetworkPolicies, with NodePorts on all addresses.
-    pub fn new(client: impl Into<Client>, node_name: String, stop: CancellationToken) -> Self {
+    pub fn new(client: Client, node_name: String, stop: CancellationToken) -> Self {
         Self {
-            client: client.into(),
+            client,
             node_name,
             node_addresses: Vec::new(),
             pod_cidrs: Vec::new(),

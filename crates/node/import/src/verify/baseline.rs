@@ -218,7 +218,7 @@ impl Baseline {
             "metadata": {"name": BASELINE, "namespace": "kube-system"},
             "data": {KEY: String::from_utf8(FORMAT.encode(self)?)?},
         });
-        let client = engenho_client::Client::from(&target.member.client);
+        let client = &target.member.client;
         let path = format!("{}?fieldManager=engenho-import&force=true", Self::path());
         let sent = client.request(http::Method::PATCH, &path, Some(Payload::Apply(object.to_string())));
         let sent = async { anyhow::Ok(tokio::time::timeout(WRITE_TIMEOUT, sent).await??) };

@@ -19,7 +19,7 @@ const PATCH_TIMEOUT: Duration = Duration::from_secs(70);
 /// The member on which a command runs.
 pub struct Member {
     /// An administrator's client of the target.
-    pub client: kube::Client,
+    pub client: Client,
     /// A reader of the target.
     pub reader: Box<dyn CoreReader>,
     /// The name of this machine's Node, if it has one.
@@ -85,8 +85,9 @@ impl Member {
 
     /// Applies a merge patch to an object of the target, if it exists.
     pub async fn patch(&self, path: &str, patch: &Value) -> Result<()> {
-        let client = Client::from(&self.client);
-        let sent = client.request(Method::PATCH, path, Some(Payload::Merge(patch.to_string())));
+        let sent = self
+            .client
+            .request(Method::PATCH, path, Some(Payload::Merge(patch.to_string())));
         let failed = || format!("failed to update {path} in the engenho cluster");
         match tokio::time::timeout(PATCH_TIMEOUT, sent).await.with_context(failed)? {
             Err(error) if error.is_not_found() => Ok(()),

@@ -4,7 +4,6 @@ use std::io::ErrorKind;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use engenho_apimachinery::json::text;
-use engenho_client::Client;
 use engenho_host::failure::refused;
 use engenho_mounts::local_path::{container_of, recreate_volume, saved_volume};
 use futures_util::future::BoxFuture;
@@ -125,9 +124,8 @@ async fn move_one(
     apply(&mut moved.object, &moved.record);
     let (before, after) = (volume.typed()?, moved.typed()?);
     member.inventory.register(&after)?;
-    let client = Client::from(&member.client);
     let journal = member.inventory.journal_file(volume.name());
-    if let Err(error) = Box::pin(recreate_volume(&client, &before, &after, journal)).await {
+    if let Err(error) = Box::pin(recreate_volume(&member.client, &before, &after, journal)).await {
         bail!(
             "the data is in {}, but its PersistentVolume was not replaced ({error}): repeat the command",
             new.display()

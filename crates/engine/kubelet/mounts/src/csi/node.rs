@@ -221,6 +221,7 @@ fn node_patch(node: &Node, driver: &str, info: Option<&NodeGetInfoResponse>) -> 
 mod tests {
     use std::sync::Arc;
 
+    use engenho_client::fake;
     use parking_lot::Mutex;
 
     use super::*;
@@ -239,16 +240,16 @@ mod tests {
     #[tokio::test]
     async fn conflicts_on_the_node_are_retried_up_to_a_limit() {
         for conflicts in [TRIES_MAX - 1, TRIES_MAX] {
-            let mut left = 0..conflicts;
-            let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-                let (code, body) = match request.method() == "PATCH" && left.next().is_some() {
-                    true => (409, json!({"status": "Failure", "code": 409})),
-                    false => (200, json!({"metadata": {"name": "n"}})),
-                };
-                std::future::ready(http::Response::builder().status(code).body(body.to_string()))
-            });
+            let left = Mutex::new(0..conflicts);
+            let client =
+                fake::scripted(
+                    move |request| match request.method == "PATCH" && left.lock().next().is_some() {
+                        true => fake::failure(409),
+                        false => (200, json!({"metadata": {"name": "n"}})),
+                    },
+                );
             let publisher = CsiNodePublisher {
-                client: kube::Client::new(server, "default").into(),
+                client,
                 node_name: "n".into(),
             };
             let changed = publisher.change_node("d", Some(&info("a"))).await;
@@ -286,25 +287,20 @@ mod tests {
             json!({"spec": {"drivers": [{"name": "d", "nodeID": "i-1"}]}}),
         ));
         let shared = stored.clone();
-        let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-            let stored = shared.clone();
-            async move {
-                if !request.uri().path().contains("/csinodes/") {
-                    return http::Response::builder().body(json!({"metadata": {"name": "n"}}).to_string());
-                }
-                if request.method() == "PUT" {
-                    let sent = request.into_body().collect_bytes().await.unwrap();
-                    let new: Value = serde_json::from_slice(&sent).unwrap();
-                    let old = std::mem::replace(&mut *stored.lock(), new.clone());
-                    if let [Some(old), Some(new)] = [&old, &new].map(|node| node.pointer("/spec/drivers/0")) {
-                        assert_eq!(old["topologyKeys"], new["topologyKeys"], "the field is immutable");
-                    }
-                }
-                http::Response::builder().body(stored.lock().to_string())
+        let client = fake::scripted(move |request| {
+            if !request.path.contains("/csinodes/") {
+                return (200, json!({"metadata": {"name": "n"}}));
             }
+            if request.method == "PUT" {
+                let old = std::mem::replace(&mut *shared.lock(), request.body.clone());
+                if let [Some(old), Some(new)] = [&old, &request.body].map(|node| node.pointer("/spec/drivers/0")) {
+                    assert_eq!(old["topologyKeys"], new["topologyKeys"], "the field is immutable");
+                }
+            }
+            (200, shared.lock().clone())
         });
         let publisher = CsiNodePublisher {
-            client: kube::Client::new(server, "default").into(),
+            client,
             node_name: "n".into(),
         };
         let error = publisher.set_limit("d", &info("a")).await.unwrap_err();

@@ -5,13 +5,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use engenho_client::Client;
 use futures_util::stream;
 use http::{Method, Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::Client;
-use kube::client::Body;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -47,11 +46,10 @@ impl Default for FakeApi {
 impl FakeApi {
     pub(crate) fn client(&self) -> Client {
         let api = self.clone();
-        let service = tower::service_fn(move |request: Request<Body>| {
+        Client::new(move |request| {
             let api = api.clone();
             async move { Ok::<_, Infallible>(api.answer(request).await) }
-        });
-        Client::new(service, "default")
+        })
     }
 
     /// Writes an object. Its name is the last part of the path.
@@ -83,9 +81,11 @@ impl FakeApi {
         self.state.lock().watches
     }
 
-    async fn answer(&self, request: Request<Body>) -> Reply {
+    async fn answer(&self, request: Request<Bytes>) -> Reply {
+        // No real response is ready at once.
+        tokio::task::yield_now().await;
         let (parts, body) = request.into_parts();
-        let body: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let (path, query) = (
             parts.uri.path().to_owned(),
             parts.uri.query().unwrap_or_default().to_owned(),

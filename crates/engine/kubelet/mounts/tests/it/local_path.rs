@@ -77,7 +77,7 @@ impl Fixture {
         let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": [host]}]});
         volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
         self.api.put(&api_path(number), volume);
-        Restorer::on_node(self.inventory(), self.api.client().into(), "n1")
+        Restorer::on_node(self.inventory(), self.api.client(), "n1")
     }
 
     /// Plays the leader for the VolumeSwitch of a volume.
@@ -355,7 +355,7 @@ fn shared_volume_is_restored_only_on_its_file_system_and_without_pods_on_other_n
             let list = json!({"apiVersion": "v1", "kind": "PodList", "items": [pod]});
             world.api.put("/api/v1/namespaces/ns/pods", list);
         };
-        let restorer = Restorer::on_node(world.inventory(), world.api.client().into(), "n1");
+        let restorer = Restorer::on_node(world.inventory(), world.api.client(), "n1");
         let refusal = async || restorer.begin("ns", "c71", true).await.err().unwrap().to_string();
         world.api.put("/api/v1/nodes/n2", json!({"metadata": {}}));
         assert!(refusal().await.contains("is on node n2"));

@@ -101,7 +101,7 @@ impl Fixture {
         let (roots, (warn, warnings)) = (vec![dir.path().join("volumes")], watch::channel(Vec::new()));
         let running = tokio::spawn(async move {
             let report = Box::new(move |warnings| drop(warn.send_replace(warnings)));
-            let reclaiming = engenho_mounts::run_reclaimer(&agent, roots, client.into(), report, ended.clone());
+            let reclaiming = engenho_mounts::run_reclaimer(&agent, roots, client, report, ended.clone());
             let ((), reclaimed) = tokio::join!(running.run(&[], ended.clone()), reclaiming);
             reclaimed.unwrap();
         });

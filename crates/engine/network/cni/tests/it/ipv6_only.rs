@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
+use engenho_client::fake::FakeApi;
 use serde_json::json;
 
 use crate::it::api::Nodes;
 use crate::it::node::Node;
 use crate::it::node_source::start_proxy;
-use crate::it::proxy_api::Api;
 use crate::it::testbed::Testbed;
 
 #[test]
@@ -28,9 +28,9 @@ fn pods_services_and_the_dns_address_work_without_ipv4() {
     let (source, endpoint) = (client.addresses[0].to_string(), server.addresses[0].to_string());
     assert_eq!(client.netns.ask(&endpoint, 80), source);
 
-    let api = Api::new();
+    let api = FakeApi::default();
     let ports = json!([{"name": "tcp", "port": 80}, {"name": "udp", "port": 80, "protocol": "UDP"}]);
-    api.put([
+    api.put_all([
         json!({
             "kind": "Service", "metadata": {"namespace": "default", "name": "web"},
             "spec": {"type": "ClusterIP", "clusterIPs": ["fd96::1"], "ports": ports},

@@ -12,7 +12,3 @@ mod plugin;
 mod pods;
 mod testbed;
 mod wireguard;
-// Shared with the tests of `engenho-proxy`.
-#[allow(dead_code)]
-#[path = "../../../proxy/tests/it/api.rs"]
-mod proxy_api;

@@ -65,7 +65,7 @@ impl Node {
             self.cancel.clone(),
             nodes.clone(),
         );
-        let running = move || netns.block_on(async || network.run_until(client.client().into(), cancel).await);
+        let running = move || netns.block_on(async || network.run_until(client.client(), cancel).await);
         self.running = Some(thread::spawn(running));
     }
 

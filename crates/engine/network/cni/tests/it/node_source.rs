@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
+use engenho_client::fake::FakeApi;
 use engenho_cni::Peer;
 use engenho_nft::Table;
 use engenho_proxy::{Proxy, ProxySetup};
@@ -13,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::it::api::Nodes;
 use crate::it::node::{Node, Pod};
-use crate::it::proxy_api::Api;
 use crate::it::testbed::{Netns, Testbed, eventually};
 use crate::it::wireguard::{encrypted, set_peer, turn_on, until_shown};
 
@@ -38,7 +38,7 @@ struct Cluster {
     c: Node,
     a1: Pod,
     nodes: Nodes,
-    api: Api,
+    api: FakeApi,
     _testbed: Testbed,
 }
 
@@ -63,8 +63,8 @@ impl Cluster {
         let b1 = b.attach(testbed.netns("b1"), &[], &[]).unwrap();
         assert_eq!(b1.addresses, ENDPOINT.map(ip));
 
-        let api = Api::new();
-        api.put([
+        let api = FakeApi::default();
+        api.put_all([
             json!({"kind": "Namespace", "metadata": {"name": "default"}}),
             json!({
                 "kind": "Pod", "metadata": {"namespace": "default", "name": "b1"},
@@ -74,7 +74,7 @@ impl Cluster {
             }),
         ]);
         for (family, address) in ["IPv4", "IPv6"].into_iter().zip(ENDPOINT) {
-            api.put([json!({
+            api.put_all([json!({
                 "kind": "EndpointSlice", "addressType": family,
                 "metadata": {"namespace": "default", "name": family.to_lowercase(),
                     "labels": {"kubernetes.io/service-name": "web"}},
@@ -108,13 +108,13 @@ impl Cluster {
             spec["healthCheckNodePort"] = json!(HEALTH_PORT);
         }
         let service = json!({"kind": "Service", "metadata": {"namespace": "default", "name": "web"}, "spec": spec});
-        self.api.put([service]);
+        self.api.put_all([service]);
     }
 
     /// Isolates the endpoint from all sources but these.
     fn admit_only(&self, [v4, v6]: DualStack) {
         let (v4, v6) = (format!("{v4}/32"), format!("{v6}/128"));
-        self.api.put([json!({
+        self.api.put_all([json!({
             "kind": "NetworkPolicy", "metadata": {"namespace": "default", "name": "web"},
             "spec": {"podSelector": {}, "policyTypes": ["Ingress"],
                 "ingress": [{"from": [{"ipBlock": {"cidr": v4}}, {"ipBlock": {"cidr": v6}}]}]},
@@ -130,7 +130,7 @@ fn sysctl(netns: &Netns, path: &str, value: &str) {
     netns.inside(|| std::fs::write(format!("/proc/sys/net/{path}"), value).unwrap());
 }
 
-pub(crate) fn start_proxy<const N: usize>(node: &Node, addresses: [&'static str; N], api: &Api) -> (Proxy, Runtime) {
+pub fn start_proxy<const N: usize>(node: &Node, addresses: [&'static str; N], api: &FakeApi) -> (Proxy, Runtime) {
     let node_name = node.options.node.clone();
     node.netns.inside(move || {
         let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use engenho_client::fake::FakeApi;
 use engenho_dns::{Dns, DnsSetup};
 use foundation::Wait;
 use hickory_server::proto::op::{Edns, Message, Query, ResponseCode};
@@ -11,8 +12,6 @@ use hickory_server::proto::rr::Name;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
-
-use crate::it::api::Api;
 
 /// Timeout of every wait.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
@@ -25,10 +24,10 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) async fn start(api: &Api, upstreams: Vec<SocketAddr>, resolv_conf: PathBuf) -> Self {
+    pub async fn start(api: &FakeApi, upstreams: Vec<SocketAddr>, resolv_conf: PathBuf) -> Self {
         let stop = CancellationToken::new();
         let mut setup = DnsSetup::new("cluster.local", vec!["127.0.0.1:0".parse().unwrap()], stop.clone());
-        setup.client = Some(api.client().into());
+        setup.client = Some(api.client());
         setup.upstreams = upstreams;
         setup.resolv_conf = resolv_conf;
         let dns = Dns::start(setup).await.unwrap();

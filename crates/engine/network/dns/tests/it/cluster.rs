@@ -1,9 +1,10 @@
 //! Resolution of names in the cluster domain.
 
+use engenho_client::fake::FakeApi;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use crate::it::api::Api;
+use crate::it::api::fake_api;
 use crate::it::client::{Server, ask_udp, asked, talk, text, wait, with_room};
 
 fn service(name: &str, address: &str) -> Value {
@@ -22,13 +23,13 @@ fn slice(service: &str, addresses: impl Iterator<Item = String>) -> Value {
     })
 }
 
-async fn start(api: &Api) -> Server {
+async fn start(api: &FakeApi) -> Server {
     Server::start(api, Vec::new(), "/nowhere".into()).await
 }
 
 #[tokio::test]
 async fn records_track_api_objects() {
-    let api = Api::new();
+    let api = fake_api();
     api.put("services", service("web", "10.96.0.7"));
     let server = start(&api).await;
     server.until("web.default.svc.cluster.local. A", "10.96.0.7").await;
@@ -39,7 +40,7 @@ async fn records_track_api_objects() {
     api.put("services", service("late", "None"));
     api.put("endpointslices", slice("late", ["10.244.1.5".to_owned()].into_iter()));
     server.until("late.default.svc.cluster.local. A", "10.244.1.5").await;
-    api.remove("services", "late");
+    api.remove("services", "default/late").unwrap();
     server.until("late.default.svc.cluster.local. A", "no such name").await;
 
     let answer = server.ask("_http._tcp.web.default.svc.cluster.local. SRV").await;
@@ -54,7 +55,7 @@ async fn records_track_api_objects() {
 
 #[tokio::test]
 async fn large_responses_are_truncated_over_udp_and_complete_over_tcp() {
-    let api = Api::new();
+    let api = fake_api();
     api.put("services", service("many", "None"));
     api.put(
         "endpointslices",
@@ -76,7 +77,7 @@ async fn large_responses_are_truncated_over_udp_and_complete_over_tcp() {
 
 #[tokio::test]
 async fn connections_are_bounded_for_each_client() {
-    let api = Api::new();
+    let api = fake_api();
     api.put("services", service("web", "10.96.0.7"));
     let server = start(&api).await;
     server.until("web.default.svc.cluster.local. A", "10.96.0.7").await;
@@ -103,9 +104,9 @@ async fn connections_are_bounded_for_each_client() {
 
 #[tokio::test]
 async fn records_survive_an_api_server_outage() {
-    let api = Api::new();
+    let api = fake_api();
     api.put("services", service("web", "10.96.0.7"));
-    api.away(true);
+    api.set_unavailable(true);
     let server = start(&api).await;
     let question = "web.default.svc.cluster.local. A";
     assert_eq!(
@@ -114,14 +115,14 @@ async fn records_survive_an_api_server_outage() {
         "the zone has not synced yet"
     );
     assert!(!server.dns.ready());
-    api.away(false);
+    api.set_unavailable(false);
     server.until(question, "10.96.0.7").await;
     server.until("other.default.svc.cluster.local. A", "no such name").await;
-    api.away(true);
+    api.set_unavailable(true);
     api.put("services", service("other", "10.96.0.9"));
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     assert_eq!(text(&server.ask(question).await), "10.96.0.7");
     assert!(server.dns.ready());
-    api.away(false);
+    api.set_unavailable(false);
     server.until("other.default.svc.cluster.local. A", "10.96.0.9").await;
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
-use crate::it::api::Api;
+use crate::it::api::fake_api;
 use crate::it::client::{Server, text, wait};
 
 /// Starts a resolver that answers `known.example.` with this address, and counts its queries.
@@ -45,7 +45,7 @@ async fn resolver(address: SocketAddr, knows: [u8; 4]) -> std::io::Result<(Socke
 
 #[tokio::test]
 async fn external_names_are_forwarded_once_and_cached() {
-    let api = Api::new();
+    let api = fake_api();
     let spec = json!({"type": "ExternalName", "externalName": "known.example"});
     api.put(
         "services",
@@ -74,30 +74,30 @@ async fn external_names_are_forwarded_once_and_cached() {
 #[tokio::test]
 async fn unresponsive_or_missing_upstream_gives_servfail() {
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let server = Server::start(&Api::new(), vec![silent.local_addr().unwrap()], "/nowhere".into()).await;
+    let server = Server::start(&fake_api(), vec![silent.local_addr().unwrap()], "/nowhere".into()).await;
     assert_eq!(text(&server.ask("known.example. A").await), "ServFail");
     assert_eq!(server.dns.counters().read().forward_failures, 1);
-    let nobody = Server::start(&Api::new(), Vec::new(), "/nowhere".into()).await;
+    let nobody = Server::start(&fake_api(), Vec::new(), "/nowhere".into()).await;
     assert_eq!(text(&nobody.ask("known.example. A").await), "ServFail");
 }
 
 #[tokio::test]
 async fn no_name_is_forwarded_before_the_settings_are_known() {
-    let (api, dir, stop) = (Api::new(), tempfile::tempdir().unwrap(), CancellationToken::new());
+    let (api, dir, stop) = (fake_api(), tempfile::tempdir().unwrap(), CancellationToken::new());
     let data = json!({"a.override": "acl private.example {\nblock\n}"});
     let metadata = json!({"name": "coredns-custom", "namespace": "kube-system"});
     api.put("configmaps", json!({"metadata": metadata, "data": data}));
-    api.away(true);
+    api.set_unavailable(true);
     let (upstream, asked) = resolver("127.0.0.1:0".parse().unwrap(), [192, 0, 2, 7]).await.unwrap();
     let mut setup = DnsSetup::new("cluster.local", vec!["127.0.0.1:0".parse().unwrap()], stop.clone());
-    setup.client = Some(api.client().into());
+    setup.client = Some(api.client());
     setup.upstreams = vec![upstream];
     setup.memory = Some(dir.path().join("names.json"));
     let dns = Dns::start(setup).await.unwrap();
     let address = dns.addresses()[0];
     let server = Server { dns, address, stop };
     assert_eq!(text(&server.ask("private.example. A").await), "ServFail");
-    api.away(false);
+    api.set_unavailable(false);
     server.until("known.example. A", "192.0.2.7").await;
     assert_eq!(text(&server.ask("private.example. A").await), "ServFail");
     assert_eq!(asked.load(Ordering::SeqCst), 1);
@@ -119,7 +119,7 @@ async fn resolv_conf_changes_are_picked_up() {
     let write =
         |last: u8| std::fs::write(&path, format!("search example.com\nnameserver {}\n", at(last).ip())).unwrap();
     write(1);
-    let server = Server::start(&Api::new(), Vec::new(), path.clone()).await;
+    let server = Server::start(&fake_api(), Vec::new(), path.clone()).await;
     server.until("known.example. A", "192.0.2.1").await;
     write(2);
     // Responses are cached, so each query needs a new name.

@@ -34,7 +34,7 @@ fn health_check_node_port_reports_local_endpoints() {
     let Some(testbed) = Testbed::new() else { return };
     let (_one, _two) = (testbed.start("one"), testbed.start("two"));
     let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 31000});
-    testbed.api.put([
+    testbed.api.put_all([
         service("web", &["10.96.0.1"], spec),
         slice("web", &[("one", "10.1.1.1"), ("one", "10.1.1.2")]),
     ]);
@@ -48,10 +48,10 @@ fn health_check_node_port_reports_local_endpoints() {
         head.contains("x-load-balancing-endpoint-weight: 2") && head.contains("application/json"),
         "{head}"
     );
-    testbed.api.put([slice("web", &[("two", "10.1.2.1")])]);
+    testbed.api.put_all([slice("web", &[("two", "10.1.2.1")])]);
     eventually(&Some((503, answer(0))), || outcome("192.0.2.1:31000"));
     eventually(&Some((200, answer(1))), || outcome("192.0.2.2:31000"));
-    testbed.api.remove("Service", "default/web");
+    testbed.api.remove("services", "default/web").unwrap();
     eventually(&None, || outcome("192.0.2.1:31000"));
 }
 
@@ -65,7 +65,7 @@ fn healthz_reports_node_eligibility_and_survives_a_taken_port() {
     let code = |path: &str| get_path(&testbed.client, "192.0.2.1:10256", path).map(|(status, ..)| status);
     eventually(&Some(200), || code("/healthz"));
     let taints = json!([{"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}]);
-    testbed.api.put([
+    testbed.api.put_all([
         json!({"kind": "Node", "metadata": {"name": "one"}, "spec": {"taints": taints}}),
         service("web", &["10.96.0.1"], json!({})),
     ]);

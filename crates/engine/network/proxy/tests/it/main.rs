@@ -1,7 +1,6 @@
 //! Service and NetworkPolicy tests against the real kernel. Clients, nodes and pods are private network namespaces.
 #![allow(clippy::disallowed_methods)]
 
-mod api;
 mod health;
 mod policies;
 mod reserved;

@@ -25,7 +25,7 @@ fn ingress_policies_filter_incoming_traffic() {
     expect(&testbed.b, "10.1.1.1:80", "a 10.1.1.2");
     testbed
         .api
-        .put([policy("deny", "a", json!({"policyTypes": ["Ingress"]}))]);
+        .put_all([policy("deny", "a", json!({"policyTypes": ["Ingress"]}))]);
     expect(&testbed.b, "10.1.1.1:80", "none");
     expect(&testbed.c, "10.1.1.1:80", "none");
     expect(&testbed.c, "[fd01::1:1]:80", "none");
@@ -36,7 +36,7 @@ fn ingress_policies_filter_incoming_traffic() {
     expect(&testbed.c, "10.1.1.2:80", "b 10.1.2.1");
 
     let web = json!({"policyTypes": ["Ingress"], "ingress": [{"from": pods("c"), "ports": [{"port": "http"}]}]});
-    testbed.api.put([
+    testbed.api.put_all([
         policy("web", "a", web),
         service("web", &["10.96.0.1"], json!({})),
         slice("web", &[("one", "10.1.1.1")]),
@@ -51,11 +51,11 @@ fn ingress_policies_filter_incoming_traffic() {
     // Change the labels of the client, then of the server.
     let mut relabelled = pod("b", "one", "1.2");
     relabelled["metadata"]["labels"] = json!({"name": "c"});
-    testbed.api.put([relabelled]);
+    testbed.api.put_all([relabelled]);
     expect(&testbed.b, "10.1.1.1:80", "a 10.1.1.2");
     let mut relabelled = pod("a", "one", "1.1");
     relabelled["metadata"]["labels"] = json!({"name": "other"});
-    testbed.api.put([relabelled, pod("b", "one", "1.2")]);
+    testbed.api.put_all([relabelled, pod("b", "one", "1.2")]);
     expect_udp(&testbed.b, "10.1.1.1:80", "a 10.1.1.2");
 }
 
@@ -70,7 +70,7 @@ fn egress_policies_filter_outgoing_traffic() {
     assert_eq!(talk(&mut stream).unwrap(), "a 10.1.1.2");
     let range = json!({"port": 79, "endPort": 81});
     let egress = json!({"policyTypes": ["Egress"], "egress": [{"to": pods("c"), "ports": [range]}]});
-    testbed.api.put([policy("only-c", "a", egress)]);
+    testbed.api.put_all([policy("only-c", "a", egress)]);
     expect(&testbed.a, "10.1.1.2:80", "none");
     expect(&testbed.a, "10.1.2.1:80", "c 10.1.1.1");
     expect_udp(&testbed.a, "10.1.2.1:80", "none");
@@ -84,16 +84,19 @@ fn egress_policies_filter_outgoing_traffic() {
     expect(&testbed.a, "192.0.2.9:90", "none");
     let block = json!([{"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.2/32"]}}]);
     let egress = json!({"policyTypes": ["Egress"], "egress": [{"to": block}]});
-    testbed.api.put([policy("world", "a", egress)]);
+    testbed.api.put_all([policy("world", "a", egress)]);
     expect(&testbed.a, "192.0.2.9:90", "client 10.1.1.1");
     expect(&testbed.a, "192.0.2.2:90", "none");
     // The policies of both ends must allow the traffic.
     testbed
         .api
-        .put([policy("deny", "c", json!({"policyTypes": ["Ingress"]}))]);
+        .put_all([policy("deny", "c", json!({"policyTypes": ["Ingress"]}))]);
     expect(&testbed.a, "10.1.2.1:80", "none");
     for name in ["only-c", "world", "deny"] {
-        testbed.api.remove("NetworkPolicy", &format!("default/{name}"));
+        testbed
+            .api
+            .remove("networkpolicies", &format!("default/{name}"))
+            .unwrap();
     }
     expect(&testbed.a, "10.1.2.1:80", "c 10.1.1.1");
     expect(&testbed.a, "10.1.1.2:80", "b 10.1.1.1");
@@ -108,17 +111,17 @@ fn a_pod_is_isolated_before_its_containers_start() {
     one.isolate("a", "10.1.1.1");
     testbed
         .api
-        .put([policy("deny", "new", json!({"policyTypes": ["Ingress"]}))]);
+        .put_all([policy("deny", "new", json!({"policyTypes": ["Ingress"]}))]);
     eventually(&1, || one.proxy.stats().policies);
     let mut new = pod("new", "one", "1.1");
     new["status"] = json!({"phase": "Pending"});
-    testbed.api.remove("Pod", "default/a");
-    testbed.api.put([new]);
+    testbed.api.remove("pods", "default/a").unwrap();
+    testbed.api.put_all([new]);
     assert!(testbed.b.ask("10.1.1.1:80").is_ok());
     one.isolate("new", "10.1.1.1");
     assert!(testbed.b.ask("10.1.1.1:80").is_err());
     assert_eq!(one.proxy.stats().isolated_pods, 1);
-    testbed.api.put([pod("new", "one", "1.1")]);
+    testbed.api.put_all([pod("new", "one", "1.1")]);
     one.isolate("new", "10.1.1.1");
     assert!(testbed.b.ask("10.1.1.1:80").is_err());
 }

@@ -22,7 +22,7 @@ fn captured_ports_are_released_without_the_api_server() {
     }
     let earlier = testbed.start("one");
     let empty = json!({"externalIPs": addresses, "ports": [{"port": 81}]});
-    testbed.api.put([
+    testbed.api.put_all([
         service("empty", &["10.96.0.2"], empty),
         service("web", &["10.96.0.1", "fd96::1"], json!({"externalIPs": addresses})),
         slice("web", &[("one", "10.1.1.1")]),

@@ -18,7 +18,7 @@ fn deny_a() -> serde_json::Value {
 fn rules_survive_a_restart_and_an_api_outage() {
     let Some(testbed) = Testbed::new() else { return };
     let one = testbed.start("one");
-    testbed.api.put([
+    testbed.api.put_all([
         service("web", &["10.96.0.1"], json!({})),
         slice("web", &[("two", "10.1.2.1")]),
         deny_a(),
@@ -35,13 +35,13 @@ fn rules_survive_a_restart_and_an_api_outage() {
     expect(&testbed.b, "10.1.1.1:80", "none");
 
     // The daemon restarts while the API server is still down.
-    testbed.api.away(true);
+    testbed.api.set_unavailable(true);
     let one = testbed.start("one");
     std::thread::sleep(Duration::from_millis(500));
     expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
     expect(&testbed.b, "10.1.1.1:80", "none");
     // Objects change during the outage.
-    testbed.api.put([
+    testbed.api.put_all([
         service(
             "new",
             &["10.96.0.2"],
@@ -49,8 +49,8 @@ fn rules_survive_a_restart_and_an_api_outage() {
         ),
         slice("new", &[("one", "10.1.1.1")]),
     ]);
-    testbed.api.remove("NetworkPolicy", "default/deny");
-    testbed.api.away(false);
+    testbed.api.remove("networkpolicies", "default/deny").unwrap();
+    testbed.api.set_unavailable(false);
     expect(&testbed.b, "10.96.0.2:80", "a 10.1.1.2");
     expect(&testbed.b, "10.1.1.1:80", "a 10.1.1.2");
     expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
@@ -67,7 +67,7 @@ fn rules_survive_a_restart_and_an_api_outage() {
 fn flushed_tables_are_restored() {
     let Some(testbed) = Testbed::new() else { return };
     let one = testbed.start("one");
-    testbed.api.put([
+    testbed.api.put_all([
         service("web", &["10.96.0.1"], json!({})),
         slice("web", &[("two", "10.1.2.1")]),
         deny_a(),
@@ -105,7 +105,7 @@ fn table_that_nft_loaded_from_a_listing_is_rebuilt() {
         return;
     };
     let _one = testbed.start("one");
-    testbed.api.put([
+    testbed.api.put_all([
         service(
             "web",
             &["10.96.0.1"],
@@ -138,7 +138,7 @@ fn chains_and_maps_of_an_earlier_release_are_removed() {
             let chain = Chain::new(name, [Rule::new(steps::load_port(at).into_iter().chain([find]))]);
             engenho_nft::replace("engenho-services", vec![(map, Vec::new())], vec![chain.stamped()]).unwrap();
         });
-        testbed.api.put([
+        testbed.api.put_all([
             service("web", &["10.96.0.1"], json!({})),
             slice("web", &[("two", "10.1.2.1")]),
         ]);

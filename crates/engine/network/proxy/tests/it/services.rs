@@ -15,7 +15,7 @@ use crate::it::testbed::{Testbed, expect, expect_udp, outcome, service, slice};
 fn service_is_reachable_from_pods_nodes_and_outside() {
     let Some(testbed) = Testbed::new() else { return };
     let _one = testbed.start("one");
-    testbed.api.put([
+    testbed.api.put_all([
         service("web", &["10.96.0.1", "fd96::1"], json!({"type": "NodePort"})),
         slice("web", &[("two", "10.1.2.1")]),
         slice("web", &[("two", "fd01::2:1")]),
@@ -34,16 +34,16 @@ fn service_is_reachable_from_pods_nodes_and_outside() {
     expect(&testbed.b, "10.96.0.1:81", "refused");
 
     // Hairpin: an endpoint reaches itself.
-    testbed.api.put([slice("web", &[("one", "10.1.1.1")])]);
+    testbed.api.put_all([slice("web", &[("one", "10.1.1.1")])]);
     expect(&testbed.b, "10.96.0.1:80", "a 10.1.1.2");
     expect(&testbed.a, "10.96.0.1:80", "a 169.254.1.1");
 
-    testbed.api.put([slice("web", &[])]);
+    testbed.api.put_all([slice("web", &[])]);
     expect(&testbed.b, "10.96.0.1:80", "refused");
     expect(&testbed.one, "10.96.0.1:80", "refused");
     expect(&testbed.client, "192.0.2.1:30080", "refused");
     expect_udp(&testbed.b, "10.96.0.1:80", "refused");
-    testbed.api.remove("Service", "default/web");
+    testbed.api.remove("services", "default/web").unwrap();
     expect(&testbed.b, "10.96.0.1:80", "none");
 }
 
@@ -51,7 +51,7 @@ fn service_is_reachable_from_pods_nodes_and_outside() {
 fn traffic_is_balanced_unless_session_affinity_is_set() {
     let Some(testbed) = Testbed::new() else { return };
     let _one = testbed.start("one");
-    testbed.api.put([
+    testbed.api.put_all([
         service("web", &["10.96.0.1"], json!({})),
         service(
             "kept",
@@ -60,7 +60,7 @@ fn traffic_is_balanced_unless_session_affinity_is_set() {
         ),
     ]);
     let both = [("one", "10.1.1.1"), ("two", "10.1.2.1")];
-    testbed.api.put([slice("web", &both), slice("kept", &both)]);
+    testbed.api.put_all([slice("web", &both), slice("kept", &both)]);
     let answers = |address: &str| -> BTreeSet<String> { (0..30).map(|_| outcome(testbed.b.ask(address))).collect() };
     let all = BTreeSet::from(["a 10.1.1.2".to_owned(), "c 10.1.1.2".to_owned()]);
     eventually(&all, || answers("10.96.0.1:80"));
@@ -68,14 +68,14 @@ fn traffic_is_balanced_unless_session_affinity_is_set() {
     // When its endpoint is removed, a client gets another one and sticks to it.
     let kept = outcome(testbed.b.ask("10.96.0.2:80"));
     let left = if kept.starts_with('a') { both[1] } else { both[0] };
-    testbed.api.put([slice("kept", &[left])]);
+    testbed.api.put_all([slice("kept", &[left])]);
     let other = if kept.starts_with('a') {
         "c 10.1.1.2"
     } else {
         "a 10.1.1.2"
     };
     eventually(&BTreeSet::from([other.to_owned()]), || answers("10.96.0.2:80"));
-    testbed.api.put([slice("kept", &both)]);
+    testbed.api.put_all([slice("kept", &both)]);
     eventually(&all, || answers("10.96.0.1:80"));
     assert_eq!(answers("10.96.0.2:80"), BTreeSet::from([other.to_owned()]));
 }
@@ -85,7 +85,7 @@ fn session_affinity_holds_across_the_frontends_of_a_port() {
     let Some(testbed) = Testbed::new() else { return };
     let _one = testbed.start("one");
     let addresses = Vec::from_iter((1..=8).map(|last| format!("203.0.113.{last}")));
-    testbed.api.put([
+    testbed.api.put_all([
         slice("kept", &[("one", "10.1.1.1"), ("two", "10.1.2.1")]),
         service(
             "kept",
@@ -108,15 +108,15 @@ fn ipv6_session_affinity_moves_with_its_endpoint_and_holds_for_the_node_port() {
     let spec = json!({"type": "NodePort", "sessionAffinity": "ClientIP"});
     testbed
         .api
-        .put([service("kept", &["fd96::2"], spec), slice("kept", &both[..1])]);
+        .put_all([service("kept", &["fd96::2"], spec), slice("kept", &both[..1])]);
     expect(&testbed.b, "[fd96::2]:80", "a fd01::1:2");
-    testbed.api.put([slice("kept", &both[1..])]);
+    testbed.api.put_all([slice("kept", &both[1..])]);
     expect(&testbed.b, "[fd96::2]:80", "c fd01::1:2");
     // The second slice arrives after the first, so its answer shows that both are in force.
     let marker = service("marker", &["fd96::3"], json!({"ports": [{"name": "tcp", "port": 80}]}));
     testbed
         .api
-        .put([marker, slice("kept", &both), slice("marker", &both[..1])]);
+        .put_all([marker, slice("kept", &both), slice("marker", &both[..1])]);
     expect(&testbed.b, "[fd96::3]:80", "a fd01::1:2");
     for frontend in ["[fd96::2]:80", "[2001:db8::1]:30080"].repeat(10) {
         assert!(testbed.b.ask(frontend).unwrap().starts_with('c'), "{frontend}");
@@ -138,7 +138,7 @@ fn external_traffic_policy_local_preserves_the_source_ip() {
     balanced["status"] = json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.2", "ipMode": "VIP"}]}});
     testbed
         .api
-        .put([balanced.clone(), slice("web", &[("one", "10.1.1.1")])]);
+        .put_all([balanced.clone(), slice("web", &[("one", "10.1.1.1")])]);
     testbed.client.ip("route add 203.0.113.0/24 via 192.0.2.1");
     expect(&testbed.client, "192.0.2.1:30080", "a 192.0.2.9");
     expect(&testbed.client, "203.0.113.1:80", "a 192.0.2.9");
@@ -149,7 +149,7 @@ fn external_traffic_policy_local_preserves_the_source_ip() {
     // The client is outside `loadBalancerSourceRanges`.
     expect(&testbed.client, "203.0.113.2:80", "none");
     balanced["spec"]["loadBalancerSourceRanges"] = json!(["192.0.2.0/28"]);
-    testbed.api.put([balanced]);
+    testbed.api.put_all([balanced]);
     expect(&testbed.client, "203.0.113.2:80", "a 192.0.2.9");
 }
 
@@ -162,7 +162,7 @@ fn request_to_own_node_port_has_the_address_of_the_outgoing_interface() {
     }
     let (_one, _two) = (testbed.start("one"), testbed.start("two"));
     let local = json!({"type": "NodePort", "externalTrafficPolicy": "Local"});
-    testbed.api.put([
+    testbed.api.put_all([
         service("web", &["10.96.0.1", "fd96::1"], local),
         slice("web", &[("one", "10.1.1.1")]),
         slice("web", &[("one", "fd01::1:1")]),
@@ -202,19 +202,19 @@ fn udp_clients_find_new_endpoints() {
     let socket = testbed.b.run(|| UdpSocket::bind("10.1.1.2:0").unwrap());
     let ask = || talk_udp(&socket, to).unwrap_or_else(|_| "none".to_owned());
     // The kernel tracks flows only once the proxy's rules are installed.
-    testbed.api.put([
+    testbed.api.put_all([
         service("other", &["10.96.0.2"], json!({})),
         slice("other", &[("one", "10.1.1.1")]),
     ]);
     expect(&testbed.b, "10.96.0.2:80", "a 10.1.1.2");
     // The first packets are sent before the Service exists.
     assert_eq!(ask(), "none");
-    testbed.api.put([
+    testbed.api.put_all([
         service("web", &["10.96.0.1"], json!({})),
         slice("web", &[("one", "10.1.1.1")]),
     ]);
     eventually(&"a 10.1.1.2".to_owned(), ask);
-    testbed.api.put([slice("web", &[("two", "10.1.2.1")])]);
+    testbed.api.put_all([slice("web", &[("two", "10.1.2.1")])]);
     eventually(&"c 10.1.1.2".to_owned(), ask);
     // The counter is updated after the deletion.
     eventually(&true, || one.proxy.stats().forgotten_flows >= 2);
@@ -228,7 +228,7 @@ fn sctp_is_translated() {
     let ports = json!({"ports": [{"name": "sctp", "port": 7777, "protocol": "SCTP"}], "type": "ClusterIP"});
     let mut endpoints = slice("web", &[("one", "10.1.1.1")]);
     endpoints["ports"] = json!([{"name": "sctp", "port": 8888, "protocol": "SCTP"}]);
-    testbed.api.put([service("web", &["10.96.0.1"], ports), endpoints]);
+    testbed.api.put_all([service("web", &["10.96.0.1"], ports), endpoints]);
     let open = || Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(132))).unwrap();
     let mut receiver = testbed.a.run(open);
     receiver.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
@@ -265,7 +265,7 @@ fn sctp_is_translated() {
 fn connection_opened_before_the_service_exists_reaches_it() {
     let Some(testbed) = Testbed::new() else { return };
     let _one = testbed.start("one");
-    testbed.api.put([
+    testbed.api.put_all([
         service("first", &["10.96.0.2"], json!({})),
         slice("first", &[("one", "10.1.1.1")]),
         slice("web", &[("one", "10.1.1.1")]),
@@ -282,7 +282,7 @@ fn connection_opened_before_the_service_exists_reaches_it() {
         flows.unwrap().iter().any(|flow| flow.reply.source == to.into())
     };
     eventually(&true, || testbed.one.run(is_tracked));
-    testbed.api.put([service("web", &["10.96.0.1"], json!({}))]);
+    testbed.api.put_all([service("web", &["10.96.0.1"], json!({}))]);
     eventually(&true, || socket.peer_addr().is_ok());
     socket.set_nonblocking(false).unwrap();
     assert_eq!(outcome(crate::it::netns::talk(&mut socket.into())), "a 10.1.1.2");

@@ -48,14 +48,14 @@ fn resident_kib() -> u64 {
 #[ignore = "a measurement"]
 fn two_thousand_services() {
     let Some(testbed) = Testbed::new() else { return };
-    testbed.api.put((0..SERVICES).flat_map(|number| many(number, 1)));
+    testbed.api.put_all((0..SERVICES).flat_map(|number| many(number, 1)));
     let before = resident_kib();
     let one = testbed.start("one");
     wait("all Services", &one, |stats| stats.service_table.transactions == 1);
     println!("memory, including the fake API server: {} KiB", resident_kib() - before);
     let first = one.proxy.stats().service_table.last;
     for round in 2..7 {
-        testbed.api.put([many(7, round).into_iter().next_back().unwrap()]);
+        testbed.api.put_all([many(7, round).into_iter().next_back().unwrap()]);
         wait("one change", &one, |stats| {
             stats.service_table.transactions >= u64::from(round)
         });
@@ -86,12 +86,12 @@ fn ten_thousand_pods() {
         pod["metadata"]["labels"] = json!({"app": format!("app-{}", number / 10), "pod-template-hash": "5d4f8c7b9"});
         pod
     };
-    testbed.api.put((0..PODS).map(many));
+    testbed.api.put_all((0..PODS).map(many));
     let one = testbed.start("one");
     one.isolate("a", "10.1.1.1");
     let before = resident_kib();
     let from = json!([{"podSelector": {}}]);
-    testbed.api.put([
+    testbed.api.put_all([
         json!({"kind": "NetworkPolicy", "metadata": {"namespace": "default", "name": "own"},
         "spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{"from": from}]}}),
     ]);
@@ -100,7 +100,7 @@ fn ten_thousand_pods() {
     });
     println!("memory, including the fake API server: {} KiB", resident_kib() - before);
     let transactions = one.proxy.stats().policy_table.transactions;
-    testbed.api.put([many(PODS)]);
+    testbed.api.put_all([many(PODS)]);
     wait("one pod more", &one, |stats| {
         stats.policy_table.transactions > transactions
     });

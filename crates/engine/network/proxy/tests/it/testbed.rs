@@ -2,18 +2,18 @@
 
 use std::net::IpAddr;
 
+use engenho_client::fake::FakeApi;
 use engenho_proxy::{Proxy, ProxySetup};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::it::api::Api;
 use crate::it::netns::{Netns, eventually};
 
 /// `10.1.1.1` and `10.1.1.2` are pods of node `one`, `10.1.2.1` is a pod of node `two`, each also as `fd01:...`. The
 /// nodes are `192.0.2.1` and `192.0.2.2`, the client `192.0.2.9`.
 pub(crate) struct Testbed {
-    pub api: Api,
+    pub api: FakeApi,
     pub client: Netns,
     pub one: Netns,
     pub two: Netns,
@@ -50,7 +50,7 @@ impl Testbed {
     pub(crate) fn new() -> Option<Self> {
         let netns = || Netns::new().map_err(|reason| println!("skipped: {reason}")).ok();
         let testbed = Self {
-            api: Api::new(),
+            api: FakeApi::default(),
             client: netns()?,
             one: netns()?,
             two: netns()?,
@@ -72,9 +72,11 @@ impl Testbed {
             pod.serve(&format!("[{v6}]:80"), name);
         }
         let node = |name: &str, address: &str| json!({"kind": "Node", "metadata": {"name": name}, "status": {"addresses": [{"type": "InternalIP", "address": address}]}});
-        testbed.api.put([node("one", "192.0.2.1"), node("two", "192.0.2.2")]);
+        testbed
+            .api
+            .put_all([node("one", "192.0.2.1"), node("two", "192.0.2.2")]);
         let namespace = json!({"kind": "Namespace", "metadata": {"name": "default", "labels": {"name": "default"}}});
-        testbed.api.put([
+        testbed.api.put_all([
             namespace,
             pod("a", "one", "1.1"),
             pod("b", "one", "1.2"),

@@ -143,11 +143,10 @@ pub(super) fn directory_volume(
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::sync::Arc;
 
+    use engenho_client::fake;
     use engenho_mounts::local_path::Inventory;
-    use kube::client::Body;
     use parking_lot::Mutex;
     use serde_json::{Value, from_value, json};
 
@@ -164,21 +163,15 @@ mod tests {
         let volume = from_value(FIXTURE.parse::<Value>().unwrap()["persistentVolume"].take()).unwrap();
         let server = Arc::new(Mutex::new(Server { volume }));
         let shared = Arc::clone(&server);
-        let service = tower::service_fn(move |request: http::Request<Body>| {
+        let client = fake::scripted(move |request| {
             let server = shared.lock();
-            let failure = |code: u16, reason| (code, json!({"status": "Failure", "code": code, "reason": reason}));
-            let (code, body) = match (request.method().as_str(), request.uri().path().rsplit('/').next()) {
-                (_, Some("v")) if server.volume.is_none() => failure(404, "NotFound"),
+            match (request.method.as_str(), request.path.rsplit('/').next()) {
+                (_, Some("v")) if server.volume.is_none() => fake::failure(404),
                 (_, Some("v")) => (200, json!(server.volume)),
                 ("GET", Some("persistentvolumes")) => (200, json!({"metadata": {}, "items": server.volume.as_slice()})),
-                _ => failure(500, "InternalError"),
-            };
-            let response = http::Response::builder()
-                .status(code)
-                .body(Body::from(body.to_string().into_bytes()));
-            std::future::ready(Ok::<_, Infallible>(response.unwrap()))
+                _ => fake::failure(500),
+            }
         });
-        let client = engenho_client::Client::from(kube::Client::new(service, "default"));
         let local = LocalNode::with_client(client, "n1", home, Inventory::new(home, home));
         (local, server)
     }

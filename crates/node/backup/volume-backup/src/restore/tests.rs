@@ -3,11 +3,10 @@
 //! Its leader acts at once. The crash simulation of engenho-provisioner has the real one.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs;
 use std::path::PathBuf;
 
-use kube::client::Body;
+use engenho_client::fake;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -140,21 +139,12 @@ impl World {
         let home = tempfile::tempdir().unwrap();
         let server = Arc::<Mutex<Server>>::default();
         let shared = Arc::clone(&server);
-        let service = tower::service_fn(move |request: http::Request<Body>| {
-            let server = Arc::clone(&shared);
-            let (head, body) = request.into_parts();
-            async move {
-                let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
-                let (code, reply) = match server.lock().handle(head.method.as_str(), head.uri.path(), body) {
-                    Ok(reply) => (200, reply),
-                    Err(404) => (404, json!({"status": "Failure", "code": 404, "reason": "NotFound"})),
-                    Err(code) => (code, json!({"status": "Failure", "code": code})),
-                };
-                let body = Body::from(reply.to_string().into_bytes());
-                Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
-            }
+        let client = fake::scripted(move |request| {
+            let handled = shared
+                .lock()
+                .handle(request.method.as_str(), &request.path, request.body.clone());
+            handled.map_or_else(fake::failure, |reply| (200, reply))
         });
-        let client = Client::from(kube::Client::new(service, "default"));
         let inventory = Inventory::new(&home.path().join("kubelet"), &home.path().join("saved"));
         let local = LocalNode::with_client(client, "n1", home.path(), inventory);
         let class = |name: &str| {

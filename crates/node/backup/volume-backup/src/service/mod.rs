@@ -5,6 +5,7 @@ pub(crate) mod duty;
 mod exec;
 mod pause;
 mod peers;
+mod relay;
 mod schedule;
 mod session;
 mod snapshot;
@@ -20,6 +21,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Result;
+use bytes::Bytes;
 use engenho_admin::volumes::{LastBackup, NODE_ANNOTATION, VolumeBackup};
 use engenho_client::{Client, Patch};
 use engenho_cri::Runtime;
@@ -29,6 +31,7 @@ use futures_util::future::{BoxFuture, join_all};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use parking_lot::Mutex;
+use revoada_core::MemberId;
 use serde_json::json;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
@@ -40,6 +43,7 @@ use crate::catalog::Source;
 use crate::holder::{self, Epoch, Writer};
 use crate::job::{Job, Report, Runner};
 use crate::orphans::Orphan;
+use crate::relay::{Errand, Purpose};
 use crate::{BackupConfig, Schedule, Verification, notice, now_ms};
 
 /// Period of the checks for new, deleted and due volumes.
@@ -57,6 +61,10 @@ pub trait Host: Send + Sync {
     fn freezers(&self, pod_uid: &str) -> Result<Vec<PathBuf>>;
     /// Makes the kubelet ignore the failures of the pod's probes that start before this time has passed.
     fn excuse_probes(&self, pod_uid: &str, time: Duration);
+    /// Returns the other control members, with their names.
+    fn relays(&self) -> Vec<(MemberId, String)>;
+    /// Calls the [`Relay`](crate::relay::Relay) of one of them.
+    fn call_relay(&self, relay: MemberId, payload: Bytes, deadline: Duration) -> BoxFuture<'_, Result<Bytes>>;
 }
 
 /// The parts of a running member that backups use.
@@ -75,15 +83,13 @@ pub struct BackupSetup {
     pub host: Arc<dyn Host>,
     /// Sink for failures.
     pub warnings: Arc<Warnings>,
-    /// Time between two checks of the schedule's repository; `None` for no checks.
-    pub check_interval: Option<Duration>,
 }
 
 impl BackupSetup {
     /// Returns a setup whose warnings nobody reads.
     pub fn new(
-        client: impl Into<Client>,
-        reader: impl Into<Client>,
+        client: Client,
+        reader: Client,
         cluster: String,
         name: String,
         inventory: Inventory,
@@ -92,12 +98,11 @@ impl BackupSetup {
         Self {
             cluster,
             name,
-            client: client.into(),
-            reader: reader.into(),
+            client,
+            reader,
             inventory,
             host,
             warnings: Arc::default(),
-            check_interval: None,
         }
     }
 }
@@ -223,6 +228,15 @@ impl Service {
     }
 
     async fn run_job(&self, schedule: &Schedule, job: &Job) -> Result<Report> {
+        let errand = match job {
+            Job::Prune(_, id) => Some(Errand::Prune(id.clone())),
+            Job::Check(_, id, scope) => Some(Errand::Check(id.clone(), scope.clone())),
+            _ => None,
+        };
+        if let Some(errand) = errand.filter(|_| schedule.repository.is_relayed()) {
+            let location = schedule.repository.location.clone();
+            return self.delegate(Purpose::Schedule(location, errand)).await;
+        }
         let limit = self.backups.config.timeout;
         let writer = self.as_writer().await?;
         self.runner.run(job, &writer, &schedule.repository, limit).await

@@ -1,5 +1,3 @@
-use std::convert::Infallible;
-
 use engenho_cri::v1::ExecSyncResponse;
 use futures_util::FutureExt;
 use serde::de::DeserializeOwned;
@@ -27,6 +25,14 @@ impl Host for Idle {
     }
 
     fn excuse_probes(&self, _: &str, _: Duration) {}
+
+    fn relays(&self) -> Vec<(MemberId, String)> {
+        Vec::new()
+    }
+
+    fn call_relay(&self, _: MemberId, _: Bytes, _: Duration) -> BoxFuture<'_, Result<Bytes>> {
+        unreachable!("it has no relays")
+    }
 }
 
 /// Returns a service with one volume, whose pod has the hooks `pre` and `thaw`.
@@ -52,17 +58,15 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
         "claimRef": {"namespace": "shop", "name": "data"}, "capacity": {"storage": "1Gi"},
         "accessModes": ["ReadWriteOnce"], "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
     }});
-    let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        let body = match request.uri().path().rsplit('/').next() {
+    let client = engenho_client::fake::scripted(move |request| {
+        let body = match request.path.rsplit('/').next() {
             Some("pvc-u") => volume.clone(),
             Some("pods") => json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": [pod]}),
             Some("nodes") => json!({"apiVersion": "v1", "kind": "NodeList", "metadata": {}, "items": []}),
             _ => json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "n1"}}}),
         };
-        let body = kube::client::Body::from(body.to_string().into_bytes());
-        std::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
+        (200, body)
     });
-    let client = kube::Client::new(server, "default");
     let inventory = Inventory::new(&dir.join("kubelet"), &records);
     let node = BackupSetup::new(
         client.clone(),
@@ -84,6 +88,7 @@ fn service_with(dir: &Path, pre: &str, commands: &Commands, annotations: &serde_
     });
     let config = BackupConfig {
         schedule: None,
+        check_interval: None,
         timeout: Duration::from_secs(600),
         pause_max: Duration::from_secs(600),
         namespace_bytes_max: None,

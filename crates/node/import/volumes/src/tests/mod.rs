@@ -5,16 +5,15 @@ mod placement;
 mod takeover;
 mod tree;
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
 use clap::Parser;
+use engenho_client::{Client, fake};
 use engenho_import_plan::{Report, Severity};
 use engenho_mounts::local_path::Inventory;
 use futures_util::future::BoxFuture;
-use kube::client::Body;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -90,22 +89,13 @@ impl CoreReader for Arc<Mutex<Cluster>> {
     }
 }
 
-fn client(cluster: &Arc<Mutex<Cluster>>) -> kube::Client {
+fn client(cluster: &Arc<Mutex<Cluster>>) -> Client {
     let cluster = cluster.clone();
-    let service = tower::service_fn(move |request: http::Request<Body>| {
-        let (cluster, (head, body)) = (cluster.clone(), request.into_parts());
-        async move {
-            let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
-            let (code, body) = cluster.lock().serve(head.method.as_str(), head.uri.path(), body);
-            Ok::<_, Infallible>(
-                http::Response::builder()
-                    .status(code)
-                    .body(Body::from(body.to_string().into_bytes()))
-                    .unwrap(),
-            )
-        }
-    });
-    kube::Client::new(service, "default")
+    fake::scripted(move |request| {
+        cluster
+            .lock()
+            .serve(request.method.as_str(), &request.path, request.body.clone())
+    })
 }
 
 #[derive(Parser)]
