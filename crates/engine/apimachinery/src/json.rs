@@ -114,6 +114,12 @@ pub fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
     path.split('.').fold(value, |value, field| &value[field])
 }
 
+/// Returns an object's `metadata.uid`, or `""`.
+#[inline]
+pub fn uid(object: &Value) -> &str {
+    text(&object["metadata"]["uid"])
+}
+
 /// Iterates mutably over the items of the array in a field.
 pub fn items_mut<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
     let array = object.get_mut(field).and_then(Value::as_array_mut);
@@ -152,6 +158,24 @@ pub fn put(object: &mut Value, field: &str, value: &Value) {
             Value::Null => fields.remove(field),
             value => fields.insert(field.to_owned(), value.clone()),
         };
+    }
+}
+
+/// Adds a condition to `status.conditions`, or replaces the one of its type in place. The transition time is `now`
+/// unless the condition already had that status.
+pub fn set_condition(object: &mut Value, mut condition: Value, now: &str) {
+    let Some(conditions) = ensure_object(object, "status").and_then(|status| ensure_array(status, "conditions")) else {
+        return;
+    };
+    set(&mut condition, "lastTransitionTime", now);
+    match conditions.iter_mut().find(|old| old["type"] == condition["type"]) {
+        Some(old) => {
+            if old["status"] == condition["status"] {
+                set(&mut condition, "lastTransitionTime", old["lastTransitionTime"].clone());
+            }
+            *old = condition;
+        }
+        None => conditions.push(condition),
     }
 }
 

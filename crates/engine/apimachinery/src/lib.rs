@@ -8,6 +8,7 @@ pub mod cron;
 pub mod duration;
 pub mod events;
 pub mod guest;
+pub mod image_reference;
 pub mod json;
 pub mod json_cursor;
 pub mod json_selector;

@@ -1,21 +1,17 @@
 //! Parsing and normalisation of image references.
 //!
-//! The grammar is that of [the distribution project](https://github.com/distribution/reference), with Docker's short
-//! forms: `busybox` is `docker.io/library/busybox:latest`.
+//! The grammar is [`ImageReference`]. A [`Reference`] can also be pulled: its address and its digest are usable.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-use crate::digest::{Digest, is_lower_hex};
+use engenho_apimachinery::image_reference::{ImageReference, Malformed};
 
-/// Maximum length of a repository name.
-const NAME_CHARACTERS_MAX: usize = 255;
-/// Maximum length of a tag.
-const TAG_CHARACTERS_MAX: usize = 128;
+use crate::digest::Digest;
+
 /// Maximum length of a whole reference: name, tag, digest and separators.
 const REFERENCE_CHARACTERS_MAX: usize = 1024;
-
-const DOCKER_HUB: &str = "docker.io";
 
 /// A fully qualified image reference: registry, repository, and tag or digest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,7 +35,7 @@ pub enum Version {
 #[error("invalid image reference {text:?}: {reason}")]
 pub struct InvalidReference {
     text: String,
-    reason: &'static str,
+    reason: Malformed,
 }
 
 impl Reference {
@@ -92,124 +88,31 @@ impl FromStr for Reference {
     }
 }
 
-fn parse(text: &str) -> Result<Reference, &'static str> {
-    if text.is_empty() {
-        return Err("the reference is empty");
-    }
+fn parse(text: &str) -> Result<Reference, Malformed> {
     if text.len() > REFERENCE_CHARACTERS_MAX {
-        return Err("the reference is too long");
+        return Err(Malformed::TooLong);
     }
-    let (rest, digest) = match text.split_once('@') {
-        None => (text, None),
-        Some((rest, digest)) => {
-            let digest = digest
-                .parse()
-                .map_err(|_| "expected a digest such as sha256:HEX after the @")?;
-            (rest, Some(digest))
-        }
-    };
-    // A colon before the last slash belongs to a port.
-    let after_slash = rest.rfind('/').map_or(0, |at| at + 1);
-    let (name, tag) = match rest[after_slash..].find(':') {
-        None => (rest, None),
-        Some(at) => (&rest[..after_slash + at], Some(&rest[after_slash + at + 1..])),
-    };
-    if tag.is_some_and(|tag| !is_tag(tag)) {
-        return Err("the tag must have 1 to 128 letters, digits, '_', '.' or '-', and must not start with '.' or '-'");
+    let parts = ImageReference::parse(text)?;
+    if !is_address(parts.registry) {
+        return Err(Malformed::Registry);
     }
-    if name.len() == 64 && name.bytes().all(is_lower_hex) {
-        return Err("expected an image name, got an image ID");
-    }
-    let (registry, repository) = split_registry(name);
-    if !is_host(&registry) {
-        return Err("the part before the first slash must be a host name with an optional port");
-    }
-    if repository.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err("the repository name must be lowercase");
-    }
-    if repository.len() > NAME_CHARACTERS_MAX {
-        return Err("the repository name must not be longer than 255 characters");
-    }
-    if !repository.split('/').all(is_path_component) {
-        return Err(
-            "the repository name must consist of letters and digits, separated by a dot, underscores or hyphens",
-        );
-    }
-    let version = match digest {
-        Some(digest) => Version::Digest(digest),
-        None => Version::Tag(tag.unwrap_or("latest").to_owned()),
+    let version = match parts.digest {
+        Some(digest) => Version::Digest(digest.parse().map_err(|_| Malformed::Digest)?),
+        None => Version::Tag(parts.tag.unwrap_or("latest").to_owned()),
     };
     Ok(Reference {
-        registry,
-        repository,
+        registry: parts.registry.to_owned(),
+        repository: parts.repository,
         version,
     })
 }
 
-/// Splits a name into registry and repository. The first component is a registry only if it looks like a host.
-fn split_registry(name: &str) -> (String, String) {
-    let (registry, repository) = match name.split_once('/') {
-        Some((host, rest))
-            if host.contains(['.', ':'])
-                || host == "localhost"
-                || host.bytes().any(|byte| byte.is_ascii_uppercase()) =>
-        {
-            (host, rest)
-        }
-        _ => (DOCKER_HUB, name),
-    };
-    let registry = match registry {
-        "index.docker.io" => DOCKER_HUB,
-        registry => registry,
-    };
-    match registry == DOCKER_HUB && !repository.contains('/') {
-        true => (registry.to_owned(), format!("library/{repository}")),
-        false => (registry.to_owned(), repository.to_owned()),
-    }
-}
-
-fn is_host(registry: &str) -> bool {
-    let (host, port) = match registry.strip_prefix('[') {
-        Some(rest) => match rest.split_once(']') {
-            Some((address, _)) if address.parse::<std::net::Ipv6Addr>().is_err() => return false,
-            Some((_, "")) => (None, None),
-            Some((_, port)) if port.starts_with(':') => (None, Some(&port[1..])),
-            _ => return false,
-        },
-        None => match registry.split_once(':') {
-            Some((host, port)) => (Some(host), Some(port)),
-            None => (Some(registry), None),
-        },
-    };
-    let is_label = |label: &str| {
-        !label.is_empty()
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    };
-    host.is_none_or(|host| host.split('.').all(is_label)) && port.is_none_or(|port| port.parse::<u16>().is_ok())
-}
-
-fn is_tag(tag: &str) -> bool {
-    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    let mut bytes = tag.bytes();
-    tag.len() <= TAG_CHARACTERS_MAX
-        && bytes.next().is_some_and(is_word)
-        && bytes.all(|byte| is_word(byte) || matches!(byte, b'.' | b'-'))
-}
-
-fn is_path_component(component: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let bytes = component.as_bytes();
-    let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else {
-        return false;
-    };
-    if !is_plain(*first) || !is_plain(*last) {
-        return false;
-    }
-    bytes
-        .split(|byte| is_plain(*byte))
-        .all(|between| matches!(between, b"" | b"." | b"_" | b"__") || between.iter().all(|byte| *byte == b'-'))
+/// Checks the port and the IPv6 address, for which the grammar allows any digits.
+fn is_address(registry: &str) -> bool {
+    let bracketed = registry.strip_prefix('[').and_then(|rest| rest.split_once(']'));
+    let port = bracketed.map_or(registry, |(_, rest)| rest).split_once(':');
+    bracketed.is_none_or(|(address, _)| address.parse::<Ipv6Addr>().is_ok())
+        && port.is_none_or(|(_, port)| port.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]
@@ -221,7 +124,7 @@ mod tests {
     fn whole(text: &str) -> String {
         match text.parse::<Reference>() {
             Ok(reference) => reference.to_string(),
-            Err(error) => error.reason.to_owned(),
+            Err(error) => error.reason.to_string(),
         }
     }
 
@@ -268,6 +171,7 @@ mod tests {
             ("example.com:99999/a", "a host"),
             ("exa_mple.com/a", "a host"),
             ("[::g]/a", "a host"),
+            ("[1:::2]:5000/a", "a host"),
             (&id, "image ID"),
             (&long, "255"),
         ] {

@@ -1,14 +1,10 @@
 //! Wall-clock time, for comparison with timestamps from the container runtime and the API server.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+pub(crate) use foundation::clock::now_ms;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-
-/// Returns the milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> u64 {
-    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
-}
 
 /// Converts a duration to milliseconds.
 pub(crate) fn millis(duration: Duration) -> u64 {

@@ -1,5 +1,6 @@
 //! ObjectMeta accessors for a JSON [`Value`], and Go-style formatting of values and field paths for messages.
 
+pub use engenho_apimachinery::json::uid;
 use engenho_apimachinery::quote::push_html_safe;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -260,12 +261,6 @@ pub fn generate_name(object: &Value) -> &str {
 #[must_use]
 pub fn namespace(object: &Value) -> &str {
     text(object, "namespace")
-}
-
-/// Returns `metadata.uid`, empty if absent.
-#[must_use]
-pub fn uid(object: &Value) -> &str {
-    text(object, "uid")
 }
 
 /// Returns `metadata.resourceVersion`, empty if absent.

@@ -8,8 +8,7 @@ pub struct OsClock;
 
 impl Clock for OsClock {
     fn unix_ms(&self) -> u64 {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        now.map_or(0, |since| since.as_millis() as u64)
+        foundation::clock::now_ms()
     }
 }
 

@@ -6,9 +6,9 @@ mod binary;
 mod caixa;
 mod chain;
 mod chain_evidence;
+mod cluster_settings;
 mod compliance;
 mod config;
-mod config_task;
 mod data_dir;
 pub(crate) mod dev;
 mod doctor;
@@ -47,27 +47,27 @@ mod upgrade;
 mod upgrade_kubernetes;
 mod volume;
 mod volume_backup;
+mod volume_check;
 mod volume_claims;
 mod volume_images;
+mod volume_move;
 mod volume_replicas;
-mod volume_task;
 mod volume_usage;
 
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use engenho_host::failure::FailureKind;
+use foundation::clock::now_ms;
 use serde_json::{Value, json};
 
-use crate::cli::{Cli, Command, Origin, Output, VersionArgs, command};
+use crate::cli::{Cli, Command, LogFormat, Origin, Output, VersionArgs, command};
 use crate::output::{CommandError, print, rfc3339};
 
 /// Runs the command. An error that has no hint of its own gets one that fits the command.
 pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
-    // The command of a volume task only stands for it.
-    let fallback = hints::fallback(&cli.command).filter(|_| cli.effective.volume_task.is_none());
-    let help = format!("see `{} --help`", cli.invoked);
+    let fallback = hints::fallback(&cli.command);
+    let help = format!("see `{} --help`", cli.invoked());
     if matches!(
         cli.command,
         Command::Up(_) | Command::Join(_) | Command::Install(_) | Command::Config { .. }
@@ -76,17 +76,22 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
             snapshot::note(&format!("warning: {warning}"));
         }
     }
+    let logs_json = cli
+        .command
+        .log_flags()
+        .is_some_and(|flags| flags.log == LogFormat::Json);
     for warning in crate::cli::ignored::warnings(&cli) {
-        snapshot::note(&match cli.effective.values("log") == ["json"] {
+        snapshot::note(&match logs_json {
             true => json!({"timestamp": rfc3339(now_ms()), "level": "WARN", "message": warning}).to_string(),
             false => format!("warning: {warning}"),
         });
     }
-    if let Some(args) = &cli.effective.envtest {
-        return crate::envtest::assets::run(args).map_err(|error| error.or_hint(help));
+    let mut missing_sudo = None;
+    // The tests of an operator have nothing to do with a member on the same machine.
+    if !matches!(cli.command, Command::Envtest(_)) {
+        dev::discovery::redirect(&mut cli)?;
+        missing_sudo = missing_sudo::MissingSudo::check(&cli);
     }
-    dev::discovery::redirect(&mut cli)?;
-    let missing_sudo = missing_sudo::MissingSudo::check(&cli);
     let result = dispatch(cli).map_err(stream::explain).map_err(|error| match fallback {
         Some(hint) if error.kind != FailureKind::Usage => error.or_hint(hint),
         _ => error.or_hint(help),
@@ -99,19 +104,12 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
 
 fn dispatch(cli: Cli) -> Result<(), CommandError> {
     let (data_dir, target) = (cli.common.data_dir.as_path(), &target::of(&cli)?);
-    let force = cli.effective.values("force") == ["true"];
-    if let Some(task) = &cli.effective.join_secret_task {
-        return join_secret::run(task, target);
-    }
     match cli.command {
         Command::Up(args) => member::up(args, data_dir, cli.effective),
         Command::Join(args) => member::join(args, data_dir, cli.effective),
         Command::Install(args) => install::install(args, &cli.effective),
-        Command::Uninstall(args) => install::uninstall(&args, force, &cli.effective),
-        Command::Config { command } => match &cli.effective.config_task {
-            Some(task) => block_on(config_task::run(task, target)),
-            None => config::config(command, &cli.effective),
-        },
+        Command::Uninstall(args) => install::uninstall(&args, &cli.effective),
+        Command::Config { command } => config::config(command, &cli.effective, data_dir, target),
         Command::SupportBundle(args) => block_on(support_bundle::write(&args.out, data_dir, &cli.effective)),
         Command::Man { dir } => clap_mangen::generate_to(command(), &dir).map_err(|error| {
             CommandError::failed(
@@ -119,26 +117,23 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
                 "pass an existing, writable directory",
             )
         }),
-        Command::Ticket(args) => block_on(ticket::ticket(args, cli.effective.values("dial").first(), target)),
-        Command::Status(args) if cli.effective.values("ready") == ["true"] => block_on(ready::ready(&args, target)),
+        Command::Ticket(args) => block_on(ticket::ticket(args, target)),
+        Command::Status(args) if args.ready => block_on(ready::ready(&args, target)),
         Command::Status(args) => block_on(status::status(args, target)),
         Command::Explain { command } => block_on(explain::explain(command, target)),
         Command::Binary { command } => block_on(binary::binary(command, target)),
-        Command::Image { command } => block_on(image::image(command, force, target)),
-        Command::Volume { command } => match &cli.effective.volume_task {
-            Some(task) => volume_task::run(task, data_dir, target),
-            None => volume::volume(command, &cli.effective, data_dir, target),
-        },
+        Command::Image { command } => block_on(image::image(command, target)),
+        Command::Volume { command } => volume::volume(command, data_dir, target),
         Command::Formation { command } => block_on(formation::formation(command, target)),
         Command::Promote(args) => block_on(role::promote(args, target)),
         Command::Demote(args) => block_on(role::demote(args, target)),
-        Command::Drain(args) => block_on(role::drain(args, force, target)),
+        Command::Drain { args, force } => block_on(role::drain(args, force, target)),
         Command::Release(args) => block_on(role::release(args, target)),
         Command::Class(args) => block_on(access::class(args, target)),
         Command::Keys { command } => block_on(keys::keys(command, target)),
         Command::Rotate(args) => block_on(keys::rotate(args, target)),
-        Command::Leave(args) => block_on(role::leave(args, force, target)),
-        Command::Expel(args) => block_on(expel::expel(args, force, target)),
+        Command::Leave(args) => block_on(role::leave(args, target)),
+        Command::Expel(args) => block_on(expel::expel(args, target)),
         Command::Audit { command } => audit::audit(command),
         Command::Chain { command } => block_on(chain::chain(command, target)),
         Command::Kubeconfig(args) => block_on(kubeconfig::kubeconfig(args, target)),
@@ -154,15 +149,17 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Snapshot { command } => block_on(snapshot::snapshot(command, &cli.effective, data_dir)),
         Command::Import(args) => block_on(import::import(args, data_dir, target)),
         Command::Export(args) => block_on(import::export(args, target)),
-        Command::Upgrade(args) => match &cli.effective.release_keys_task {
-            Some(task) => block_on(release_keys::run(task, target)),
-            None => block_on(upgrade::upgrade(args, &cli.effective, target)),
-        },
+        Command::Upgrade(args) => block_on(upgrade::upgrade(args, target)),
         Command::Doctor(args) => doctor::doctor(&args, data_dir, &cli.effective),
-        Command::Reset(args) => reset::reset(&args, force, data_dir),
-        Command::Dev(args) => block_on(Box::pin(dev::dev(args, data_dir, &cli.effective))),
+        Command::Reset(args) => reset::reset(&args, data_dir),
+        Command::Dev { args, demo, command } => {
+            let running = dev::dev(&args, demo, command.as_ref(), &cli.common, &cli.effective);
+            block_on(Box::pin(running))
+        }
         Command::Completion(args) => print(&completion(args.shell())),
         Command::Version(args) => version(&args),
+        Command::JoinSecret { command } => join_secret::run(&command, target),
+        Command::Envtest(args) => crate::envtest::assets::run(&args),
     }
 }
 
@@ -234,12 +231,6 @@ fn unencodable(error: &serde_json::Error) -> CommandError {
         format!("failed to encode the output as JSON: {error}"),
         "run the command without -o json",
     )
-}
-
-/// Returns the current time in milliseconds since the Unix epoch.
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
 }
 
 #[cfg(test)]

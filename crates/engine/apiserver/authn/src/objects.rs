@@ -1,5 +1,6 @@
 //! Lookup of the objects that tokens are bound to.
 
+pub(crate) use engenho_apimachinery::json::uid;
 use engenho_apimachinery::time;
 use serde_json::Value;
 
@@ -14,11 +15,6 @@ pub trait Objects {
 
 /// Allowed clock skew in seconds. A token stays valid this long after it expires or its object is deleted.
 pub(crate) const LEEWAY_S: i64 = 60;
-
-/// Returns the UID of an object.
-pub(crate) fn uid(object: &Value) -> &str {
-    object["metadata"]["uid"].as_str().unwrap_or_default()
-}
 
 /// Returns true if an object's deletion began more than [`LEEWAY_S`] ago and only finalizers keep the object.
 pub(crate) fn is_long_deleted(object: &Value, now_s: i64) -> bool {

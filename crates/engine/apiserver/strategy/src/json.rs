@@ -3,7 +3,7 @@
 //! A path is field names joined by dots. In a pattern, `*` also matches every list item or map value, and `a|b` matches
 //! both fields.
 
-pub(crate) use engenho_apimachinery::json::at;
+pub(crate) use engenho_apimachinery::json::{at, set_condition};
 use serde_json::{Map, Value};
 
 /// Returns the value at a path for writing, if it exists.
@@ -107,21 +107,4 @@ pub(crate) fn remove(value: &mut Value, pattern: &str) {
 /// Returns whether a field is set: neither null nor an empty list.
 pub(crate) fn is_set(value: &Value) -> bool {
     !value.is_null() && value.as_array().is_none_or(|items| !items.is_empty())
-}
-
-/// Adds a condition to `status.conditions`, or replaces the one of its type in place. The transition time is `now`
-/// unless the condition already had that status.
-pub(crate) fn set_condition(object: &mut Value, mut condition: Value, now: &str) {
-    let mut conditions = at(object, "status.conditions").as_array().cloned().unwrap_or_default();
-    set(&mut condition, "lastTransitionTime", now);
-    match conditions.iter_mut().find(|old| old["type"] == condition["type"]) {
-        Some(old) => {
-            if old["status"] == condition["status"] {
-                set(&mut condition, "lastTransitionTime", old["lastTransitionTime"].clone());
-            }
-            *old = condition;
-        }
-        None => conditions.push(condition),
-    }
-    set(object, "status.conditions", conditions);
 }

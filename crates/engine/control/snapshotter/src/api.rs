@@ -2,6 +2,7 @@
 //!
 //! Specs and statuses stay JSON, and every write is a patch, because a user's CRDs may have more fields than ours.
 
+use engenho_apimachinery::json::text;
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Kind, TypedClient, times};
 use engenho_volume_api::Volume;
@@ -195,10 +196,6 @@ impl Failure {
         }
         Ok(())
     }
-}
-
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 pub(crate) fn has_finalizer(metadata: &ObjectMeta, name: &str) -> bool {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::json::text;
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
 use engenho_volume_api::{DRIVER, FORMAT_LEVEL, is_ours};
@@ -12,7 +13,7 @@ use engenho_volumes::storage::annotate;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::api::{BUILT_IN_CLASS, Class, GROUP, IS_DEFAULT, VOLUMES, text};
+use crate::api::{BUILT_IN_CLASS, Class, GROUP, IS_DEFAULT, VOLUMES};
 use crate::external;
 
 const CLASSES: &str = "volumesnapshotclasses";

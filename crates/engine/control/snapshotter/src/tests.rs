@@ -1,12 +1,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use engenho_apimachinery::json::text;
 use engenho_apiserver::extension::Extensions;
 use engenho_controller_runtime::testing::{Term, World, until};
 use engenho_volume_api::{DRIVER, Volume};
 use serde_json::{Value, json};
 
-use crate::api::{API_VERSION, BEING_DELETED, CLAIM_FINALIZER, GROUP, IS_DEFAULT, text};
+use crate::api::{API_VERSION, BEING_DELETED, CLAIM_FINALIZER, GROUP, IS_DEFAULT};
 
 const SNAPSHOTS: &str = "/apis/snapshot.storage.k8s.io/v1/namespaces/shop/volumesnapshots";
 const CONTENTS: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotcontents";

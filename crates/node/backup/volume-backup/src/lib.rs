@@ -3,6 +3,7 @@
 //! The member never transfers data. A command, or a [`job`] of the schedule, opens a session with the member's
 //! [`VolumeBackups`], which runs the pods' hooks, names the directory or snapshot to read, pauses the pods of a
 //! directory through a [`guard`], and records the result.
+//! A member of the class node reaches the cluster's repositories only through the [`relay`].
 //! [`cluster`] has the API objects, whose tasks members run in the same way, and the alarms.
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -22,6 +23,7 @@ mod mount;
 mod notice;
 mod orphans;
 mod protocol;
+pub mod relay;
 pub mod restore;
 pub mod retention;
 mod service;
@@ -32,6 +34,7 @@ mod tree;
 pub mod verify;
 
 use engenho_mounts::fstab;
+use foundation::clock::now_ms;
 
 pub use claim::ClaimName;
 pub use config::{BackupConfig, Keep, RepositoryConfig, Schedule};
@@ -41,8 +44,4 @@ pub use service::{BackupSetup, Host, VolumeBackups, saved_records, saved_verific
 
 fn unix_ms(time: jiff::Timestamp) -> u64 {
     u64::try_from(time.as_millisecond()).unwrap_or(0)
-}
-
-fn now_ms() -> u64 {
-    unix_ms(jiff::Timestamp::now())
 }

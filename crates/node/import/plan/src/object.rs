@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+pub use engenho_apimachinery::json::uid;
 use engenho_apimachinery::json::{at, items, text};
 use serde_json::Value;
 
@@ -32,10 +33,6 @@ pub(crate) fn name(object: &Value) -> &str {
 
 pub(crate) fn namespace(object: &Value) -> &str {
     text(&object["metadata"]["namespace"])
-}
-
-pub(crate) fn uid(object: &Value) -> &str {
-    text(&object["metadata"]["uid"])
 }
 
 pub(crate) fn label<'a>(object: &'a Value, key: &str) -> &'a str {

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::Client;
+use engenho_admin::api::GetStatus;
+use engenho_apimachinery::json::{items, text};
 use revoada_core::{ClusterId, Role};
 use serde_json::Value;
 
@@ -69,7 +71,7 @@ impl Readiness<'_> {
         if self.is_new && wanted > 0 {
             let nodes: Value = serde_json::from_slice(&get("api/v1/nodes").await?)?;
             let is_fake = |node: &&Value| text(&node["metadata"]["name"]).starts_with("fake-");
-            let fake = items(&nodes["items"]).filter(is_fake);
+            let fake = items(&nodes["items"]).iter().filter(is_fake);
             let ready = fake.filter(|node| check_node(node).is_ok()).count();
             ensure!(ready >= wanted, "{ready} of {wanted} simulated nodes are ready");
         }
@@ -98,7 +100,7 @@ impl Readiness<'_> {
 
     async fn check_member(&self, name: &str) -> Result<MemberView> {
         let client = Client::new(&self.dir.join(name));
-        let status = match tokio::time::timeout(REQUEST_DEADLINE, client.status()).await {
+        let status = match tokio::time::timeout(REQUEST_DEADLINE, client.call(&GetStatus)).await {
             Ok(Ok(status)) => status.cluster,
             _ => bail!("member {name} does not answer"),
         };
@@ -117,20 +119,14 @@ impl Readiness<'_> {
     }
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
 /// Checks the condition `Ready`, and the taints with which Kubernetes keeps pods off a Node that has a problem.
 fn check_node(node: &Value) -> Result<()> {
-    let ready = items(&node["status"]["conditions"]).find(|condition| condition["type"] == "Ready");
+    let ready = items(&node["status"]["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == "Ready");
     let ready = ready.context("it has no status")?;
     ensure!(ready["status"] == "True", "{}", text(&ready["message"]));
-    for key in items(&node["spec"]["taints"]).map(|taint| text(&taint["key"])) {
+    for key in items(&node["spec"]["taints"]).iter().map(|taint| text(&taint["key"])) {
         let is_problem = key.starts_with("node.kubernetes.io/") && key != "node.kubernetes.io/unschedulable";
         ensure!(!is_problem, "it has the taint {key}");
     }

@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, Thread};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use foundation::task;
+use foundation::{clock, task};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::os;
@@ -87,7 +87,7 @@ pub fn install(dir: &Path) -> io::Result<()> {
         }
     }
     unpublished.sort_by_key(|(_, report)| report.at_unix_ms);
-    let name = format!("{}-{}", unix_ms(SystemTime::now()), std::process::id());
+    let name = format!("{}-{}", clock::now_ms(), std::process::id());
     let file = File::options().append(true).create_new(true).open(dir.join(name))?;
     let statm = File::open("/proc/self/statm")?;
     let watchdog = task::Thread::critical("crash-watchdog").spawn(move || RECORDER.wait().watch(&statm))?;
@@ -106,14 +106,9 @@ fn read(path: &Path) -> io::Result<Report> {
     (&file).take(REPORT_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(Report {
         id: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        at_unix_ms: unix_ms(file.metadata()?.modified()?),
+        at_unix_ms: clock::unix_ms(file.metadata()?.modified()?),
         suspects: plan::parse(&bytes),
     })
-}
-
-fn unix_ms(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    since.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 /// Returns the reports of earlier processes that are not in the store yet.

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use engenho_apimachinery::json::items;
 use serde_json::{Value, json};
 
 use crate::api::{GROUP, Kind, Object, Reference};
@@ -221,7 +222,7 @@ impl Report {
                         .map(|at| ours.remove(at)),
                     false => Some(old.clone()),
                 };
-                let mut all: Vec<Value> = items(&current[field]).filter_map(replace).collect();
+                let mut all: Vec<Value> = items(&current[field]).iter().filter_map(replace).collect();
                 all.extend(ours.into_iter().take(most.saturating_sub(all.len())));
                 if all.is_empty() && current[field].is_null() {
                     return current.clone();
@@ -250,15 +251,13 @@ impl Report {
                 "lastTransitionTime": old["lastTransitionTime"].as_str().unwrap_or(now),
             })
         };
-        let foreign = items(current).filter(|old| !OWN_TYPES.iter().any(|own| old["type"] == *own));
+        let foreign = items(current)
+            .iter()
+            .filter(|old| !OWN_TYPES.iter().any(|own| old["type"] == *own));
         wanted.iter().map(condition).chain(foreign.cloned()).collect()
     }
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
 fn find(list: &Value, is_wanted: impl Fn(&Value) -> bool) -> &Value {
-    items(list).find(|item| is_wanted(item)).unwrap_or(&Value::Null)
+    items(list).iter().find(|item| is_wanted(item)).unwrap_or(&Value::Null)
 }

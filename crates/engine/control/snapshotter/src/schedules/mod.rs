@@ -5,6 +5,7 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::json::text;
 use engenho_controller_runtime::{
     ControlError, ControllerContext, Delete, EventRecorder, Key, Readiness, Reconciler, Requeue, TypedClient, Watches,
     path_of, times,
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 
 use self::plan::State;
 pub use self::plan::{ScheduleError, check_schedule};
-use crate::api::{Class, Failure, Schedule, Snapshot, text};
+use crate::api::{Class, Failure, Schedule, Snapshot};
 use crate::source;
 
 /// Label of a VolumeSnapshot with the name of its schedule. A snapshot without it is not deleted.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_apimachinery::json::{items, text};
+use engenho_apimachinery::json::{items, set_condition, text};
 use engenho_catalog::Catalog;
 use serde_json::{Value, json};
 
@@ -153,25 +153,19 @@ pub(super) fn unreachable(api_service: &Value, service: Option<&Value>, slices: 
 /// Returns the APIService with its `Available` condition updated, or `None` if it is unchanged.
 pub(super) fn with_condition(api_service: &Value, availability: &Availability, now: &str) -> Option<Value> {
     let mut updated = api_service.clone();
-    let mut condition = json!({"type": "Available", "status": availability.status, "lastTransitionTime": now,
+    let mut condition = json!({"type": "Available", "status": availability.status,
         "reason": availability.reason, "message": availability.message});
-    if !updated["status"]["conditions"].is_array() {
-        updated["status"]["conditions"] = json!([]);
+    let is_same = |before: &&Value| {
+        ["type", "status", "reason"]
+            .iter()
+            .all(|field| before[field] == condition[field])
+    };
+    let before = items(&api_service["status"]["conditions"]).iter().find(is_same);
+    if let Some(message) = before.and_then(|before| before["message"].as_str()) {
+        // The message names the endpoint that failed, which varies between checks.
+        condition["message"] = message.into();
     }
-    let conditions = updated["status"]["conditions"].as_array_mut()?;
-    match conditions.iter_mut().find(|one| one["type"] == "Available") {
-        Some(before) => {
-            if before["status"] == availability.status {
-                condition["lastTransitionTime"] = before["lastTransitionTime"].clone();
-                if before["reason"] == availability.reason && before["message"].is_string() {
-                    // The message names the endpoint that failed, which varies between checks.
-                    condition["message"] = before["message"].clone();
-                }
-            }
-            *before = condition;
-        }
-        None => conditions.push(condition),
-    }
+    set_condition(&mut updated, condition, now);
     (updated != *api_service).then_some(updated)
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::json::text;
 use engenho_controller_runtime::{Client, Kind};
 use engenho_volume_api::{
     DeletedClaim, PATH, SavedBinding, SwitchCommit, Volume, VolumeSpec, VolumeSwitch, persistent_volume,
@@ -94,10 +95,6 @@ impl Operation {
 
 fn typed<T: Kind>(object: &Value) -> T {
     T::from_json(object.to_string().as_bytes()).unwrap()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 /// Runs a schedule. The error names the invariant that was broken.
