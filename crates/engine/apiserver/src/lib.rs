@@ -91,7 +91,7 @@ pub use protocol::status::Status;
 pub use protocol::{body, identity, stale_read, status};
 pub use registry::validate;
 pub use router::{RemoteApi, RemoteError, Router, Target};
-pub use server::{ApiServer, Deps, Options, ServerFlags, ServerSetup, VersionInfo};
+pub use server::{ApiServer, Deps, Options, VersionInfo};
 pub use storage::Fence;
 pub use storage::encryption::{EncryptionError, EncryptionPolicy, Encryptor};
 pub use storage::quota::StoreQuota;

@@ -15,7 +15,6 @@ use tower_service::Service;
 
 use crate::context::ServerState;
 pub use crate::context::deps::{Deps, Options};
-pub use crate::context::flags::{ServerFlags, ServerSetup};
 use crate::filters;
 use crate::handlers::aggregate;
 use crate::protocol::body::Body;
@@ -28,13 +27,9 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Creates a server from its [`Deps`], or from a [`ServerSetup`].
-    pub fn new(setup: impl Into<ServerSetup>) -> Self {
-        Self::from_setup(setup.into())
-    }
-
-    fn from_setup(setup: ServerSetup) -> Self {
-        let inner = ServerState::new(setup, handle);
+    /// Creates a server.
+    pub fn new(deps: Deps) -> Self {
+        let inner = ServerState::new(deps, handle);
         Self { inner: Arc::new(inner) }
     }
 

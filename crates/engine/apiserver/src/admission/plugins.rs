@@ -202,7 +202,7 @@ impl<'a> Admission<'a> {
     }
 
     fn enabled(&self) -> Plugins {
-        self.context.server.flags.admission
+        self.context.server.deps.options.admission
     }
 
     fn refused(&self, refusal: AdmissionError<Status>, object: &Value) -> Status {

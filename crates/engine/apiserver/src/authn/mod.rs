@@ -128,7 +128,7 @@ async fn by_objects(
             None => Err(Rejected::Unknown),
         };
         match issued {
-            Err(Rejected::Unknown) if for_api && !server.flags.without_bootstrap_tokens => {
+            Err(Rejected::Unknown) if for_api && !server.deps.options.without_bootstrap_tokens => {
                 bootstrap::authenticate(token, now_s, &objects)
             }
             other => other,

@@ -3,6 +3,7 @@
 
 pub mod roles;
 
+use engenho_apimachinery::pod_grants;
 use engenho_authz::RBAC_GROUP;
 use engenho_authz::reconcile::{Reconciled, reconcile};
 use engenho_catalog::{Resource, boot};
@@ -12,7 +13,6 @@ use serde_json::{Value, json};
 
 use crate::base::object::{self, Encoded};
 use crate::base::{random, times};
-use crate::grants;
 use crate::protocol::status::Status;
 use crate::server::ApiServer;
 use crate::storage::{TxnExtras, parse_stored};
@@ -35,16 +35,16 @@ const RESTORE_ATTEMPTS_MAX: usize = 3;
 /// Reconciliation only adds rules and subjects, so a server of an older version does not undo that of a newer one.
 pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
     Box::pin(async move {
-        let flags = &api.inner.flags;
-        let objects = boot::objects_for_version(api.options().features.version())
+        let options = api.options();
+        let objects = boot::objects_for_version(options.features.version())
             .chain([token_tracking(api)])
-            .chain((!api.options().without_metrics_api).then(roles::metrics_reader))
+            .chain((!options.without_metrics_api).then(roles::metrics_reader))
             .chain(
                 roles::of_other_controllers()
                     .into_iter()
-                    .filter(|_| !flags.without_own_roles),
+                    .filter(|_| !options.without_own_roles),
             )
-            .chain(flags.is_standalone.then(|| default_service_cidr(api)))
+            .chain(options.is_standalone.then(|| default_service_cidr(api)))
             .chain(kubernetes_service(api));
         let created = create_missing(api, objects.collect(), fence).await?;
         Ok(created + services::claim_all(&api.inner, fence).await?)
@@ -79,10 +79,10 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
         if object["kind"] == "ClusterRoleBinding" && object::name(&object) == "system:public-info-viewer" {
             object = public_info_binding(api, resource, object)?;
         }
-        if object["kind"] == "Namespace" && object::name(&object) == "kube-system" && !api.inner.flags.is_standalone {
+        if object["kind"] == "Namespace" && object::name(&object) == "kube-system" && !api.options().is_standalone {
             object["metadata"]["annotations"][POD_FAILOVER] = "true".into();
             object["metadata"]["annotations"][KEEP_DELETED_CLAIMS] = "24h".into();
-            object["metadata"]["annotations"][grants::STATE] = grants::RECORDED.into();
+            object["metadata"]["annotations"][pod_grants::STATE] = pod_grants::RECORDED.into();
         }
         complete(api, &mut object);
         let object = with_managed_fields(api, resource, object);

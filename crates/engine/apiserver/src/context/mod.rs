@@ -2,7 +2,6 @@
 
 pub(crate) mod deps;
 pub mod extension;
-pub(crate) mod flags;
 pub mod heartbeat;
 pub(crate) mod observers;
 mod recent_heartbeats;
@@ -83,6 +82,8 @@ pub(crate) struct Context {
     pub behind: AtomicBool,
     /// The latest outcome of Pod Security admission. An internal retry with the same outcome is not counted again.
     pub pod_security: Mutex<Option<engenho_podsecurity::Outcome>>,
+    /// True for a tenant's list or watch of Secrets, which lacks the tokens of privileged ServiceAccounts.
+    pub withholds_tokens: bool,
 }
 
 impl Context {
@@ -99,7 +100,7 @@ impl Context {
 
     /// Returns whether an admission plugin is enabled.
     pub(crate) fn admits_with(&self, plugin: engenho_admission::Plugin) -> bool {
-        self.server.flags.admission.has(plugin)
+        self.server.deps.options.admission.has(plugin)
     }
 
     /// Returns the strategy of the requested resource, or of one of its subresources.
@@ -305,6 +306,7 @@ impl Context {
             stale: Mutex::default(),
             behind: AtomicBool::default(),
             pod_security: Mutex::default(),
+            withholds_tokens: self.withholds_tokens,
         }
     }
 

@@ -15,7 +15,6 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::deps::Deps;
-use super::flags::{ServerFlags, ServerSetup};
 use super::recent_heartbeats::RecentHeartbeats;
 use super::usage::UsageCache;
 use crate::admission_config::policies::Policies;
@@ -34,6 +33,7 @@ use crate::protocol::body::Body;
 use crate::protocol::status::Status;
 use crate::storage::Storage;
 use crate::storage::decoded::DecodedCache;
+use crate::tenants::WorkloadCache;
 
 /// Maximum number of users whose impersonation mode is remembered.
 const IMPERSONATORS_MAX: usize = 10_000;
@@ -49,11 +49,11 @@ type Loopback = for<'a> fn(&'a Arc<ServerState>, Request<Body>) -> BoxFuture<'a,
 /// State shared by all requests.
 pub(crate) struct ServerState {
     pub deps: Deps,
-    pub flags: ServerFlags,
     /// Permits of read-only and of mutating requests, if they replace APF and have a limit.
     pub in_flight: [Option<Semaphore>; 2],
     pub storage: Storage,
     pub decoded: DecodedCache,
+    pub workloads: WorkloadCache,
     pub metrics: Metrics,
     pub flowcontrol: Arc<FlowController>,
     /// Limits the bearer tokens whose verification waits for another server.
@@ -91,7 +91,7 @@ pub(crate) struct ServerState {
 
 impl ServerState {
     /// Creates the state with empty caches.
-    pub(crate) fn new(ServerSetup { mut deps, flags }: ServerSetup, loopback: Loopback) -> Self {
+    pub fn new(mut deps: Deps, loopback: Loopback) -> Self {
         let version = deps.options.features.version();
         if deps.version.minor.parse::<u32>() != Ok(version.minor()) {
             deps.version = deps.version.for_version(version);
@@ -118,10 +118,10 @@ impl ServerState {
         );
         let permits = |limit: u32| (limit > 0).then(|| Semaphore::new(limit as usize));
         Self {
-            in_flight: flags.max_in_flight.unwrap_or_default().map(permits),
-            flags,
+            in_flight: deps.options.max_in_flight.unwrap_or_default().map(permits),
             storage,
             decoded: DecodedCache::default(),
+            workloads: WorkloadCache::default(),
             verifications: Shares::new(deps.options.requests_max, CLIENT_VERIFICATIONS_MAX),
             flowcontrol: Arc::new(flowcontrol),
             metrics,

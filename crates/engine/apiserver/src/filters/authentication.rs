@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::authn;
 use crate::authorizer::Identity;
 use crate::context::ServerState;
-use crate::context::flags::REQUEST_TIMEOUT_MAX;
+use crate::context::deps::REQUEST_TIMEOUT_MAX;
 use crate::metrics::AuthnResult;
 use crate::protocol::body::Body;
 use crate::protocol::identity::{self, Peer};

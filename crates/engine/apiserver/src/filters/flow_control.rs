@@ -24,7 +24,7 @@ pub(super) async fn enter(
     timeout: Duration,
     stats: &mut RequestStats,
 ) -> Result<Option<Seats>, Response<Body>> {
-    if (scope.is_long_running && !scope.is_watch()) || scope.server.flags.max_in_flight.is_some() {
+    if (scope.is_long_running && !scope.is_watch()) || scope.server.deps.options.max_in_flight.is_some() {
         return Ok(None);
     }
     let (server, info) = (scope.server, &scope.info);

@@ -13,7 +13,7 @@ use crate::protocol::status::Status;
 
 /// Returns the request's timeout.
 pub(super) fn of(scope: &Scope<'_>) -> Result<Duration, Status> {
-    let timeout_max = scope.server.flags.request_timeout;
+    let timeout_max = scope.server.deps.options.request_timeout;
     if scope.is_long_running {
         return Ok(timeout_max);
     }

@@ -37,7 +37,7 @@ pub(crate) fn handle(
         issuer.keys().jwks()
     } else {
         let own = || format!("{}{KEYS}", issuer.name().trim_end_matches('/'));
-        let uri = server.flags.jwks_uri.clone().unwrap_or_else(own);
+        let uri = server.deps.options.jwks_uri.clone().unwrap_or_else(own);
         issuer.keys().openid_configuration(issuer.name(), &uri)
     };
     let mut response = respond::bytes(StatusCode::OK, media, document);

@@ -68,7 +68,8 @@ fn shorten(context: &Context, request: &mut Value) {
     let seconds = request["spec"]["expirationSeconds"].as_i64().unwrap_or_default();
     if let Some(limit) = context
         .server
-        .flags
+        .deps
+        .options
         .token_lifetime_s_max
         .filter(|limit| seconds > *limit)
     {
@@ -239,7 +240,7 @@ fn issue(context: &Context, request: &Value, account: &Value, issuer: &Issuer) -
     // is audited.
     let extended =
         bound.pod.is_some() && seconds == WARN_ONLY_S && own && !context.server.deps.options.without_token_extension;
-    let extended_s = EXTENDED_S.min(context.server.flags.token_lifetime_s_max.unwrap_or(EXTENDED_S));
+    let extended_s = EXTENDED_S.min(context.server.deps.options.token_lifetime_s_max.unwrap_or(EXTENDED_S));
     let id = random::uuid(&*context.server.deps.entropy);
     let now_s = (context.server.deps.clock.unix_ms() / 1000).cast_signed();
     let token = issuer.issue(&Grant {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::context::flags::REQUEST_TIMEOUT_MAX;
+use crate::context::deps::REQUEST_TIMEOUT_MAX;
 use crate::handlers::proxy::passes_through;
 use crate::protocol::body::{self, Body, BoxError};
 use crate::protocol::options::request_timeout;

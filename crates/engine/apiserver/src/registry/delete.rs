@@ -112,7 +112,7 @@ pub(crate) async fn resume(
     };
     let key = context.key(object::name(&object));
     loop {
-        if context.server.flags.is_standalone {
+        if context.server.deps.options.is_standalone {
             tokio::time::sleep(STANDALONE_STEP).await;
         }
         let extras = TxnExtras::default();

@@ -91,7 +91,7 @@ fn derive(context: &Context, mut beats: Vec<Heartbeat>, revision: u64) -> Vec<Va
         .filter(|beat| beat.serves)
         .map(|beat| identity(&beat.node, of_node(beat)));
     let requested = context.info.namespace.as_str();
-    let has_nodes = requested != SYSTEM && !context.server.flags.is_standalone;
+    let has_nodes = requested != SYSTEM && !context.server.deps.options.is_standalone;
     let of_nodes = beats.iter().filter(|_| has_nodes).map(|beat| {
         let mut lease = of_node(beat);
         if let Some(owner) = node_reference(context, &beat.node) {

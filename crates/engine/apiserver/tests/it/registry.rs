@@ -388,19 +388,16 @@ async fn node_port_beyond_16_bits_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn pod_waits_for_the_default_service_account_only_if_admission_needs_it() {
-    use engenho_apiserver::{AdmissionPlugin, ApiServer, Options, ServerSetup};
+    use engenho_apiserver::{AdmissionPlugin, ApiServer, Options};
 
     let mut w = World::new().await;
     let namespace = json!({"metadata": {"name": "new"}});
     assert_eq!(w.call("POST", "/api/v1/namespaces", Some(namespace)).await.0, 201);
     for (is_enabled, code) in [(true, 403), (false, 201)] {
         let store = engenho_store::StoreClient::new(w.store.clone(), w.consensus.clone());
-        let mut setup = ServerSetup::from(crate::it::harness::deps(
-            store,
-            Options::new(engenho_features::Features::V1_34),
-        ));
-        setup.flags.admission = setup.flags.admission.with(AdmissionPlugin::ServiceAccount, is_enabled);
-        w.api = ApiServer::new(setup);
+        let mut deps = crate::it::harness::deps(store, Options::new(engenho_features::Features::V1_34));
+        deps.options.admission = deps.options.admission.with(AdmissionPlugin::ServiceAccount, is_enabled);
+        w.api = ApiServer::new(deps);
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
         let began = tokio::time::Instant::now();
         assert_eq!(w.call("POST", "/api/v1/namespaces/new/pods", Some(pod)).await.0, code);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use engenho_apiserver::{ApiServer, Body, Deps, Heartbeat, Heartbeats, Options, ServerSetup};
+use engenho_apiserver::{ApiServer, Body, Deps, Heartbeat, Heartbeats, Options};
 use engenho_store::StoreClient;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
@@ -231,9 +231,11 @@ async fn standalone_server_keeps_a_terminating_pod_until_a_watcher_can_react() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     let mut w = World::new().await;
     let store = StoreClient::new(w.store.clone(), w.consensus.clone());
-    let mut setup = ServerSetup::from(deps(store, Options::new(engenho_features::Features::V1_34)));
-    setup.flags.is_standalone = true;
-    w.api = ApiServer::new(setup);
+    let options = Options {
+        is_standalone: true,
+        ..Options::new(engenho_features::Features::V1_34)
+    };
+    w.api = ApiServer::new(deps(store, options));
     let mut watch = Lines::open(&w, &format!("{PODS}?watch=1")).await;
     let one = format!("{PODS}/p");
     for path in [&*one, PODS] {

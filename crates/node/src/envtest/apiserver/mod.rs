@@ -17,8 +17,8 @@ use anyhow::{Context, Result, bail};
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::outbound::{Https, Outbound};
 use engenho_apiserver::{
-    ApiServer, ClientRoots, EncryptionPolicy, Listener, ListenerDeps, ListenerOptions, Observers, ServerSetup,
-    StoreAuthorizer, bootstrap,
+    ApiServer, ClientRoots, EncryptionPolicy, Listener, ListenerDeps, ListenerOptions, Observers, StoreAuthorizer,
+    bootstrap,
 };
 use engenho_control::{ControlDeps, ControllerSet, StandaloneControllers};
 use engenho_features::KubernetesVersion;
@@ -237,7 +237,7 @@ async fn start(
         encryptor: Arc::new(NoKeys),
         resources: Vec::new(),
     };
-    let deps = config.into_deps(
+    let mut deps = config.into_deps(
         store.clone(),
         features,
         encryption,
@@ -245,19 +245,18 @@ async fn start(
         Arc::new(OsEntropy),
     );
     let alone = Alone::new(has_endpoints.then_some(address));
-    let mut setup = ServerSetup::from(deps);
-    setup.deps.heartbeats = Arc::clone(&alone) as _;
-    setup.deps.issuer = Some(Arc::new(issuer));
-    setup.deps.proxy_certificate = Some(ClientCertificates::of(flags)?);
-    setup.deps.options.halted = Some(halted);
-    setup.flags.is_standalone = true;
+    deps.heartbeats = Arc::clone(&alone) as _;
+    deps.issuer = Some(Arc::new(issuer));
+    deps.proxy_certificate = Some(ClientCertificates::of(flags)?);
+    deps.options.halted = Some(halted);
+    deps.options.is_standalone = true;
     if !has_all {
-        setup.flags.without_own_roles = true;
+        deps.options.without_own_roles = true;
         let authorizer = StoreAuthorizer::new(Arc::clone(&store.store), access.authorizers, features);
-        setup.deps.authorizer = Arc::new(authorizer.without_aggregation());
+        deps.authorizer = Arc::new(authorizer.without_aggregation());
     }
-    options::apply(flags, &mut setup)?;
-    let api = ApiServer::new(setup);
+    options::apply(flags, &mut deps.options)?;
+    let api = ApiServer::new(deps);
 
     let mut limits = ListenerOptions {
         anonymous: access.anonymous,

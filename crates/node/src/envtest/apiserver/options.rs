@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use engenho_apiconfig::hardened::DenyServiceExternalIps;
-use engenho_apiserver::{AdmissionPlugin, AdmissionPlugins, ServerSetup};
+use engenho_apiserver::{AdmissionPlugin, AdmissionPlugins, Options};
 use engenho_catalog::Catalog;
 use engenho_features::{Features, GateOverrides, KubernetesVersion};
 use ipnet::IpNet;
@@ -75,18 +75,17 @@ fn check_api(entry: &str, catalog: &Catalog) -> Result<()> {
 }
 
 /// Applies the flags that change how requests are served.
-pub(super) fn apply(flags: &Flags, setup: &mut ServerSetup) -> Result<()> {
-    admission(flags, setup)?;
-    let (options, own) = (&mut setup.deps.options, &mut setup.flags);
+pub(super) fn apply(flags: &Flags, options: &mut Options) -> Result<()> {
+    admission(flags, options)?;
     options.service_cidr = service_cidrs(flags)?;
     if let Some(text) = flags.text("service-node-port-range") {
         let wrong = || invalid("service-node-port-range", text, &"expected a range such as 30000-32767");
-        own.node_ports = port_range(text).ok_or_else(wrong)?;
+        options.node_ports = port_range(text).ok_or_else(wrong)?;
     }
     let read_only: u32 = flags.parsed("max-requests-inflight")?.unwrap_or(400);
     let mutating: u32 = flags.parsed("max-mutating-requests-inflight")?.unwrap_or(200);
     if flags.is_on("enable-priority-and-fairness") == Some(false) {
-        own.max_in_flight = Some([read_only, mutating]);
+        options.max_in_flight = Some([read_only, mutating]);
     } else {
         options.requests_max = read_only.saturating_add(mutating) as usize;
         ensure!(
@@ -96,16 +95,16 @@ pub(super) fn apply(flags: &Flags, setup: &mut ServerSetup) -> Result<()> {
         );
     }
     if let Some(timeout) = flags.duration("request-timeout")?.filter(|timeout| !timeout.is_zero()) {
-        own.request_timeout = timeout;
+        options.request_timeout = timeout;
     }
     if let Some(seconds) = flags
         .parsed::<u32>("min-request-timeout")?
         .filter(|seconds| *seconds > 0)
     {
-        own.watch_timeout_min = Duration::from_secs(seconds.into());
+        options.watch_timeout_min = Duration::from_secs(seconds.into());
     }
-    own.without_bootstrap_tokens = flags.is_on("enable-bootstrap-token-auth") != Some(true);
-    own.jwks_uri = flags.text("service-account-jwks-uri").map(str::to_owned);
+    options.without_bootstrap_tokens = flags.is_on("enable-bootstrap-token-auth") != Some(true);
+    options.jwks_uri = flags.text("service-account-jwks-uri").map(str::to_owned);
     let name = "service-account-max-token-expiration";
     if let Some(seconds) = flags
         .duration(name)?
@@ -116,12 +115,12 @@ pub(super) fn apply(flags: &Flags, setup: &mut ServerSetup) -> Result<()> {
             (3600..=1_u64 << 32).contains(&seconds),
             "--{name} must be between 1 hour and 2^32 seconds"
         );
-        own.token_lifetime_s_max = Some(seconds.cast_signed());
+        options.token_lifetime_s_max = Some(seconds.cast_signed());
     }
     Ok(())
 }
 
-fn admission(flags: &Flags, setup: &mut ServerSetup) -> Result<()> {
+fn admission(flags: &Flags, options: &mut Options) -> Result<()> {
     let mut plugins = AdmissionPlugins::upstream();
     let enabled = flags.list("enable-admission-plugins");
     for (flag, is_enabled) in [("enable-admission-plugins", true), ("disable-admission-plugins", false)] {
@@ -138,14 +137,9 @@ fn admission(flags: &Flags, setup: &mut ServerSetup) -> Result<()> {
             }
         }
     }
-    setup.flags.admission = plugins;
+    options.admission = plugins;
     if enabled.contains(&DENY_EXTERNAL_IPS) {
-        setup
-            .deps
-            .options
-            .extensions
-            .admitters
-            .push(Arc::new(DenyServiceExternalIps));
+        options.extensions.admitters.push(Arc::new(DenyServiceExternalIps));
     }
     Ok(())
 }

@@ -190,7 +190,7 @@ fn timeout(context: &Context, requested: Option<Duration>) -> Duration {
     requested.unwrap_or_else(|| {
         let mut random = [0_u8; 2];
         context.server.deps.entropy.fill(&mut random);
-        let shortest = context.server.flags.watch_timeout_min;
+        let shortest = context.server.deps.options.watch_timeout_min;
         shortest + shortest * u32::from(u16::from_le_bytes(random)) / u32::from(u16::MAX)
     })
 }
@@ -253,7 +253,7 @@ impl Watch {
     }
 
     async fn events(&mut self, batch: &WatchBatch) {
-        let is_plain = self.selector.is_everything() && self.is_as_stored();
+        let is_plain = self.selector.is_everything() && self.is_as_stored() && !self.context.withholds_tokens;
         for event in &batch.events {
             if is_plain && event.kind == EventKind::Put && !is_encrypted_value(&event.value) {
                 self.push_bytes(change(event), &event.value);

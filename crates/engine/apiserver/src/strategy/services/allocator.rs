@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::families::family_of;
 use crate::base::{object, random};
-pub use crate::context::flags::NODE_PORTS;
+pub use crate::context::deps::NODE_PORTS;
 use crate::protocol::status::Status;
 use crate::storage::{Storage, TxnExtras};
 use crate::strategy::fields;

@@ -26,7 +26,7 @@ pub(super) struct Services;
 
 impl Hooks for Services {
     fn begin_create(&self, context: &Context, object: &mut Value) -> Result<TxnExtras, Status> {
-        create(context, object, context.server.flags.node_ports.clone())
+        create(context, object, context.server.deps.options.node_ports.clone())
     }
 
     fn begin_update(&self, context: &Context, new: &mut Value, old: &Value) -> Result<TxnExtras, Status> {
@@ -66,7 +66,7 @@ fn allocator<'a>(context: &'a Context, owner: (&'a str, &'a str), ranges: Vec<Ra
         owner,
         context.now(),
     );
-    allocator.ports = context.server.flags.node_ports.clone();
+    allocator.ports = context.server.deps.options.node_ports.clone();
     allocator.allowed_ports = allocator.ports.clone();
     allocator
 }
