@@ -26,14 +26,9 @@ pub struct TicketArgs {
     pub output: OutputFlag,
     #[command(subcommand)]
     pub command: Option<CredentialCommand>,
-}
-
-/// Returns the flag `--dial` of `ticket`.
-pub(super) fn dial_flag() -> clap::Arg {
-    clap::Arg::new("dial")
-        .long("dial")
-        .value_name("HOST[:PORT]")
-        .help("Dial the new machine at this address, because it cannot reach any member; the default port is 7443")
+    /// Dial the new machine at this address, because it cannot reach any member; the default port is 7443
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub dial: Option<String>,
 }
 
 /// Arguments of `kubeconfig`.

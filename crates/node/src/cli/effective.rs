@@ -7,45 +7,7 @@ use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Command};
 
 use super::config_file::ConfigFile;
-use super::config_task::ConfigTask;
-use super::dev_task::DevTask;
-use super::volume_task::VolumeTask;
-
-/// Keys that take effect without a restart. `crate::run::reload` applies them.
-const LIVE: [&str; 11] = [
-    "admission-control-config-file",
-    "audit-policy",
-    "authentication-config",
-    "authentication-token-webhook-config-file",
-    "authentication-token-webhook-version",
-    "authorization-config",
-    "log-level",
-    "pod-encryption",
-    "registries",
-    "tls-san",
-    "token-auth-file",
-];
-
-/// Keys that must be equal on all members. Members gossip a digest of each, and `engenho status` warns about differences.
-const SHARED: [&str; 17] = [
-    "admission-control-config-file",
-    "authentication-config",
-    "authentication-token-webhook-config-file",
-    "authorization-config",
-    "direct-routes",
-    "disable",
-    "election-timeout-ms",
-    "encrypt-resources",
-    "etcd-quota",
-    "etcd-registry-writes",
-    "helm-job-image",
-    "node-monitor-grace-period",
-    "pod-encryption",
-    "profile",
-    "scheduler-config",
-    "store-quota",
-    "store-retention",
-];
+use super::{Setting, SettingClass};
 
 /// A configuration key, which is also a flag of `engenho up`.
 #[derive(Debug, Clone)]
@@ -69,12 +31,17 @@ pub struct ConfigKey {
 impl ConfigKey {
     /// Returns whether a change takes effect without a restart.
     pub fn is_live(&self) -> bool {
-        LIVE.contains(&self.name.as_str())
+        Setting::find(&self.name).is_some_and(|row| row.is_live)
     }
 
     /// Returns whether all members should have the same value.
     pub fn is_shared(&self) -> bool {
-        SHARED.contains(&self.name.as_str())
+        Setting::find(&self.name).is_some_and(|row| row.is_shared)
+    }
+
+    /// Returns the key's class.
+    pub fn class(&self) -> SettingClass {
+        Setting::find(&self.name).map_or(SettingClass::Machine, |row| row.class)
     }
 }
 
@@ -132,29 +99,16 @@ pub enum Origin {
 pub struct EffectiveConfig {
     /// The configuration file that was read.
     pub file: Option<PathBuf>,
-    /// The arguments of `envtest`, for which `Command` has no variant.
-    pub(crate) envtest: Option<super::EnvtestArgs>,
     values: BTreeMap<String, (Vec<String>, Origin)>,
     command: String,
-    /// The subcommand of `upgrade keys`.
-    pub(crate) release_keys_task: Option<Box<super::ReleaseKeysTask>>,
     /// All keys of the file, also those of other commands.
     pub(super) file_keys: Vec<String>,
     /// Flags in front of the subcommand that it does not use.
     pub(super) stray: Vec<String>,
-    /// The subcommand of `dev`.
-    pub(crate) dev_task: Option<Box<DevTask>>,
-    /// The subcommand of `volume`, if `VolumeCommand` has no variant for it.
-    pub(crate) volume_task: Option<Box<VolumeTask>>,
-    /// The subcommand of `config`, if `ConfigCommand` has no variant for it.
-    pub(crate) config_task: Option<Box<ConfigTask>>,
-    /// The subcommand of `join-secret`.
-    pub(crate) join_secret_task: Option<Box<super::join_secret::JoinSecretTask>>,
 }
 
 impl EffectiveConfig {
     pub(super) fn new(mut command: &Command, mut matches: &ArgMatches, settings: &ConfigFile) -> Self {
-        let dev_task = DevTask::of(matches).ok().flatten();
         let mut names = Vec::new();
         while let Some((inner, own)) = matches
             .subcommand()
@@ -182,17 +136,11 @@ impl EffectiveConfig {
             Some((name.to_owned(), (texts, origin)))
         };
         Self {
-            envtest: None,
             file: Some(settings.path.clone()).filter(|path| !path.as_os_str().is_empty()),
             values: command.get_arguments().filter_map(value).collect(),
             command: names.join(" "),
-            release_keys_task: None,
             file_keys: settings.values.keys().cloned().collect(),
             stray: Vec::new(),
-            dev_task,
-            volume_task: None,
-            config_task: None,
-            join_secret_task: None,
         }
     }
 
@@ -217,6 +165,16 @@ impl EffectiveConfig {
         self.values.get(key).map_or(&[], |(values, _)| values)
     }
 
+    /// Returns whether a flag has a value.
+    pub(crate) fn has(&self, key: &str) -> bool {
+        !self.values(key).is_empty()
+    }
+
+    /// Returns whether a switch is on.
+    pub(crate) fn is_on(&self, key: &str) -> bool {
+        self.values(key) == ["true"]
+    }
+
     /// Returns the source of a flag's value.
     pub fn origin(&self, key: &str) -> Origin {
         self.values.get(key).map_or(Origin::Default, |(_, origin)| *origin)
@@ -229,26 +187,6 @@ impl EffectiveConfig {
             Origin::Environment => super::parse::variable(key),
             Origin::File => self.file.clone().unwrap_or_default().display().to_string(),
             Origin::Default => "default".to_owned(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn live_and_shared_keys_exist_and_help_marks_the_shared_ones() {
-        let keys = member_keys();
-        assert_eq!(keys.iter().filter(|key| key.is_live()).count(), LIVE.len());
-        assert_eq!(keys.iter().filter(|key| key.is_shared()).count(), SHARED.len());
-        for key in &keys {
-            assert_eq!(
-                key.help.contains("[must match on all members]"),
-                key.is_shared(),
-                "{}",
-                key.name
-            );
         }
     }
 }

@@ -2,21 +2,13 @@
 
 use std::path::PathBuf;
 
-use clap::{ArgMatches, Args, FromArgMatches};
+use clap::Args;
 
 use crate::output::CommandError;
 
-/// The command's name. [`Command`](super::Command) has no variant for it.
-pub(super) const NAME: &str = "envtest";
-
-/// Returns the command that stands for this one. Run by itself, it changes nothing.
-pub(super) fn stand_in() -> super::Command {
-    let command = super::ConfigCommand::Schema;
-    super::Command::Config { command }
-}
-
+/// Arguments of `envtest`.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct EnvtestArgs {
+pub struct EnvtestArgs {
     /// Kubernetes version, such as 1.34 or 1.34.x, optionally after the word `use` [default: that of a new cluster]
     #[arg(value_name = "VERSION", num_args = 0..=2)]
     words: Vec<String>,
@@ -31,25 +23,7 @@ pub(crate) struct EnvtestArgs {
 }
 
 impl EnvtestArgs {
-    pub(super) fn command() -> clap::Command {
-        Self::augment_args(clap::Command::new(NAME))
-            .about("Print a folder for KUBEBUILDER_ASSETS, so that an operator's envtest suites run on engenho")
-            .after_help(
-                "Examples:\n  \
-                export KUBEBUILDER_ASSETS=$(engenho envtest)\n  \
-                export KUBEBUILDER_ASSETS=$(engenho envtest 1.34.x)\n\n\
-                As with envtest, there is no Node and no controller. When the tests run, ENGENHO_ENVTEST_CONTROLLERS=gc adds\n\
-                namespace deletion and garbage collection, and ENGENHO_ENVTEST_CONTROLLERS=all adds every controller and\n\
-                ENGENHO_ENVTEST_NODES simulated nodes.",
-            )
-    }
-
-    /// Returns the arguments if the command line names this command.
-    pub(super) fn of(matches: &ArgMatches) -> Option<Self> {
-        let own = matches.subcommand().filter(|(name, _)| *name == NAME);
-        own.and_then(|(_, own)| Self::from_arg_matches(own).ok())
-    }
-
+    /// Returns the version that the arguments name, if any.
     pub(crate) fn wanted_version(&self) -> Result<Option<&str>, CommandError> {
         let is_use = self.words.first().is_some_and(|word| word == "use");
         match &self.words[usize::from(is_use)..] {

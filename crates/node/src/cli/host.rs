@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{Component, FakeFlags, LogFlags, NodeFlags, OutputFlag, UpArgs, values};
+use super::values::{self, Seconds};
+use super::{JoinSecretFlags, NodeFlags, OutputFlag, SettingsCommand, UpArgs};
 
 /// An init system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -35,6 +36,35 @@ pub struct InstallArgs {
     pub init: Option<Init>,
     #[command(flatten)]
     pub node: NodeFlags,
+    #[command(flatten, next_help_heading = None::<&str>)]
+    pub script: ScriptFlags,
+    #[command(flatten)]
+    pub join_secret: JoinSecretFlags,
+}
+
+/// Flags of `install` for scripts.
+#[derive(Debug, Args)]
+pub struct ScriptFlags {
+    /// Run all checks and show the changes, without making any
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Wait this long for readiness, also while the cluster is unreachable, and exit with 3 if the member still waits
+    /// for it [default: 3m, or until a join fails]
+    #[arg(long, value_name = "DURATION")]
+    pub wait: Option<Seconds>,
+    /// Start the service, but do not wait until the member is ready
+    #[arg(long, conflicts_with = "wait")]
+    pub no_wait: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    // The Debian package's postrm uses this.
+    /// Only check that this binary can open the member's data
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub check_binary: Option<String>,
+    // And its postinst this.
+    /// Only wait for the member's turn to restart
+    #[arg(long, hide = true, conflicts_with_all = ["check_binary", "dry_run", "no_wait"])]
+    pub take_turn: bool,
 }
 
 /// Arguments of `uninstall`.
@@ -49,6 +79,9 @@ pub struct UninstallArgs {
     /// Uninstall from this root directory, as passed to `install --root`
     #[arg(long, value_name = "DIR")]
     pub root: Option<PathBuf>,
+    /// With --data, continue even if the member has the last good copy of a volume
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Subcommands of `config`.
@@ -56,7 +89,6 @@ pub struct UninstallArgs {
 pub enum ConfigCommand {
     /// Show this machine's value of each setting, its origin, its class, and whether a change needs a restart
     #[command(after_help = "Examples:\n  engenho config show\n  engenho config show --config ./config.toml -o json")]
-    #[command(args = super::join_secret::flags())]
     Show {
         #[command(flatten)]
         output: OutputFlag,
@@ -73,6 +105,8 @@ pub enum ConfigCommand {
     /// Print the JSON Schema of the configuration file
     #[command(after_help = "Examples:\n  engenho config schema > engenho.schema.json")]
     Schema,
+    #[command(flatten)]
+    Settings(SettingsCommand),
 }
 
 /// Arguments of `support-bundle`.
@@ -100,6 +134,10 @@ pub struct ResetArgs {
     /// up
     #[arg(long, hide = true)]
     pub after_stdin: bool,
+    /// Remove imported images too; with --data or --archive, continue even if the member has the last good copy of a
+    /// volume
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Arguments of `doctor`.
@@ -137,50 +175,4 @@ pub struct DoctorArgs {
     pub pod_encryption: values::Switch,
     #[command(flatten)]
     pub output: OutputFlag,
-}
-
-/// Returns the flag `--demo` of `dev`.
-pub(super) fn demo_flag() -> clap::Arg {
-    clap::Arg::new("demo")
-        .long("demo")
-        .action(clap::ArgAction::SetTrue)
-        .help("Run a small application and the console, count requests, and kill the leader on the key k or SIGUSR1")
-}
-
-/// Arguments of `dev`.
-#[derive(Debug, Clone, Args)]
-pub struct DevArgs {
-    /// Number of members (1 to 50)
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=50))]
-    pub nodes: u16,
-    /// Container runtime: `embedded`, with separate Linux namespaces for each member, or `none` [default: embedded if
-    /// run as root without --fake-nodes, otherwise none]
-    #[arg(long, value_name = "RUNTIME", value_parser = values::runtime)]
-    pub runtime: Option<engenho_host::runtime::Runtime>,
-    /// Directory for the members' data, kept on exit [default: --data-dir if it is set, or a temporary directory]
-    #[arg(long, value_name = "DIR")]
-    pub dir: Option<PathBuf>,
-    /// Keep the temporary directory on exit
-    #[arg(long)]
-    pub keep: bool,
-    /// First port to try; each member uses three consecutive ports
-    #[arg(long, value_name = "PORT", default_value_t = 16443, value_parser = clap::value_parser!(u16).range(1024..=60000))]
-    pub base_port: u16,
-    /// Print the members' logs
-    #[arg(long)]
-    pub logs: bool,
-    /// Built-in component to disable, so that an add-on can replace it; repeatable
-    #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
-    pub disable: Vec<Component>,
-    /// Addresses for LoadBalancer Services, Gateways and Ingresses: `auto` for a range on the members' bridge,
-    /// FIRST-LAST, a CIDR or one address; repeatable [default: the nodes' own addresses]
-    #[arg(long, value_name = "RANGE", value_parser = super::traffic_flags::range_or_auto, value_delimiter = ',')]
-    pub lb_pool: Vec<String>,
-    /// Kubernetes version of a new cluster, such as 1.36 [default: see `engenho version`]
-    #[arg(long, value_name = "VERSION", value_parser = engenho_member::settings::parse_version)]
-    pub kubernetes_version: Option<engenho_features::KubernetesVersion>,
-    #[command(flatten)]
-    pub fake: FakeFlags,
-    #[command(flatten)]
-    pub log: LogFlags,
 }

@@ -11,7 +11,6 @@ use super::values::Seconds;
 /// Arguments of `import`.
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
-#[non_exhaustive]
 pub struct ImportArgs {
     /// Kubeconfig of the cluster to copy, with the permission to read all objects
     #[arg(long, value_name = "KUBECONFIG", required = true)]
@@ -43,7 +42,6 @@ pub struct ImportArgs {
 
 /// Subcommands of `import`.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum ImportCommand {
     /// Copy the last changes of this machine's imported volumes, once the source's workloads have stopped
     #[command(after_help = "Examples:\n  \
@@ -76,7 +74,6 @@ pub enum ImportCommand {
 
 /// Arguments of `import gateway`.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ImportGatewayArgs {
     /// Only print what would change for each Ingress and route
     #[arg(long, conflicts_with_all = ["undo", "yes"])]
@@ -93,7 +90,6 @@ pub struct ImportGatewayArgs {
 
 /// Arguments of `import uninstall-source`.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ImportUninstallSourceArgs {
     /// Do not ask for confirmation
     #[arg(short, long)]
@@ -102,7 +98,6 @@ pub struct ImportUninstallSourceArgs {
 
 /// Arguments of `import volumes`.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ImportVolumesArgs {
     /// Volumes to work on [default: all]
     #[arg(value_name = "VOLUME|NAMESPACE/CLAIM")]
@@ -124,7 +119,6 @@ pub struct ImportVolumesArgs {
 
 /// Arguments of `import finish`.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ImportFinishArgs {
     /// Finish although objects or the data of volumes are missing
     #[arg(long)]
@@ -144,7 +138,6 @@ pub struct ImportFinishArgs {
 
 /// Arguments of `import images`.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ImportImagesArgs {
     /// Root directory of containerd [default: those of k3s, RKE2, k0s, MicroK8s and containerd itself]
     #[arg(long, value_name = "DIR")]
@@ -161,7 +154,6 @@ pub struct ImportImagesArgs {
 
 /// Arguments of `import verify`.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ImportVerifyArgs {
     /// Repeat the comparison for up to this time, while waiting can improve it
     #[arg(long, value_name = "DURATION")]
@@ -178,7 +170,6 @@ pub struct ImportVerifyArgs {
 
 /// Arguments of `export`.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ExportArgs {
     /// New or empty directory for the manifests
     #[arg(long, value_name = "DIR")]

@@ -7,14 +7,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use engenho_backup::s3::{S3, Server};
 use engenho_backup::{Passphrase, SnapshotConfig};
+use engenho_member::keys::Protection;
 use engenho_s3::variables;
 use revoada_core::format;
 
-use super::OutputFlag;
 use super::cluster_flags::ClusterFlags;
-use super::component_flags::ComponentFlags;
 use super::values::Seconds;
 use super::volume_backup::VolumeBackupFlags;
+use super::{OutputFlag, ReleaseKeysCommand};
 use crate::output::CommandError;
 
 /// Subcommands of `snapshot`.
@@ -53,8 +53,8 @@ pub enum SnapshotCommand {
         engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --yes && engenho up\n  \
         engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --replace\n\n\
         Stop all members first. This machine takes over the identity of the member that saved the snapshot.\n\
-        On a new machine, this revokes all tickets, join secrets and kubeconfigs, and rotates the keys.")]
-    #[command(arg = key_provider_flag())]
+        On a new machine, this revokes all tickets, join secrets and kubeconfigs, and rotates the keys.\n\
+        Only the members in --keep-members can then return.")]
     Restore {
         #[command(flatten)]
         file: SnapshotFileArgs,
@@ -66,20 +66,18 @@ pub enum SnapshotCommand {
         /// and keys stay valid on a new machine
         #[arg(long)]
         keep_credentials: bool,
+        /// Members that may return after a restore on a new machine, separated by commas; the others are fenced, because
+        /// they may have been expelled after the snapshot
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        keep_members: Vec<String>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
+        /// Provider that encrypts the restored keys on this disk, as for `engenho up` [default: that of the replaced
+        /// member, or `none`]
+        #[arg(long, value_name = "PROVIDER")]
+        key_provider: Option<Protection>,
     },
-}
-
-/// Returns the flag `--key-provider` of `snapshot restore`, whose value is in [`super::Cli::effective`].
-fn key_provider_flag() -> clap::Arg {
-    let help = "Provider that encrypts the restored keys on this disk, as for `engenho up` [default: that of the replaced member, or `none`]";
-    clap::Arg::new("key_provider")
-        .long("key-provider")
-        .value_name("PROVIDER")
-        .value_parser(clap::value_parser!(engenho_member::keys::Protection))
-        .help(help)
 }
 
 /// A snapshot file and its passphrase.
@@ -169,6 +167,13 @@ pub struct UpgradeArgs {
     pub output: OutputFlag,
     #[command(subcommand)]
     pub command: Option<UpgradeCommand>,
+    /// Release manifest, with its signature in FILE.sig [default: MANIFEST beside the binary, or up to two directories
+    /// above]
+    #[arg(long, value_name = "FILE")]
+    pub manifest: Option<String>,
+    /// In a cluster with a release key, return without a signature to the binary that each member ran before
+    #[arg(long, conflicts_with = "manifest")]
+    pub rollback: bool,
 }
 
 /// Subcommands of `upgrade`.
@@ -197,7 +202,6 @@ pub enum UpgradeCommand {
         engenho upgrade kubernetes 1.36 --dry-run\n  \
         engenho upgrade kubernetes 1.36 --yes\n\n\
         Run it on a voter or standby, which saves a snapshot first. Pods keep running.")]
-    #[command(arg = super::force_flag("Upgrade even if that stops static pods, or if a workload's new pods would be refused".to_owned()))]
     Kubernetes {
         /// New Kubernetes version, such as 1.36
         #[arg(value_name = "VERSION")]
@@ -210,6 +214,17 @@ pub enum UpgradeCommand {
         yes: bool,
         #[command(flatten)]
         output: OutputFlag,
+        /// Upgrade even if that stops static pods, or if a workload's new pods would be refused
+        #[arg(long)]
+        force: bool,
+    },
+    /// List, add or remove the keys that must have signed a new binary
+    #[command(after_help = "Examples:\n  engenho upgrade keys add release.pub\n  engenho upgrade keys list")]
+    Keys {
+        #[command(flatten)]
+        output: OutputFlag,
+        #[command(subcommand)]
+        command: Option<ReleaseKeysCommand>,
     },
 }
 
@@ -267,9 +282,6 @@ pub struct LifecycleFlags {
 
     #[command(flatten)]
     pub cluster: ClusterFlags,
-
-    #[command(flatten)]
-    components: ComponentFlags,
 
     #[command(flatten)]
     volume_backup: VolumeBackupFlags,

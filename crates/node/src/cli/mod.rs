@@ -8,12 +8,12 @@ mod access;
 mod caixa;
 mod chain;
 mod cluster_flags;
+mod cluster_settings;
+mod command;
 mod command_line;
-pub(crate) mod component_flags;
 mod config_file;
-mod config_task;
 mod data_flags;
-pub(crate) mod dev_task;
+pub(crate) mod dev;
 mod effective;
 mod envtest;
 mod help;
@@ -21,7 +21,6 @@ mod host;
 pub(crate) mod ignored;
 mod import;
 mod inspect;
-mod install_flags;
 pub(crate) mod join_secret;
 pub(crate) mod k3s;
 mod keys;
@@ -33,33 +32,36 @@ mod parse;
 mod precedence;
 mod release;
 mod scope;
-mod setting_class;
+mod setting;
+mod setting_table;
 mod traffic_flags;
 pub mod values;
 mod volume;
 mod volume_backup;
 mod volume_claims;
 mod volume_replicas;
-mod volume_task;
 
 use std::path::PathBuf;
 
 pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
 pub use caixa::CaixaCommand;
 pub use chain::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs};
-use clap::{Arg, ArgAction, Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::Shell;
+pub use cluster_settings::{ChangeFlags, SettingsCommand};
+pub use command::Command;
 pub use command_line::Cli;
-pub(crate) use config_task::{ChangeFlags, ConfigTask};
 pub use data_flags::registries;
+pub use dev::{DevArgs, DevCommand};
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
-pub(crate) use envtest::EnvtestArgs;
-pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
+pub use envtest::EnvtestArgs;
+pub use host::{ConfigCommand, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
 pub use import::{
     ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportGatewayArgs, ImportImagesArgs,
     ImportUninstallSourceArgs, ImportVerifyArgs, ImportVolumesArgs,
 };
 pub use inspect::{ComplianceCommand, ReportFormat, UiArgs};
+pub use join_secret::{JoinSecretCommand, JoinSecretFlags};
 pub use keys::{KeyKind, KeysCommand, RotateArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
@@ -67,16 +69,16 @@ pub(crate) use node_flags::{FREE_TEXTS, kubelet_config};
 pub use otlp_flags::{OtlpFlags, SAMPLE_RATIO_KEY};
 pub(crate) use parse::unread_file_warning;
 pub use parse::{CONFIG_FILE, ParseError, command, parse, variable};
-pub(crate) use release::ReleaseKeysTask;
+pub use release::ReleaseKeysCommand;
 pub(crate) use scope::Scope;
-pub use setting_class::SettingClass;
+pub use setting::SettingClass;
+pub(crate) use setting::{SentTo, Setting, UsedBy};
+pub(crate) use setting_table::SETTINGS;
 use values::ReplicaCount;
-pub use volume::VolumeCommand;
-pub(crate) use volume_backup::backup_check_interval;
+pub use volume::{VolumeAdoptArgs, VolumeCheckArgs, VolumeCommand, VolumeMoveArgs, VolumeRehearseArgs};
 pub use volume_backup::{RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
-pub(crate) use volume_claims::ClaimTask;
+pub use volume_claims::ClaimCommand;
 pub use volume_replicas::ReplicaCommand;
-pub(crate) use volume_task::VolumeTask;
 
 /// Global flags.
 #[derive(Debug, Clone, Args)]
@@ -96,6 +98,23 @@ pub struct Common {
     /// Context in --kubeconfig, or else in $KUBECONFIG or ~/.kube/config
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
+
+    /// Send the command to this cluster of `engenho dev create`
+    #[arg(
+        id = "dev_cluster",
+        long = "dev",
+        global = true,
+        value_name = "NAME",
+        display_order = 50
+    )]
+    pub dev: Option<String>,
+}
+
+impl Common {
+    /// Returns the cluster that `--dev` names. An empty variable names none.
+    pub(crate) fn dev_cluster(&self) -> Option<&str> {
+        self.dev.as_deref().filter(|name| !name.is_empty())
+    }
 }
 
 /// Output format.
@@ -116,301 +135,6 @@ pub struct OutputFlag {
     /// Output format
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
     pub output: Output,
-}
-
-/// Top-level commands.
-#[derive(Debug, Subcommand)]
-pub enum Command {
-    /// Run a member in the foreground, creating a new cluster on first start
-    #[command(after_help = "Examples:\n  \
-        engenho up\n  \
-        engenho up --advertise 203.0.113.7 --zone rack-1\n  \
-        engenho up --data-dir /tmp/a --api 127.0.0.1:16443 --mesh 127.0.0.1:17443 --metrics off\n\n\
-        If the data directory already belongs to a cluster, the member resumes there. SIGTERM stops it gracefully.\n\
-        The administrator's kubeconfig is written to DATA_DIR/admin.kubeconfig.")]
-    #[command(args = join_secret::flags())]
-    Up(UpArgs),
-    /// Run a member in the foreground, joining an existing cluster with a ticket
-    #[command(after_help = "Examples:\n  \
-        engenho join engenho1...\n  \
-        engenho join engenho1... --zone rack-2\n  \
-        engenho join engenho1... --witness         # add a third vote to a two-machine cluster\n  \
-        ssh first engenho ticket | engenho join -  # keep the ticket out of the process list")]
-    Join(JoinArgs),
-    /// Install and start a member as a systemd or OpenRC service
-    #[command(after_help = "Examples:\n  \
-        engenho install                               # create a cluster\n  \
-        engenho install --tls-san k8s.example.org     # add a name to the API server certificate\n  \
-        ssh first engenho ticket | engenho install -  # join a cluster\n  \
-        engenho install --zone rack-2 --dry-run       # show what would change\n  \
-        engenho install - --wait 10m -o json <ticket  # wait for a cluster that is not up yet\n\n\
-        Flags are saved in /etc/engenho/config.toml. Run the command again to change them; pods keep running.\n\
-        An identical run changes and restarts nothing.")]
-    #[command(args = install_flags::flags())]
-    #[command(args = join_secret::flags())]
-    Install(InstallArgs),
-    /// Stop the service, remove its pods, and delete the installed files
-    #[command(after_help = "Examples:\n  \
-        engenho uninstall               # keep the data, so that `engenho install` restores the member\n  \
-        engenho uninstall --data --yes  # also delete the data\n\n\
-        To remove the member from a cluster that has other members, run `engenho leave` first.")]
-    #[command(arg = force("With --data, continue"))]
-    Uninstall(UninstallArgs),
-    /// Show or change the cluster's settings, and show or validate this machine's configuration
-    #[command(after_help = "Examples:\n  \
-        engenho config get\n  \
-        engenho config set audit-policy ./audit.yaml\n  \
-        engenho config show\n  \
-        engenho config check /etc/engenho/config.toml")]
-    Config {
-        #[command(subcommand)]
-        command: ConfigCommand,
-    },
-    /// Collect logs, status and network settings for a bug report
-    #[command(after_help = "Examples:\n  \
-        engenho support-bundle --out bundle.tar.gz\n\n\
-        The archive contains no keys, tokens or Secrets. It does contain hostnames, object names and IP addresses.")]
-    SupportBundle(SupportBundleArgs),
-    /// Generate man pages
-    #[command(hide = true, after_help = "Examples:\n  engenho man /usr/local/share/man/man1")]
-    Man {
-        /// Existing directory to write the pages to
-        dir: PathBuf,
-    },
-    /// Create, list or revoke tickets, the tokens with which machines join
-    #[command(after_help = "Examples:\n  \
-        engenho ticket                        # admit one control member within 24 hours\n  \
-        engenho ticket --expires 1h --uses 5  # admit five within an hour\n  \
-        engenho ticket --node                 # admit a machine that only runs pods\n  \
-        engenho ticket --witness              # admit a machine that only votes\n  \
-        engenho ticket --dial 203.0.113.7     # admit a public machine to a cluster behind NAT\n\n\
-        Pass the ticket to `engenho install` or `engenho join` on the new machine. Keep it secret: without --node or\n\
-        --witness, it grants full control of the cluster.")]
-    #[command(arg = access::dial_flag())]
-    Ticket(TicketArgs),
-    /// Show the cluster's members, roles, leader and health
-    #[command(after_help = "Examples:\n  \
-        engenho status\n  \
-        engenho status --watch\n  \
-        engenho status --ready    # for a health check\n  \
-        engenho status -o json | jq -r .leader")]
-    #[command(arg = ready())]
-    Status(StatusArgs),
-    /// Open the web console
-    #[command(after_help = "Examples:\n  \
-        engenho ui --kubeconfig ana.kubeconfig\n  \
-        engenho ui --listen 127.0.0.1:8001 --no-open\n\n\
-        The console only reads. Without --kubeconfig, it uses the local member's admin.kubeconfig, or else kubectl's.")]
-    Ui(UiArgs),
-
-    /// Check the cluster against the CIS Kubernetes Benchmark and the Pod Security Standards
-    #[command(after_help = "Examples:\n  engenho compliance scan")]
-    Compliance {
-        #[command(subcommand)]
-        command: ComplianceCommand,
-    },
-
-    /// Convert caixa's descriptions of services and applications
-    #[command(after_help = "Examples:\n  engenho caixa convert caixa.lisp")]
-    Caixa {
-        #[command(subcommand)]
-        command: CaixaCommand,
-    },
-
-    /// Explain the scheduler's decision for a pod
-    #[command(after_help = "Examples:\n  \
-        engenho explain pod web-0\n  \
-        engenho explain pod shop/web-0 -o json\n\n\
-        A pod that is already bound to a node is evaluated as if it were unscheduled.")]
-    Explain {
-        #[command(subcommand)]
-        command: ExplainCommand,
-    },
-    /// Manage container images on this member
-    #[command(after_help = "Examples:\n  \
-        engenho image import app.tar\n  \
-        engenho image pull docker.io/library/nginx:1.29\n  \
-        engenho image list")]
-    Image {
-        #[command(subcommand)]
-        command: ImageCommand,
-    },
-    /// List, back up, restore, move and repair volumes
-    #[command(after_help = "Examples:\n  engenho volume list")]
-    Volume {
-        #[command(subcommand)]
-        command: VolumeCommand,
-    },
-    /// List or download the engenho binaries that members run
-    #[command(after_help = "Examples:\n  engenho binary list")]
-    Binary {
-        #[command(subcommand)]
-        command: BinaryCommand,
-    },
-    /// Show or set the desired number of voters and standbys
-    #[command(after_help = "Examples:\n  \
-        engenho formation get\n  \
-        engenho formation set --voters 3 --standbys 2 --spread zone")]
-    Formation {
-        #[command(subcommand)]
-        command: FormationCommand,
-    },
-    /// Make a member a voter when possible, in place of another
-    #[command(after_help = "Examples:\n  \
-        engenho promote n4\n\n\
-        The preference lasts until `engenho release n4`.")]
-    Promote(MemberArgs),
-    /// Demote a voter to standby, or a standby to worker
-    #[command(after_help = "Examples:\n  \
-        engenho demote n2\n\n\
-        The demotion lasts until `engenho release n2`.")]
-    Demote(MemberArgs),
-    /// Remove a member's voter or standby role; does not evict pods (`kubectl drain` does)
-    #[command(after_help = "Examples:\n  \
-        engenho drain n2                      # move the replica to another member\n  \
-        kubectl drain n2 --ignore-daemonsets  # evict the pods\n\n\
-        The member becomes a worker until `engenho release n2`. This command does not evict pods or cordon the Node.\n\
-        Before maintenance, run `kubectl drain` as well.")]
-    #[command(arg = force("Drain"))]
-    Drain(MemberArgs),
-    /// Undo promote, demote or drain, so that the cluster chooses the member's role again
-    #[command(after_help = "Examples:\n  engenho release n2")]
-    Release(MemberArgs),
-    /// Change a member's class to control or node
-    #[command(after_help = "Examples:\n  \
-        engenho class n2 control                   # allow n2 to hold a replica\n  \
-        engenho drain n3 && engenho class n3 node  # restrict n3 to running pods")]
-    Class(ClassArgs),
-    /// Show or finish a key rotation, or print the snapshot passphrase
-    #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys finish")]
-    Keys {
-        #[command(subcommand)]
-        command: KeysCommand,
-    },
-    /// Rotate the CA, the service account key or the encryption key without downtime
-    #[command(after_help = "Examples:\n  \
-        engenho rotate all            # rotate all three keys\n  \
-        engenho rotate ca --grace 2d  # give clients more time\n  \
-        engenho rotate all --now      # respond to stolen keys\n\n\
-        `engenho keys status` shows the progress.")]
-    Rotate(RotateArgs),
-    /// Remove this member from the cluster and stop it
-    #[command(after_help = "Examples:\n  \
-        engenho leave\n\n\
-        To rejoin, run `engenho reset --archive` and use a new ticket.")]
-    #[command(arg = force("Leave even if the cluster needs the member as a relay or for an imported image, and"))]
-    Leave(LeaveArgs),
-    /// Remove a lost or stolen member, and revoke the credentials on its disk
-    #[command(after_help = "Examples:\n  \
-        engenho expel n3 --reason 'disk stolen'\n  \
-        engenho expel n3 --disk-is-safe  # it has failed, or is being reinstalled\n\n\
-        This revokes the tickets and join secrets that the machine may have. For a control member it also rotates\n\
-        the cluster's keys, which ends every kubeconfig.")]
-    #[command(arg = force("Expel even if the cluster needs the member as a relay or for an imported image, and"))]
-    Expel(ExpelArgs),
-    /// Inspect, verify or export the chain, the signed history of membership and role changes
-    #[command(after_help = "Examples:\n  \
-        engenho chain log\n  \
-        engenho chain show 7\n  \
-        engenho chain export --out chain.json\n  \
-        engenho chain verify --bundle chain.json --cluster 3f2a...")]
-    Chain {
-        #[command(subcommand)]
-        command: ChainCommand,
-    },
-    /// Verify API server audit logs
-    #[command(after_help = "Examples:\n  \
-        engenho audit verify /var/lib/engenho/audit/*.log")]
-    Audit {
-        #[command(subcommand)]
-        command: AuditCommand,
-    },
-    /// Create, list or revoke kubeconfigs
-    #[command(after_help = "Examples:\n  \
-        engenho kubeconfig --merge\n  \
-        engenho kubeconfig --out admin.kubeconfig --server https://api.example.org:6443\n  \
-        engenho kubeconfig --user ana --group developers --out ana.kubeconfig\n\n\
-        A kubeconfig expires after the member's --certificate-lifetime (30 days by default).")]
-    Kubeconfig(KubeconfigArgs),
-    /// Forward local connections to a healthy member, so that kubectl survives the loss of any one
-    #[command(after_help = "Examples:\n  \
-        engenho kubeconfig --forwarded --out admin.kubeconfig    (on a member)\n  \
-        engenho forward --kubeconfig admin.kubeconfig            (where kubectl runs)\n\n\
-        Use it on networks where --api-vip cannot work. It needs no root, and runs until it is stopped.")]
-    Forward,
-    /// Force a new quorum from this member's replica after a permanent loss of quorum
-    #[command(after_help = "Examples:\n  \
-        engenho recover\n  \
-        engenho recover --yes\n\n\
-        Members that are unreachable now are fenced permanently, and need `engenho reset --archive` to rejoin.\n\
-        Make sure that they are down and not only partitioned: voters that still have a quorum reject the recovery.")]
-    Recover(RecoverArgs),
-    /// Back up and restore the cluster
-    #[command(after_help = "Examples:\n  \
-        engenho snapshot save cluster.snapshot --passphrase-file /root/passphrase\n  \
-        engenho snapshot list\n  \
-        engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase")]
-    Snapshot {
-        #[command(subcommand)]
-        command: SnapshotCommand,
-    },
-    /// Copy a k3s, kubeadm, k0s, MicroK8s or Talos cluster into this new cluster
-    #[command(after_help = "Examples:\n  \
-        engenho import --from k3s.yaml --dry-run  # see what would be copied, and what will not work\n  \
-        engenho import --from k3s.yaml            # copy; repeat it to resume, or to copy changes\n  \
-        engenho import images                     # copy the images, on each machine that ran the source\n  \
-        engenho import finish                     # start the workloads, once the source's have stopped\n  \
-        engenho import verify --wait 10m          # compare sites and workloads with the source's\n\n\
-        The source is never changed. --kubeconfig and --context select the target.")]
-    Import(ImportArgs),
-    /// Write the cluster's objects as manifests for any Kubernetes cluster
-    #[command(after_help = "Examples:\n  \
-        engenho export --out manifests\n\n\
-        The files contain all Secrets, unencrypted. They do not contain the data of volumes.")]
-    Export(ExportArgs),
-    /// Upgrade all members to a new binary, one at a time
-    #[command(after_help = "Examples:\n  \
-        engenho upgrade ./engenho-new\n  \
-        engenho upgrade ./engenho-amd64 ./engenho-arm64 --yes\n  \
-        engenho upgrade ./engenho-new --manifest ./release/MANIFEST\n  \
-        engenho upgrade kubernetes 1.36 --dry-run\n  \
-        engenho upgrade status\n\n\
-        The upgrade continues if this command is interrupted.")]
-    Upgrade(UpgradeArgs),
-    /// Check this host's prerequisites
-    #[command(after_help = "Examples:\n  \
-        engenho doctor\n  \
-        engenho doctor --runtime cri:/run/containerd/containerd.sock\n  \
-        engenho doctor --api 0.0.0.0:16443 --data-dir /srv/engenho -o json\n\n\
-        The checks change nothing. The exit code is 1 if a problem would prevent a member from running.")]
-    Doctor(DoctorArgs),
-    /// Remove all pods from this host, with their images, mounts, network and nftables rules
-    #[command(after_help = "Examples:\n  \
-        engenho reset               # the member can be started again afterwards\n  \
-        engenho reset --archive     # prepare the machine to join with a new ticket\n  \
-        engenho reset --data --yes  # also delete the member's key and Raft log\n\n\
-        Stop the member first. Volumes and mounted file systems are kept, and so are the images if one was imported.")]
-    #[command(arg = force("Remove imported images too; with --data or --archive, continue"))]
-    Reset(ResetArgs),
-    /// Run a disposable multi-member cluster on this machine, for development
-    #[command(after_help = "Examples:\n  \
-        engenho dev\n  \
-        sudo engenho dev --demo\n  \
-        engenho dev --nodes 5 --base-port 26443\n  \
-        engenho dev --dir ./cluster\n  \
-        sudo engenho dev create ci\n\n\
-        Without a subcommand, the cluster runs in the foreground. Ctrl-C stops all members and removes their pods, network\n\
-        and temporary data. `create` starts a named cluster in the background. Running pods requires root.")]
-    #[command(arg = host::demo_flag())]
-    Dev(DevArgs),
-    /// Print a shell completion script
-    #[command(
-        after_help = "Examples:\n  engenho completion bash > /etc/bash_completion.d/engenho\n  source <(engenho completion zsh)"
-    )]
-    Completion(CompletionArgs),
-    /// Print the engenho and Kubernetes versions
-    #[command(after_help = "Examples:\n  engenho version -o json")]
-    Version(VersionArgs),
 }
 
 /// Subcommands of `explain`.
@@ -475,8 +199,13 @@ pub enum ImageCommand {
     List(OutputFlag),
     /// Remove images from this member
     #[command(after_help = "Examples:\n  engenho image rm docker.io/library/nginx:1.29")]
-    #[command(arg = force_flag("Remove even the last copy of an image that a workload names".to_owned()))]
-    Rm(ImageNameArgs),
+    Rm {
+        #[command(flatten)]
+        args: ImageNameArgs,
+        /// Remove even the last copy of an image that a workload names
+        #[arg(long)]
+        force: bool,
+    },
     /// Show which members have each blob of an image, and this member's transfer statistics
     #[command(after_help = "Examples:\n  engenho image peers nginx:1.29\n  engenho image peers nginx:1.29 -o json")]
     Peers(ImagePeersArgs),
@@ -549,6 +278,8 @@ pub struct UpArgs {
     pub witness: bool,
     #[command(flatten)]
     pub node: NodeFlags,
+    #[command(flatten)]
+    pub join_secret: JoinSecretFlags,
 }
 
 /// Arguments of `join`.
@@ -572,6 +303,9 @@ pub struct StatusArgs {
     pub watch: bool,
     #[command(flatten)]
     pub output: OutputFlag,
+    /// Only check that this member has a quorum, serves the API and can run its pods; fail if not
+    #[arg(long, conflicts_with = "watch")]
+    pub ready: bool,
 }
 
 /// Subcommands of `formation`.
@@ -622,33 +356,15 @@ pub struct MemberArgs {
     pub output: OutputFlag,
 }
 
-/// Returns the flag that overrides the guard of volumes. [`Cli::effective`] has its value, because a new field would
-/// break struct literals of the commands' arguments.
-fn force(action: &str) -> Arg {
-    force_flag(format!(
-        "{action} even if the member has the last good copy of a volume"
-    ))
-}
-
-fn force_flag(help: String) -> Arg {
-    Arg::new("force").long("force").action(ArgAction::SetTrue).help(help)
-}
-
-/// Returns the flag `--ready` of `status`, whose value is in [`Cli::effective`] too.
-fn ready() -> Arg {
-    let help = "Only check that this member has a quorum, serves the API and can run its pods; fail if not";
-    Arg::new("ready")
-        .long("ready")
-        .action(ArgAction::SetTrue)
-        .conflicts_with("watch")
-        .help(help)
-}
-
 /// Arguments of `leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
     #[command(flatten)]
     pub output: OutputFlag,
+    /// Leave even if the cluster needs the member as a relay or for an imported image, and
+    /// even if the member has the last good copy of a volume
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Arguments of `expel`.
@@ -666,6 +382,10 @@ pub struct ExpelArgs {
     pub disk_is_safe: bool,
     #[command(flatten)]
     pub output: OutputFlag,
+    /// Expel even if the cluster needs the member as a relay or for an imported image, and
+    /// even if the member has the last good copy of a volume
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Arguments of `recover`.

@@ -9,9 +9,11 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use engenho_apiconfig::authentication::AuthenticationFiles;
 use engenho_apiconfig::file::read_text;
+use engenho_content::{InvalidReference, Reference};
 use engenho_control::{FakeNodes, SchedulerConfig, Settings};
 use engenho_host::failure::FailureKind;
 use engenho_host::runtime::Runtime;
+use engenho_kubelet::{CredentialProvider, KubeletConfig};
 use engenho_kubelet::{CredentialProvider, KubeletConfig};
 use engenho_pods::{EncryptionSetting, NetworkConfig};
 use ipnet::IpNet;
@@ -28,7 +30,7 @@ use crate::run::config::{LiveConfig, Mode, RunConfig, Taint};
 const PODS: &str = "Pods";
 const NETWORK: &str = "Pod network";
 const SECURITY: &str = "Authentication, authorization and audit";
-pub(super) const CONTROL_PLANE: &str = "Control plane";
+const CONTROL_PLANE: &str = "Control plane";
 const LOGGING: &str = "Logs and metrics";
 const SIMULATION: &str = "Simulated nodes";
 
@@ -79,6 +81,8 @@ pub enum Component {
     CoreControllers,
     /// The StorageClasses sized and replicated, their provisioner and their snapshots
     Volumes,
+    /// The Jobs that run Helm for HelmCharts; installed releases stay
+    Helm,
 }
 
 impl std::fmt::Display for Component {
@@ -307,6 +311,10 @@ pub struct NodeFlags {
     #[command(flatten)]
     pub lifecycle: LifecycleFlags,
 
+    /// Default image of the Jobs that run Helm for HelmCharts [must match on all members] [default: k3s's klipper-helm]
+    #[arg(long, value_name = "REF", value_parser = image, help_heading = CONTROL_PLANE)]
+    pub helm_job_image: Option<String>,
+
     #[command(flatten)]
     pub otlp: OtlpFlags,
 }
@@ -468,6 +476,10 @@ impl NodeFlags {
                 without_local_path: self.disable.contains(&Component::LocalPath),
                 ..Settings::default()
             },
+            helm: engenho_helm::Options {
+                is_disabled: self.disable.contains(&Component::Helm),
+                job_image: self.helm_job_image,
+            },
             without_metrics_api: self.disable.contains(&Component::MetricsApi),
             is_hardened: self.profile == Profile::Hardened,
             live,
@@ -475,6 +487,11 @@ impl NodeFlags {
             certificate_lifetime_s: self.certificate_lifetime.0,
         })
     }
+}
+
+/// Checks an image reference. The text is kept, because policies and imported images match on it.
+fn image(text: &str) -> Result<String, InvalidReference> {
+    text.parse::<Reference>().map(|_| text.to_owned())
 }
 
 fn listed(ranges: &[IpNet]) -> String {
@@ -568,4 +585,64 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
 pub fn hostname_label() -> String {
     let name = hostname::get().unwrap_or_default();
     values::member_name_from_hostname(&name.to_string_lossy())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use super::*;
+    use crate::cli::{Cli, ParseError};
+
+    fn parse(flags: &str, file: &str) -> Result<Cli, ParseError> {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&config, file).unwrap();
+        let line = format!("engenho up --config {} {flags}", config.path().display());
+        crate::cli::parse(&Vec::from_iter(line.split_whitespace().map(OsString::from)))
+    }
+
+    #[test]
+    fn helm_is_configured_by_flags_and_by_keys() {
+        let options = |flags, file| {
+            let node = parse(flags, file).unwrap().command.node_flags().unwrap().clone();
+            let config = node.into_config(Mode::Up, Path::new("/d")).unwrap();
+            assert!(!config.control.without_controllers);
+            config.helm
+        };
+        assert_eq!(options("--disable dns", ""), engenho_helm::Options::default());
+        for given in [
+            options("--disable dns,helm --helm-job-image helm:4", "helm-job-image = 'other'"),
+            options("", "disable = ['helm']\nhelm-job-image = 'helm:4'"),
+        ] {
+            assert_eq!((given.is_disabled, given.job_image.as_deref()), (true, Some("helm:4")));
+        }
+    }
+
+    #[test]
+    fn malformed_job_image_is_a_usage_error() {
+        for image in [
+            "",
+            "Helm",
+            "helm:",
+            "helm 4",
+            "https://example.org/helm",
+            "helm@sha256:0",
+        ] {
+            let Err(ParseError::Usage(error)) = parse("", &format!("helm-job-image = '{image}'")) else {
+                panic!("{image}");
+            };
+            for part in ["invalid image reference", "from `helm-job-image` in"] {
+                assert!(error.message.contains(part), "{}", error.message);
+            }
+        }
+    }
+
+    #[test]
+    fn hint_for_helm_controller_names_helm() {
+        let Err(ParseError::Usage(error)) = parse("--disable helm-controller", "") else {
+            panic!("expected a usage error");
+        };
+        let error = format!("{error:?}");
+        assert!(error.contains("is from k3s; use --disable helm\""), "{error}");
+    }
 }

@@ -30,7 +30,7 @@ pub enum ParseError {
 pub fn command() -> Command {
     let log_is_filter = std::env::var("ENGENHO_LOG").is_ok_and(|value| !matches!(value.as_str(), "json" | "text"));
     let level_is_set = std::env::var_os("ENGENHO_LOG_LEVEL").is_some();
-    let root = super::help::with_groups(Cli::command().subcommand(super::EnvtestArgs::command()));
+    let root = super::help::with_groups(Cli::command());
     adjust(root, &mut |arg| {
         let arg = match arg.get_action() {
             ArgAction::SetTrue => arg.value_parser(BoolishValueParser::new()),
@@ -98,7 +98,7 @@ fn with_settings(command: Command, settings: &ConfigFile) -> Result<Command, Com
 /// Parses the arguments of the process, which start with the program name.
 pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
     // The tests of an operator have nothing to do with a member on the same machine.
-    if arguments.get(1).is_some_and(|name| name == super::envtest::NAME) {
+    if arguments.get(1).is_some_and(|name| name == "envtest") {
         return parse_with(arguments, &ConfigFile::default());
     }
     if let Some(path) = config_path(arguments, std::env::var_os("ENGENHO_CONFIG")) {
@@ -119,7 +119,12 @@ pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
     });
     match (parsed, &cli.command) {
         // A setting of the cluster can be undone whatever the state of the file.
-        (parsed, _) if cli.effective.config_task.is_some() => Ok(parsed.unwrap_or(cli)),
+        (
+            parsed,
+            Parsed::Config {
+                command: ConfigCommand::Settings(_),
+            },
+        ) => Ok(parsed.unwrap_or(cli)),
         (Err(error), Parsed::Up(_) | Parsed::Join(_) | Parsed::Config { .. }) => Err(error),
         // These commands would act on the default data directory, which may be the wrong one.
         (Err(error), Parsed::Reset(_) | Parsed::Snapshot { .. } | Parsed::Volume { .. }) => Err(error),
@@ -132,14 +137,15 @@ pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
 fn uses_installed_file(cli: &Cli) -> bool {
     let is_independent = matches!(
         cli.command,
-        Parsed::Dev(_)
+        Parsed::Dev { .. }
+            | Parsed::Envtest(_)
             | Parsed::Install(_)
             | Parsed::Uninstall(_)
             | Parsed::Config {
                 command: ConfigCommand::Check { .. } | ConfigCommand::Schema
             }
     );
-    (!is_independent || cli.effective.config_task.is_some())
+    !is_independent
         && cli.effective.origin("data-dir") == Origin::Default
         && rustix::process::geteuid().is_root()
         && Path::new(CONFIG_FILE).exists()
@@ -179,17 +185,7 @@ fn parse_once(arguments: &[OsString], settings: &ConfigFile) -> Result<(Cli, Com
                 false => ParseError::Help(error),
             }
         })?;
-    let release_keys_task = cli.effective.release_keys_task.take();
-    let volume_task = cli.effective.volume_task.take();
-    let config_task = cli.effective.config_task.take();
-    let join_secret_task = cli.effective.join_secret_task.take();
     cli.effective = EffectiveConfig::new(&command, &matches, settings);
-    cli.effective.release_keys_task = release_keys_task;
-    cli.effective.join_secret_task = join_secret_task;
-    cli.effective.volume_task = volume_task;
-    cli.effective.config_task = config_task;
-    cli.invoked = format!("engenho {}", cli.effective.command());
-    cli.effective.envtest = super::EnvtestArgs::of(&matches);
     Ok((cli, command, matches))
 }
 
@@ -285,7 +281,7 @@ fn invoked(command: &Command, arguments: &[OsString]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Output;
+    use super::super::{Output, VolumeCommand};
     use super::*;
 
     fn arguments(line: &str) -> Vec<OsString> {
@@ -318,11 +314,34 @@ mod tests {
     #[test]
     fn guarded_commands_are_forced_only_on_request() {
         for line in ["drain n2", "leave", "expel n2", "reset --data", "uninstall --data"] {
-            for (flag, expected) in [("", "false"), (" --force", "true")] {
-                let cli = parse(&arguments(&format!("engenho {line}{flag}"))).unwrap();
-                assert_eq!(cli.effective.values("force"), [expected], "{line}");
+            for (flag, expected) in [("", false), (" --force", true)] {
+                let force = match parse(&arguments(&format!("engenho {line}{flag}"))).unwrap().command {
+                    Parsed::Drain { force, .. } => force,
+                    Parsed::Leave(args) => args.force,
+                    Parsed::Expel(args) => args.force,
+                    Parsed::Reset(args) => args.force,
+                    Parsed::Uninstall(args) => args.force,
+                    other => panic!("{other:?}"),
+                };
+                assert_eq!(force, expected, "{line}");
             }
         }
+    }
+
+    #[test]
+    fn global_flags_are_parsed_after_a_subcommand() {
+        let line = "engenho volume move shop/data --replicas 2 --data-dir /d --dev ci --config /dev/null";
+        let cli = parse(&arguments(line)).unwrap();
+        assert_eq!(cli.invoked(), "engenho volume move");
+        assert_eq!(cli.common.data_dir, Path::new("/d"));
+        assert_eq!(cli.common.dev_cluster(), Some("ci"));
+        let Parsed::Volume {
+            command: VolumeCommand::Move(args),
+        } = cli.command
+        else {
+            panic!("another command was parsed");
+        };
+        assert_eq!(args.replicas, Some(2));
     }
 
     #[test]

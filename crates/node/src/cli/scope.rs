@@ -1,5 +1,10 @@
 //! The scope of each command, which decides the global flags that it uses.
 
+use super::{
+    BinaryCommand, Command, ConfigCommand, ImageCommand, JoinSecretCommand, KeysCommand, ReleaseKeysCommand,
+    SettingsCommand, UpgradeCommand, VolumeCommand,
+};
+
 /// The object that a command acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
@@ -20,44 +25,98 @@ pub(crate) enum Scope {
 }
 
 impl Scope {
-    /// Returns the scope of a command such as `chain show`. A test checks that every command has one.
-    pub(crate) fn of(command: &str) -> Option<Self> {
-        let (first, second) = command.split_once(' ').unwrap_or((command, ""));
-        Some(match (first, second) {
-            ("status" | "ui" | "promote" | "demote" | "drain" | "release" | "class" | "rotate" | "expel", "")
-            | ("export", "")
-            | ("ticket" | "kubeconfig", "" | "list" | "revoke")
-            | ("binary", "list")
-            | ("chain", "log" | "show" | "verify" | "export")
-            | ("compliance", "scan")
-            | ("config", "get" | "set" | "unset")
-            | ("explain", "pod")
-            | ("formation", "get" | "set")
-            | ("image", "peers")
-            | ("join-secret", "add")
-            | ("keys", "status" | "finish")
-            | ("upgrade", "status" | "abort" | "finalize" | "kubernetes" | "keys" | "keys list")
-            | ("volume", "deleted" | "undelete" | "erase" | "revert")
-            | ("volume", "status" | "scrub" | "evacuate" | "recover") => Self::Cluster,
-            ("up" | "join" | "install" | "uninstall" | "reset" | "leave" | "recover" | "support-bundle", "")
-            | ("upgrade", "" | "keys add" | "keys remove")
-            | ("binary", "fetch")
-            | ("config", "adopt")
-            | ("image", "import" | "pull" | "list" | "rm")
-            | ("keys", "passphrase")
-            | ("snapshot", "save" | "list" | "inspect" | "restore")
-            | ("volume", "list" | "delete" | "backup" | "check" | "rehearse" | "usage") => Self::Member,
-            ("import", "" | "volumes" | "images" | "finish" | "verify" | "gateway" | "uninstall-source")
-            | ("volume", "restore" | "adopt" | "move") => Self::MemberAndCluster,
-            ("dev", _) | ("doctor", "") | ("config", "show" | "check") => Self::Host,
-            ("forward", "") => Self::Kubeconfig,
-            ("volume", "backups" | "forget") => Self::Repository,
-            ("completion" | "envtest" | "man" | "version", "")
-            | ("audit", "verify")
-            | ("caixa", "convert")
-            | ("join-secret", "generate")
-            | ("config", "schema") => Self::Offline,
-            _ => return None,
-        })
+    /// Returns the scope of a command.
+    pub(crate) fn of(command: &Command) -> Self {
+        match command {
+            Command::Status(_)
+            | Command::Ui(_)
+            | Command::Promote(_)
+            | Command::Demote(_)
+            | Command::Drain { .. }
+            | Command::Release(_)
+            | Command::Class(_)
+            | Command::Rotate(_)
+            | Command::Expel(_)
+            | Command::Export(_)
+            | Command::Ticket(_)
+            | Command::Kubeconfig(_)
+            | Command::Chain { .. }
+            | Command::Compliance { .. }
+            | Command::Explain { .. }
+            | Command::Formation { .. } => Self::Cluster,
+            Command::Up(_)
+            | Command::Join(_)
+            | Command::Install(_)
+            | Command::Uninstall(_)
+            | Command::Reset(_)
+            | Command::Leave(_)
+            | Command::Recover(_)
+            | Command::SupportBundle(_)
+            | Command::Snapshot { .. } => Self::Member,
+            Command::Import(_) => Self::MemberAndCluster,
+            Command::Dev { .. } | Command::Doctor(_) => Self::Host,
+            Command::Forward => Self::Kubeconfig,
+            Command::Audit { .. }
+            | Command::Caixa { .. }
+            | Command::Completion(_)
+            | Command::Envtest(_)
+            | Command::Man { .. }
+            | Command::Version(_) => Self::Offline,
+            Command::Binary { command } => match command {
+                BinaryCommand::List(_) => Self::Cluster,
+                BinaryCommand::Fetch { .. } => Self::Member,
+            },
+            Command::Config { command } => match command {
+                ConfigCommand::Show { .. } | ConfigCommand::Check { .. } => Self::Host,
+                ConfigCommand::Schema => Self::Offline,
+                ConfigCommand::Settings(SettingsCommand::Adopt { .. }) => Self::Member,
+                ConfigCommand::Settings(
+                    SettingsCommand::Get { .. } | SettingsCommand::Set { .. } | SettingsCommand::Unset { .. },
+                ) => Self::Cluster,
+            },
+            Command::Image { command } => match command {
+                ImageCommand::Peers(_) => Self::Cluster,
+                ImageCommand::Import(_) | ImageCommand::Pull(_) | ImageCommand::List(_) | ImageCommand::Rm { .. } => {
+                    Self::Member
+                }
+            },
+            Command::JoinSecret { command } => match command {
+                JoinSecretCommand::Generate { .. } => Self::Offline,
+                JoinSecretCommand::Add { .. } => Self::Cluster,
+            },
+            Command::Keys { command } => match command {
+                KeysCommand::Status(_) | KeysCommand::Finish(_) => Self::Cluster,
+                KeysCommand::Passphrase { .. } => Self::Member,
+            },
+            Command::Upgrade(args) => args.command.as_ref().map_or(Self::Member, Self::of_upgrade),
+            Command::Volume { command } => Self::of_volume(command),
+        }
+    }
+
+    fn of_upgrade(command: &UpgradeCommand) -> Self {
+        match command {
+            UpgradeCommand::Status(_)
+            | UpgradeCommand::Abort(_)
+            | UpgradeCommand::Finalize { .. }
+            | UpgradeCommand::Kubernetes { .. } => Self::Cluster,
+            UpgradeCommand::Keys { command, .. } => match command {
+                None | Some(ReleaseKeysCommand::List(_)) => Self::Cluster,
+                Some(ReleaseKeysCommand::Add { .. } | ReleaseKeysCommand::Remove { .. }) => Self::Member,
+            },
+        }
+    }
+
+    fn of_volume(command: &VolumeCommand) -> Self {
+        match command {
+            VolumeCommand::Claims(_) | VolumeCommand::Replicas(_) => Self::Cluster,
+            VolumeCommand::List(_)
+            | VolumeCommand::Delete { .. }
+            | VolumeCommand::Backup(_)
+            | VolumeCommand::Check(_)
+            | VolumeCommand::Rehearse(_)
+            | VolumeCommand::Usage(_) => Self::Member,
+            VolumeCommand::Restore(_) | VolumeCommand::Adopt(_) | VolumeCommand::Move(_) => Self::MemberAndCluster,
+            VolumeCommand::Backups(_) | VolumeCommand::Forget(_) => Self::Repository,
+        }
     }
 }

@@ -7,9 +7,9 @@ use clap::Args;
 use engenho_backup::Passphrase;
 use engenho_volume_backup::{BackupConfig, ClaimName, Keep, RepositoryConfig, Schedule};
 
+use super::OutputFlag;
 use super::lifecycle::{Interval, S3ServerFlags, interval};
 use super::values::Seconds;
-use super::{EffectiveConfig, OutputFlag};
 use crate::output::CommandError;
 
 /// Flags that name a repository.
@@ -41,7 +41,7 @@ impl RepositoryFlags {
         }
     }
 
-    /// Returns whether `--repository` is given. Only `volume restore` can do without.
+    /// Returns whether `--repository` is given. Only `volume backup` and `restore` can do without.
     pub(crate) fn has_location(&self) -> bool {
         self.repository.is_some()
     }
@@ -64,6 +64,9 @@ fn repository(location: &str, passphrase_file: PathBuf, s3: &S3ServerFlags) -> R
         s3_endpoint: s3.s3_endpoint.clone(),
         s3_region: s3.s3_region.clone(),
     };
+    if config.is_relayed() {
+        return Ok(config);
+    }
     config.parse_location().map_err(|error| {
         let error = CommandError::from(error);
         CommandError::usage(error.message, error.hint)
@@ -71,8 +74,16 @@ fn repository(location: &str, passphrase_file: PathBuf, s3: &S3ServerFlags) -> R
     Ok(config)
 }
 
+/// Makes `--repository` optional.
+fn of_schedule(repository: clap::Arg) -> clap::Arg {
+    repository
+        .required(false)
+        .help("restic repository: a directory, or s3://BUCKET/FOLDER [default: that of this member's backup schedule]")
+}
+
 /// Arguments of `volume backup`.
 #[derive(Debug, Args)]
+#[command(mut_arg("repository", of_schedule), mut_arg("passphrase_file", |arg| arg.required(false)))]
 pub struct VolumeBackupArgs {
     /// Claim to back up
     #[arg(value_name = "NAMESPACE/CLAIM", required_unless_present = "all")]
@@ -87,6 +98,9 @@ pub struct VolumeBackupArgs {
     pub repository: RepositoryFlags,
     #[command(flatten)]
     pub output: OutputFlag,
+    /// Make this the repository that all schedules expect at its location, in place of a lost one
+    #[arg(long)]
+    pub new_repository: bool,
 }
 
 /// Arguments of `volume backups`.
@@ -103,12 +117,7 @@ pub struct VolumeBackupsArgs {
 
 /// Arguments of `volume restore`.
 #[derive(Debug, Args)]
-#[command(
-    mut_arg("repository", |arg| arg.required(false).help(
-        "restic repository: a directory, or s3://BUCKET/FOLDER [default: that of this member's backup schedule]"
-    )),
-    mut_arg("passphrase_file", |arg| arg.required(false))
-)]
+#[command(mut_arg("repository", of_schedule), mut_arg("passphrase_file", |arg| arg.required(false)))]
 pub struct VolumeRestoreArgs {
     /// Claim to restore; it is created if it does not exist
     #[arg(value_name = "NAMESPACE/CLAIM", required_unless_present = "all")]
@@ -189,15 +198,11 @@ pub(crate) struct VolumeBackupFlags {
     volume_backup_namespace_limit: Option<u64>,
 }
 
-/// Returns `--volume-backup-check-interval`. A field of [`BackupConfig`] would break struct literals.
-pub(crate) fn backup_check_interval(flags: &EffectiveConfig) -> Option<Duration> {
-    interval(flags.values("volume-backup-check-interval").first()?).ok()?.0
-}
-
 impl VolumeBackupFlags {
     pub(super) fn config(&self, s3: &S3ServerFlags) -> Result<BackupConfig, CommandError> {
         Ok(BackupConfig {
             schedule: self.schedule(s3)?,
+            check_interval: self.volume_backup_check_interval.0,
             timeout: Duration::from_secs(self.volume_backup_timeout.0.max(1)),
             pause_max: Duration::from_secs(self.volume_backup_max_pause.0),
             namespace_bytes_max: self.volume_backup_namespace_limit,
@@ -220,9 +225,11 @@ impl VolumeBackupFlags {
                 "set --volume-backup-passphrase-file, and keep a copy of that file off the cluster",
             ));
         };
-        Passphrase::read(file).map_err(|error| {
-            CommandError::bad_file("--volume-backup-passphrase-file", "a non-empty passphrase", error)
-        })?;
+        if file.as_os_str() != RepositoryConfig::RELAYED {
+            Passphrase::read(file).map_err(|error| {
+                CommandError::bad_file("--volume-backup-passphrase-file", "a non-empty passphrase", error)
+            })?;
+        }
         Ok(Some(Schedule {
             repository: repository(location, file.clone(), s3)?,
             interval: interval.max(Duration::from_secs(1)),

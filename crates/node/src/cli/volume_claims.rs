@@ -5,9 +5,9 @@ use engenho_volume_backup::ClaimName;
 
 use super::OutputFlag;
 
-// A doc comment here would replace the help text of `volume`.
+/// Subcommands of `volume` for deleted claims and snapshots.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum ClaimTask {
+pub enum ClaimCommand {
     /// List the deleted claims whose data is still kept
     #[command(after_help = "Examples:\n  engenho volume deleted\n  engenho volume deleted -o json")]
     Deleted(OutputFlag),

@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use engenho_admin::Target;
 use engenho_host::failure::FailureKind;
 use serde_json::{Map, Value, json};
 
 use super::snapshot::note;
-use super::{block_on, print_json};
+use super::{block_on, cluster_settings, print_json};
 use crate::cli::{
     self, CONFIG_FILE, Cli, Command, ConfigCommand, ConfigKey, EffectiveConfig, Origin, Output, ParseError,
 };
@@ -16,15 +17,20 @@ use crate::run::config::Mode;
 use crate::run::reload;
 
 /// Runs the command.
-pub(crate) fn config(command: ConfigCommand, effective: &EffectiveConfig) -> Result<(), CommandError> {
+pub fn config(
+    command: ConfigCommand,
+    effective: &EffectiveConfig,
+    data_dir: &Path,
+    target: &Target,
+) -> Result<(), CommandError> {
     match command {
         ConfigCommand::Show { output, .. } => show(effective, output.output),
         ConfigCommand::Check { file } => {
             let file = file.or(effective.file.clone()).unwrap_or(PathBuf::from(CONFIG_FILE));
             let cli = parse(&file)?;
             let flags = cli.effective.clone();
-            let data_dir = match (effective.origin("data-dir"), effective.values("data-dir")) {
-                (Origin::Flag, [given]) => PathBuf::from(given),
+            let data_dir = match effective.origin("data-dir") {
+                Origin::Flag => data_dir.to_owned(),
                 _ => cli.common.data_dir.clone(),
             };
             check(cli)?;
@@ -37,6 +43,7 @@ pub(crate) fn config(command: ConfigCommand, effective: &EffectiveConfig) -> Res
             print(&format!("{} is valid", file.display()))
         }
         ConfigCommand::Schema => print_json(&schema()),
+        ConfigCommand::Settings(command) => block_on(cluster_settings::run(&command, target)),
     }
 }
 

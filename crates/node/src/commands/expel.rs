@@ -1,6 +1,7 @@
 //! `engenho expel`: bans a member's key, and reports the credentials that end with it.
 
 use engenho_admin::access::{ExpelReply, ExpelRequest, TicketRow};
+use engenho_admin::chain::GetChain;
 use engenho_admin::{Client, Target};
 use revoada_core::join_secret::EXPIRES_MS;
 use revoada_core::rotation::KeyKinds;
@@ -14,13 +15,13 @@ use crate::cli::ExpelArgs;
 use crate::output::{CommandError, clean};
 
 /// Runs the command.
-pub(crate) async fn expel(args: ExpelArgs, force: bool, target: &Target) -> Result<(), CommandError> {
+pub async fn expel(args: ExpelArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
-    let keys = KeyExposure::of(&client.chain().await?, &args.member);
+    let keys = KeyExposure::of(&client.call(&GetChain).await?, &args.member);
     let request = ExpelRequest {
         member: args.member,
         reason: args.reason,
-        force,
+        force: args.force,
         disk_is_safe: args.disk_is_safe,
     };
     let reply = client.expel(&request).await?;

@@ -12,20 +12,29 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
         Command::Uninstall(_) => "fix the cause and run `engenho uninstall` again",
         Command::Reset(_) => "fix the cause and run `engenho reset` again",
         Command::Ui(_) => "pass --kubeconfig with a file from `engenho kubeconfig`, whose member is running",
-        Command::Dev(_) => "run again with --logs to see the members' logs",
+        Command::Dev { .. } => "run again with --logs to see the members' logs",
         Command::Explain { .. } => "check the pod with `kubectl get pods -A`, and the leader with `engenho status`",
         Command::Binary { .. } => "run `engenho binary list` to see which members have which binary",
-        Command::Volume {
-            command: VolumeCommand::List(_) | VolumeCommand::Delete { .. },
-        } => "run `engenho volume list` to see this machine's volumes",
-        Command::Volume {
-            command: VolumeCommand::Replicas(_),
-        } => "see `engenho status` and `engenho volume status`, and try again",
-        Command::Volume { .. } => "check the claim, --repository and --passphrase-file",
+        Command::Volume { command } => match command {
+            VolumeCommand::List(_) | VolumeCommand::Delete { .. } => {
+                "run `engenho volume list` to see this machine's volumes"
+            }
+            VolumeCommand::Replicas(_) => "see `engenho status` and `engenho volume status`, and try again",
+            VolumeCommand::Backup(_)
+            | VolumeCommand::Backups(_)
+            | VolumeCommand::Restore(_)
+            | VolumeCommand::Forget(_) => "check the claim, --repository and --passphrase-file",
+            VolumeCommand::Adopt(_)
+            | VolumeCommand::Move(_)
+            | VolumeCommand::Claims(_)
+            | VolumeCommand::Usage(_)
+            | VolumeCommand::Check(_)
+            | VolumeCommand::Rehearse(_) => return None,
+        },
         Command::Image { command } => match command {
             ImageCommand::Import(_) => "pass a `docker save` archive or an OCI image layout that the member can read",
             ImageCommand::Pull(_) => "check the image reference, and the registry's CA and credentials in --registries",
-            ImageCommand::Rm(_) | ImageCommand::Peers(_) => "run `engenho image list` to see this member's images",
+            ImageCommand::Rm { .. } | ImageCommand::Peers(_) => "run `engenho image list` to see this member's images",
             ImageCommand::List(_) => "see the member's log for errors of the image store",
         },
         Command::Snapshot { command } => match command {
@@ -42,7 +51,7 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
         Command::Formation { .. }
         | Command::Promote(_)
         | Command::Demote(_)
-        | Command::Drain(_)
+        | Command::Drain { .. }
         | Command::Release(_)
         | Command::Class(_)
         | Command::Leave(_)
@@ -50,10 +59,12 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
         | Command::Recover(_) => "run `engenho status` to see the members' current roles and states",
         Command::Status(_)
         | Command::Ticket(_)
+        | Command::JoinSecret { .. }
         | Command::Kubeconfig(_)
         | Command::Chain { .. }
         | Command::Compliance { .. } => "see the member's log for details",
         Command::Config { .. }
+        | Command::Envtest(_)
         | Command::Forward
         | Command::SupportBundle(_)
         | Command::Man { .. }

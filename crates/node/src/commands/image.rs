@@ -4,8 +4,10 @@ use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use engenho_admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
-use engenho_admin::{Client, ClientError, Target};
+use engenho_admin::images::{CheckImageRemoval, FindImagePeers, ListImages};
+use engenho_admin::{Client, Target};
 use engenho_content::Reference;
+use revoada_core::format;
 use serde_json::json;
 
 use super::image_stream::{self, Spool};
@@ -19,14 +21,14 @@ const ID_DIGITS: usize = 12;
 const BAR_WIDTH: usize = 20;
 
 /// Runs a subcommand of `image`.
-pub(crate) async fn image(command: ImageCommand, force: bool, target: &Target) -> Result<(), CommandError> {
+pub async fn image(command: ImageCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     match command {
-        ImageCommand::List(output) => list(&client.images().await?, output),
+        ImageCommand::List(output) => list(&client.call(&ListImages).await?, output),
         ImageCommand::Import(args) => import(&client, args, target).await,
-        ImageCommand::Peers(args) => peers(&client.image_peers(&args.name).await?, args.output),
+        ImageCommand::Peers(args) => peers(&client.call(&FindImagePeers(args.name)).await?, args.output),
         ImageCommand::Pull(args) => run_requests(&client, named(args.names, ImageRequest::Pull), args.output).await,
-        ImageCommand::Rm(args) => {
+        ImageCommand::Rm { args, force } => {
             if !force {
                 check_removals(&client, &args.names).await?;
             }
@@ -38,8 +40,8 @@ pub(crate) async fn image(command: ImageCommand, force: bool, target: &Target) -
 /// Fails if one of the images is the last copy of one that a workload names.
 async fn check_removals(client: &Client, names: &[String]) -> Result<(), CommandError> {
     for name in names {
-        match client.check_image_removal(name).await {
-            Err(ClientError::Failed(failure)) if failure.message.contains("does not support POST") => {
+        match client.call(&CheckImageRemoval(name.clone())).await {
+            Err(error) if client.is_too_old(&error, format::STORAGE).await => {
                 super::snapshot::note("warning: this member's version does not check for the last copy of an image");
                 break;
             }
@@ -174,7 +176,7 @@ async fn perform(
     let mut line = ProgressBar::new(what);
     let mut warnings = Vec::new();
     let done = client
-        .image_work_with_warnings(
+        .image_work(
             request,
             &mut |bytes, bytes_done| {
                 if bytes > 0 {

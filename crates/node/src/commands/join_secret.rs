@@ -4,6 +4,8 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use engenho_admin::access::ListAccess;
+use engenho_admin::chain::GetChain;
 use engenho_admin::{Client, Target};
 use engenho_member::os::OsEntropy;
 use revoada_core::Class;
@@ -13,15 +15,15 @@ use serde_json::json;
 use super::block_on;
 use super::role::print_result;
 use super::snapshot::note;
-use crate::cli::Output;
-use crate::cli::join_secret::{JoinSecretTask, from_file, from_stdin};
+use crate::cli::join_secret::{from_file, from_stdin};
+use crate::cli::{JoinSecretCommand, Output};
 use crate::output::{CommandError, clean};
 
 /// Runs the command.
-pub(super) fn run(task: &JoinSecretTask, target: &Target) -> Result<(), CommandError> {
-    match task {
-        JoinSecretTask::Generate { node, out, output } => generate(*node, out.as_deref(), output.output),
-        JoinSecretTask::Add { file, output } => block_on(add(file, output.output, target)),
+pub(super) fn run(command: &JoinSecretCommand, target: &Target) -> Result<(), CommandError> {
+    match command {
+        JoinSecretCommand::Generate { node, out, output } => generate(*node, out.as_deref(), output.output),
+        JoinSecretCommand::Add { file, output } => block_on(add(file, output.output, target)),
     }
 }
 
@@ -65,8 +67,8 @@ async fn add(file: &Path, output: Output, target: &Target) -> Result<(), Command
         true => from_stdin()?,
         false => from_file(file)?,
     };
-    let registration = secret.registration(client.chain().await?.genesis.cluster_id());
-    client.add_join_secret(&registration).await?;
+    let registration = secret.registration(client.call(&GetChain).await?.genesis.cluster_id());
+    client.call(&registration).await?;
     let (id, class) = (registration.id, registration.class);
     let admitted = if class == Class::Node {
         "nodes"
@@ -82,7 +84,7 @@ async fn add(file: &Path, output: Output, target: &Target) -> Result<(), Command
 
 /// Returns the ids of the valid join secrets that admit control members. A member that becomes a node may have them.
 pub(super) async fn valid(client: &Client) -> Result<Vec<String>, CommandError> {
-    let mut tickets = client.access().await?.tickets;
+    let mut tickets = client.call(&ListAccess).await?.tickets;
     tickets.retain(|row| row.expires_ms == EXPIRES_MS && row.class == Class::Control);
     Ok(Vec::from_iter(tickets.into_iter().map(|row| row.id)))
 }

@@ -15,7 +15,7 @@ use crate::output::{CommandError, print};
 /// Removes all pods with their images, mounts and network. With `--data`, also removes the member's state. With
 /// `--archive`, moves that state into a subdirectory and keeps the images. Otherwise the images stay
 /// if some may exist nowhere else.
-pub(crate) fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<(), CommandError> {
+pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
     if args.after_stdin {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         wait_for_exit(data_dir);
@@ -38,11 +38,11 @@ pub(crate) fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<()
             "run the command with sudo",
         ));
     }
-    if args.data && !force {
+    if args.data && !args.force {
         volume_images::check_reset(data_dir)?;
     }
     if args.archive
-        && !force
+        && !args.force
         && let Err(refusal) = volume_images::check_reset(data_dir)
     {
         block_on(async {
@@ -55,7 +55,7 @@ pub(crate) fn reset(args: &ResetArgs, force: bool, data_dir: &Path) -> Result<()
     }
     let imported = match args.archive || args.after_stdin {
         true => None,
-        false => imported_images::kept(data_dir, force)?,
+        false => imported_images::kept(data_dir, args.force)?,
     };
     if !args.yes {
         let dir = data_dir.display();

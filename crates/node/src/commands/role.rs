@@ -1,6 +1,6 @@
 //! Commands that change one member's role or membership: `promote`, `demote`, `drain`, `release` and `leave`.
 
-use engenho_admin::api::RoleRequest;
+use engenho_admin::api::{ChangeRole, GetStatus, Leave, LeaveOptions, RoleRequest};
 use engenho_admin::{Client, Target};
 use serde_json::{Value, json};
 
@@ -37,13 +37,14 @@ async fn request_role(
     target: &Target,
 ) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
-    client.role_with(&args.member, request, force).await?;
+    let member = args.member.clone();
+    client.call(&ChangeRole { member, request, force }).await?;
     let mut words = format!(
         "{} {done}; `engenho status --watch` shows role changes",
         clean(&args.member)
     );
     if matches!(request, RoleRequest::Promote)
-        && let Ok(status) = client.status().await
+        && let Ok(status) = client.call(&GetStatus).await
     {
         let members = status.cluster.members.iter();
         let promoted = members.filter(|member| member.hold.as_deref() == Some("voter"));
@@ -64,9 +65,9 @@ async fn request_role(
 }
 
 /// Removes this member from the cluster.
-pub(crate) async fn leave(args: LeaveArgs, force: bool, target: &Target) -> Result<(), CommandError> {
+pub async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
-    client.leave_with(force).await?;
+    client.call(&Leave(Some(LeaveOptions { force: args.force }))).await?;
     print_result(
         args.output.output,
         &json!({ "left": true }),

@@ -20,7 +20,8 @@ use crate::output::{CommandError, bytes, clean, print, rfc3339, table};
 const LOST_KEYS_SHOWN: usize = 20;
 
 const ENDS_CREDENTIALS_QUESTION: &str = "Unless this data directory has the cluster's later history, all tickets, join \
-    secrets and kubeconfigs are revoked, and the keys are rotated; --keep-credentials keeps them.\n";
+    secrets and kubeconfigs are revoked, and the keys are rotated; --keep-credentials keeps them. The other members are \
+    then fenced too, except those in --keep-members.\n";
 
 const REISSUE: &str = "This machine cannot tell what was revoked after the snapshot, so no earlier credential stays valid. \
     Reissue tickets, join secrets, kubeconfigs and copied service account tokens, and save the output of `engenho keys \
@@ -40,8 +41,23 @@ pub(crate) async fn snapshot(
             file,
             replace,
             keep_credentials,
+            keep_members,
             yes,
-        } => restore(&file, replace, keep_credentials, yes, effective, data_dir).await,
+            key_provider,
+        } => {
+            let is_mandatory = effective.origin("key-provider") == Origin::Flag;
+            restore(
+                &file,
+                replace,
+                keep_credentials,
+                keep_members,
+                yes,
+                key_provider,
+                is_mandatory,
+                data_dir,
+            )
+            .await
+        }
     }
 }
 
@@ -121,7 +137,7 @@ async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result
     let manifest = match is_answered(data_dir) && !salvage {
         true => {
             Client::new(data_dir)
-                .snapshot(&SnapshotRequest { path, passphrase })
+                .call(&SnapshotRequest { path, passphrase })
                 .await?
         }
         false => offline::save(data_dir, &path, &passphrase, salvage).await?,
@@ -145,18 +161,21 @@ async fn restore(
     args: &SnapshotFileArgs,
     replace: bool,
     keep_credentials: bool,
+    keep_members: Vec<String>,
     yes: bool,
-    effective: &EffectiveConfig,
+    provider: Option<Protection>,
+    is_provider_mandatory: bool,
     data_dir: &Path,
 ) -> Result<(), CommandError> {
     let passphrases = Passphrases::read(&args.passphrase_file, data_dir)?;
     let remote = S3Object::fetch(args).await?;
     let path = remote.as_ref().map_or(&args.file, |remote| &remote.path);
     let mut restore = Restore::prepare(path, &passphrases, data_dir, replace)?;
+    restore.keep_members(keep_members);
     if keep_credentials {
         restore.keep_credentials();
     }
-    let keys = match data_key(effective, data_dir).await? {
+    let keys = match data_key(provider, is_provider_mandatory, data_dir).await? {
         Some(data_key) => {
             let keys = format!("wrapped by {}", clean(&data_key.provider().to_string()));
             restore.wrap_keys(data_key);
@@ -190,6 +209,7 @@ async fn restore(
     if args.output.output == Output::Json {
         let mut value = json!(manifest);
         value["credentialsRevoked"] = json!(restored.ends_credentials);
+        value["fencedMembers"] = json!(restored.fenced);
         note(&keys);
         note(&outcome);
         return print_json(&value);
@@ -214,7 +234,8 @@ fn next_steps(member: &str, voters: &[String]) -> String {
     {
         lines.push(format!(
             "warning: {voter} was the only voter, so it would continue as a second cluster; do not start it: run \
-             `engenho reset --archive` there and `engenho expel {voter} --disk-is-safe` here, and join it with a new ticket"
+             `engenho reset --archive` there and, unless it is fenced, `engenho expel {voter} --disk-is-safe` here, and join \
+             it with a new ticket"
         ));
     }
     Vec::from_iter(lines.iter().map(|line| clean(line))).join("\n")
@@ -222,20 +243,17 @@ fn next_steps(member: &str, voters: &[String]) -> String {
 
 /// Returns the key that wraps the restored keys, from the given provider or else from the replaced member's. Only the
 /// flag makes a provider mandatory: its key may be lost with the old machine, or available only to the service.
-async fn data_key(effective: &EffectiveConfig, data_dir: &Path) -> Result<Option<DataKey>, CommandError> {
-    let given = effective
-        .values("key-provider")
-        .first()
-        .map(|text| text.parse::<Protection>());
-    let given = given
-        .transpose()
-        .map_err(|error| CommandError::usage(error, "correct --key-provider"))?;
+async fn data_key(
+    given: Option<Protection>,
+    is_mandatory: bool,
+    data_dir: &Path,
+) -> Result<Option<DataKey>, CommandError> {
     let Some(Protection::Wrapped(provider)) = given.or_else(|| KeyStore::stored_protection(data_dir)) else {
         return Ok(None);
     };
     match DataKey::generate(&provider).await {
         Ok(data_key) => Ok(Some(data_key)),
-        Err(error) if effective.origin("key-provider") == Origin::Flag => Err(CommandError::failed(
+        Err(error) if is_mandatory => Err(CommandError::failed(
             format!("failed to use the key provider {provider}, so nothing was restored: {error:#}"),
             "make its key available, or pass another --key-provider",
         )),
@@ -259,8 +277,9 @@ fn may_be_valid(manifest: &Manifest, ends_credentials: bool) -> String {
              kubeconfig list` lacks them: revoke them by serial number."
         }
     };
+    let members = if ends_credentials { "Kept members" } else { "Members" };
     format!(
-        "Members that were expelled or made nodes after {} are valid again, as are deleted Secrets, ServiceAccounts and \
+        "{members} that were expelled or made nodes after {} are valid again, as are deleted Secrets, ServiceAccounts and \
          role bindings. Values that a SecretSource has generated or rotated since then are lost, although volumes keep \
          their data. Members that still have their data directory apply the revocations, expulsions and rotations again \
          when they start. Check `engenho chain log` afterwards, and repeat any that is missing. Stored settings return \
@@ -279,6 +298,14 @@ fn describe_restored(restored: &Restored) -> String {
         ));
     }
     lines.extend(restored.ends_credentials.then(|| REISSUE.to_owned()));
+    if !restored.fenced.is_empty() {
+        lines.push(clean(&format!(
+            "These members may have been expelled after the snapshot, so they are fenced when this one starts: {}. To let \
+             those that you still trust return, first repeat this command with --replace --keep-members NAMES. Later, \
+             each needs `engenho reset --archive` and a new ticket.",
+            restored.fenced.join(", ")
+        )));
+    }
     for (heading, actions) in [
         ("When it starts, this member will:", &restored.revocations),
         (

@@ -14,10 +14,10 @@ pub(crate) fn default_context(name: Option<String>) -> Result<KubeContext, Comma
 
 /// Returns the target of a command. One that acts on this machine refuses a kubeconfig, which suggests otherwise.
 pub(crate) fn of(cli: &Cli) -> Result<Target, CommandError> {
-    let scope = Scope::of(cli.effective.command());
+    let scope = Scope::of(&cli.command);
     let is_flag = |key| cli.effective.origin(key) == Origin::Flag;
     let context = match (cli.common.kubeconfig.clone(), cli.common.context.clone()) {
-        _ if matches!(scope, Some(Scope::Host | Scope::Offline)) => None,
+        _ if matches!(scope, Scope::Host | Scope::Offline) => None,
         _ if is_flag("data-dir") && !is_flag("kubeconfig") && !is_flag("context") => None,
         (Some(path), name) => Some(KubeContext { path, name }),
         (None, None) => None,
@@ -25,10 +25,10 @@ pub(crate) fn of(cli: &Cli) -> Result<Target, CommandError> {
     };
     match (context, scope) {
         (None, _) => Ok(Target::Member(cli.common.data_dir.clone())),
-        (_, Some(Scope::Member | Scope::Repository)) => Err(CommandError::usage(
+        (_, Scope::Member | Scope::Repository) => Err(CommandError::usage(
             format!(
                 "`{}` acts on the machine where it runs, and cannot use a kubeconfig",
-                cli.invoked
+                cli.invoked()
             ),
             "run it on that machine, without --kubeconfig and --context",
         )),

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
-use engenho_admin::api::TicketRequest;
+use engenho_admin::api::{Invite, TicketRequest};
 use engenho_admin::{Client, Target};
 use revoada_core::Class;
 use revoada_core::ticket::Ticket;
@@ -13,7 +13,7 @@ use crate::cli::{Output, TicketArgs};
 use crate::output::{CommandError, plural, print, rfc3339};
 
 /// Creates a ticket and prints it, or runs a subcommand.
-pub(crate) async fn ticket(args: TicketArgs, dial: Option<&String>, target: &Target) -> Result<(), CommandError> {
+pub async fn ticket(args: TicketArgs, target: &Target) -> Result<(), CommandError> {
     if let Some(command) = args.command {
         return super::access::tickets(command, target).await;
     }
@@ -24,9 +24,16 @@ pub(crate) async fn ticket(args: TicketArgs, dial: Option<&String>, target: &Tar
         witness: args.witness,
         node: args.node,
     };
-    let reply = match dial {
-        Some(address) => client.invite(request, address).await?,
-        None => client.ticket(&request).await?,
+    let reply = match &args.dial {
+        Some(address) => {
+            client
+                .call(&Invite {
+                    ticket: request,
+                    address: address.to_owned(),
+                })
+                .await?
+        }
+        None => client.call(&request).await?,
     };
     super::access::note_level(reply.raised_level);
     super::access::note_api_vip(&client).await;

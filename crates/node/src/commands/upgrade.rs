@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use engenho_admin::api::{StatusReply, UpgradeRequest, UpgradeStatus};
+use engenho_admin::api::{FullStatus, GetStatus, UpgradeRequest, UpgradeStatus};
 use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
 use engenho_admin::{Client, Target};
 use revoada::member::MemberStatus;
 use serde_json::json;
 
-use super::release_keys::{send, signer_cell};
+use super::release_keys::{self, send, signer_cell};
 use super::{confirm, print_json, upgrade_kubernetes};
-use crate::cli::{EffectiveConfig, Output, UpgradeArgs, UpgradeCommand};
+use crate::cli::{Output, ReleaseKeysCommand, UpgradeArgs, UpgradeCommand};
 use crate::output::{CommandError, clean, print, table, upgrade_words};
 
 const POLL: Duration = Duration::from_millis(500);
@@ -20,22 +20,25 @@ const POLL: Duration = Duration::from_millis(500);
 const UNREACHABLE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Runs the command.
-pub(crate) async fn upgrade(args: UpgradeArgs, flags: &EffectiveConfig, target: &Target) -> Result<(), CommandError> {
+pub async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let output = match args.command {
-        None => return roll_out(&client, args, flags).await,
+        None => return roll_out(&client, args).await,
         Some(UpgradeCommand::Status(output)) => output,
         Some(UpgradeCommand::Kubernetes {
             new_version,
             dry_run,
             yes,
             output,
+            force,
         }) => {
-            let force = flags.values("force") == ["true"];
             return upgrade_kubernetes::run(&client, new_version, dry_run, force, yes, output.output).await;
         }
+        Some(UpgradeCommand::Keys { output, command }) => {
+            return release_keys::run(&command.unwrap_or(ReleaseKeysCommand::List(output)), &client).await;
+        }
         Some(UpgradeCommand::Abort(output)) => {
-            client.upgrade(&UpgradeRequest::Abort).await?;
+            client.call(&UpgradeRequest::Abort).await?;
             output
         }
         Some(UpgradeCommand::Finalize { force, yes, output }) => {
@@ -51,16 +54,16 @@ pub(crate) async fn upgrade(args: UpgradeArgs, flags: &EffectiveConfig, target: 
                 true => UpgradeRequest::ForceFinalize,
                 false => UpgradeRequest::Finalize,
             };
-            client.upgrade(&request).await?;
-            super::config_task::report_upgrade(&client).await;
+            client.call(&request).await?;
+            super::cluster_settings::report_upgrade(&client).await;
             output
         }
     };
-    show(&client.status_reply().await?, output.output)
+    show(&client.call(&GetStatus).await?, output.output)
 }
 
-async fn roll_out(client: &Client, args: UpgradeArgs, flags: &EffectiveConfig) -> Result<(), CommandError> {
-    let manifest = flags.values("manifest").iter().map(std::path::Path::new);
+async fn roll_out(client: &Client, args: UpgradeArgs) -> Result<(), CommandError> {
+    let manifest = args.manifest.iter().map(std::path::Path::new);
     let mut files = args.binaries.iter().map(|path| path.as_path()).chain(manifest);
     files.try_for_each(super::stream::require_file)?;
     if !args.yes {
@@ -70,25 +73,25 @@ async fn roll_out(client: &Client, args: UpgradeArgs, flags: &EffectiveConfig) -
     }
     let paths: Result<Vec<_>, _> = args.binaries.iter().map(std::path::absolute).collect();
     let binaries = paths.context("failed to resolve the binary's path: pass a file name")?;
-    if flags.values("rollback") == ["true"] {
+    if args.rollback {
         send(client, &ReleaseRequest::RollBack(binaries)).await?;
-    } else if let Some(manifest) = flags.values("manifest").first() {
+    } else if let Some(manifest) = &args.manifest {
         let manifest =
             std::path::absolute(manifest).context("failed to resolve the manifest's path: pass a file name")?;
         send(client, &ReleaseRequest::Start { binaries, manifest }).await?;
     } else {
-        client.upgrade(&UpgradeRequest::Start(binaries)).await?;
+        client.call(&UpgradeRequest::Start(binaries)).await?;
     }
     let (output, mut shown, mut answered) = (args.output.output, String::new(), Instant::now());
     loop {
-        match client.status_reply().await {
+        match client.call(&GetStatus).await {
             Ok(reply) => {
                 answered = Instant::now();
-                let upgrade =
-                    reply.status.upgrade.as_ref().context(
-                        "this member has not seen the upgrade yet; run `engenho upgrade status` to follow it",
-                    )?;
-                let line = progress(upgrade, &reply.status.cluster.members);
+                let upgrade = reply
+                    .upgrade
+                    .as_ref()
+                    .context("this member has not seen the upgrade yet; run `engenho upgrade status` to follow it")?;
+                let line = progress(upgrade, &reply.cluster.members);
                 match upgrade.phase.as_str() {
                     "Completed" => return show(&reply, output),
                     "Stopped" => {
@@ -135,12 +138,11 @@ fn release_lines(release: &ReleaseStatus) -> String {
     format!("{lines}Keys        {}\n", if keys.is_empty() { "none" } else { &keys })
 }
 
-fn show(reply: &StatusReply, output: Output) -> Result<(), CommandError> {
-    let status = &reply.status;
+fn show(status: &FullStatus, output: Output) -> Result<(), CommandError> {
     let level = status.cluster.format_level;
     if output == Output::Json {
         let mut value = json!({ "formatLevel": level, "upgrade": status.upgrade });
-        if let Some(release) = &reply.release {
+        if let Some(release) = &status.release {
             value["release"] = json!(release);
         }
         return print_json(&value);
@@ -171,7 +173,7 @@ fn show(reply: &StatusReply, output: Output) -> Result<(), CommandError> {
             .upgrade
             .as_ref()
             .map_or_else(|| "none".to_owned(), |upgrade| progress(upgrade, members)),
-        reply.release.as_ref().map(release_lines).unwrap_or_default(),
+        status.release.as_ref().map(release_lines).unwrap_or_default(),
         table(
             &["NAME", "VERSION", "COMMIT", "SUPPORTS"],
             members.iter().map(row).collect()

@@ -12,37 +12,38 @@ use foundation::task::Thread;
 use serde_json::json;
 
 use super::snapshot::note;
-use super::{block_on, confirm, print_json, volume_backup, volume_images, volume_replicas};
-use crate::cli::{EffectiveConfig, Output, VolumeCommand};
+use super::{
+    block_on, confirm, print_json, volume_backup, volume_check, volume_claims, volume_images, volume_move,
+    volume_replicas, volume_usage,
+};
+use crate::cli::{Output, VolumeCommand};
 use crate::output::{CommandError, clean, print, table};
 
 /// Time to read the directories of volumes, which may be on a server that does not answer.
 const DISK_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Runs a subcommand of `volume`.
-pub(crate) fn volume(
-    command: VolumeCommand,
-    flags: &EffectiveConfig,
-    data_dir: &Path,
-    target: &Target,
-) -> Result<(), CommandError> {
-    let is_local = !matches!(
+pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
+    if matches!(
         command,
-        VolumeCommand::Backups(_) | VolumeCommand::Forget(_) | VolumeCommand::Replicas(_)
-    );
-    if is_local {
+        VolumeCommand::List(_) | VolumeCommand::Delete { .. } | VolumeCommand::Backup(_) | VolumeCommand::Restore(_)
+    ) {
         require_root()?;
     }
     let inventory = engenho_pods::volume_inventory(&Paths::new(data_dir));
     match command {
         VolumeCommand::List(output) => list(&directories(&inventory)?, data_dir, output.output),
-        VolumeCommand::Backup(args) => {
-            volume_backup::backup(&args, flags.values("new-repository") == ["true"], data_dir)
-        }
+        VolumeCommand::Backup(args) => volume_backup::backup(&args, data_dir),
         VolumeCommand::Backups(args) => volume_backup::backups(&args),
         VolumeCommand::Restore(args) => volume_backup::restore(&args, data_dir, target, inventory.clone()),
         VolumeCommand::Forget(args) => volume_backup::forget(&args, data_dir),
         VolumeCommand::Replicas(command) => block_on(volume_replicas::run(command, target)),
+        VolumeCommand::Claims(command) => block_on(Box::pin(volume_claims::run(&command, target))),
+        VolumeCommand::Adopt(args) => volume_move::adopt(&args, data_dir, target),
+        VolumeCommand::Move(args) => volume_move::move_claim(&args, data_dir, target),
+        VolumeCommand::Usage(output) => volume_usage::run(data_dir, output.output),
+        VolumeCommand::Check(args) => volume_check::check(&args, data_dir),
+        VolumeCommand::Rehearse(args) => volume_check::rehearse(&args, data_dir),
         VolumeCommand::Delete { name, yes } => {
             let (volumes, images) = (directories(&inventory)?, volume_images::list(data_dir)?);
             let image = images.iter().find(|image| image.volume.name == name);

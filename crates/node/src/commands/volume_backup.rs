@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use engenho_admin::api::FullStatus;
+use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::remote::KubeContext;
 use engenho_admin::volumes::{BackupVerification, VolumeBackup};
 use engenho_admin::{Client, Target};
@@ -14,7 +14,7 @@ use engenho_volume_backup::catalog::Backup;
 use engenho_volume_backup::lineage::Catalog;
 use engenho_volume_backup::restore::{Kept, Recovery, is_damage, later_record};
 use engenho_volume_backup::transfer::{self, Transfer};
-use engenho_volume_backup::{ClaimName, RepositoryConfig, retention, verify};
+use engenho_volume_backup::{ClaimName, RepositoryConfig, relay, retention, verify};
 use foundation::disposal::Consent;
 use serde_json::json;
 
@@ -31,18 +31,21 @@ const UNRECORDED: &str = "none recorded";
 pub(super) const UNRECORDED_NOTE: &str = "LAST BACKUP leaves out backups from other nodes and earlier volumes, such as the \
     source of a restore; `engenho volume backups` lists those of a repository";
 
-pub(super) fn backup(args: &VolumeBackupArgs, is_new_repository: bool, data_dir: &Path) -> Result<(), CommandError> {
-    let config = args.repository.config()?;
+pub(super) fn backup(args: &VolumeBackupArgs, data_dir: &Path) -> Result<(), CommandError> {
+    let config = source_repository(&args.repository, data_dir)?;
     let claims = transfer::claims(data_dir, args.claim.clone())?;
     if args.take_over {
         transfer::take_over(data_dir, &config)?;
     }
-    let transfer = if is_new_repository {
-        Transfer::replace_repository(data_dir, &config)?
+    // A relay opens the repository for each claim.
+    let direct = if args.new_repository {
+        Some(Transfer::replace_repository(data_dir, &config)?)
+    } else if config.is_relayed() {
+        None
     } else {
-        Transfer::open(data_dir, &config)?
+        Some(Transfer::open(data_dir, &config)?)
     };
-    if let Some(warning) = transfer.warning() {
+    if let Some(warning) = direct.as_ref().and_then(Transfer::warning) {
         note(&format!("warning: {}", clean(warning)));
     }
     let (mut saved, mut failures) = (Vec::new(), Vec::new());
@@ -50,7 +53,11 @@ pub(super) fn backup(args: &VolumeBackupArgs, is_new_repository: bool, data_dir:
         if transfer::must_wait(data_dir, &claim) {
             note(&format!("{claim}: waiting for another backup in its namespace"));
         }
-        match transfer.back_up(&claim, false) {
+        let result = match &direct {
+            Some(transfer) => transfer.back_up(&claim, false),
+            None => Transfer::relayed(data_dir, &config, &claim, true).and_then(|it| it.back_up(&claim, false)),
+        };
+        match result {
             Ok(done) => {
                 for warning in done.warnings {
                     note(&format!("warning: {claim}: {}", clean(&warning)));
@@ -149,12 +156,20 @@ pub(super) fn restore(
 ) -> Result<(), CommandError> {
     let config = source_repository(&args.repository, data_dir)?;
     // Opened and dropped outside the async runtime, because it blocks.
-    let repository = Arc::new(config.open()?);
+    let mut relayed = None;
+    if config.is_relayed() {
+        block_on(Box::pin(async {
+            let (_, node) = own_member(data_dir).await?;
+            relayed = Some(relay::open_for_restore(&kubeconfig(target)?, &node, data_dir, &config).await?);
+            Ok(())
+        }))?;
+    }
+    let repository = Arc::new(relayed.map_or_else(|| config.open(), Ok)?);
     let catalog = Catalog::read(&repository)?;
     verify::report_damage(data_dir, &config, &catalog, catalog.damaged());
     block_on(Box::pin(async {
-        let reply = Client::new(data_dir).status_reply().await?;
-        let (cluster, node) = identify(&reply.status)?;
+        let reply = Client::new(data_dir).call(&GetStatus).await?;
+        let (cluster, node) = identify(&reply)?;
         let context = kubeconfig(target)?;
         let mut recovery = Recovery::new(&context, &node, data_dir, inventory, Arc::clone(&repository)).await?;
         recovery.set_warn(|warning| note(&format!("warning: {}", clean(warning))));
@@ -214,7 +229,7 @@ fn way_back(Kept { name, expires }: &Kept) -> String {
     }
 }
 
-/// Returns the repository to restore from: that of the flags, or else that of the member's schedule.
+/// Returns the repository of the flags, or else that of the member's schedule.
 fn source_repository(flags: &RepositoryFlags, data_dir: &Path) -> Result<RepositoryConfig, CommandError> {
     let unknown = |error: anyhow::Error| {
         let cause = CommandError::from(error).message;
@@ -263,7 +278,7 @@ async fn select(
 
 /// Returns the cluster id and the name of the running member.
 pub(super) async fn own_member(data_dir: &Path) -> Result<(String, String), CommandError> {
-    identify(&Client::new(data_dir).status().await?)
+    identify(&Client::new(data_dir).call(&GetStatus).await?)
 }
 
 fn identify(status: &FullStatus) -> Result<(String, String), CommandError> {

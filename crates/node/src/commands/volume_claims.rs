@@ -10,22 +10,22 @@ use super::confirm;
 use super::role::print_result;
 use super::snapshot::note;
 use super::volume_backup::kubeconfig;
-use crate::cli::ClaimTask;
+use crate::cli::ClaimCommand;
 use crate::output::{CommandError, bytes, clean, escape_line, print, rfc3339, table};
 
 fn progress(message: &str) {
     note(&escape_line(message));
 }
 
-pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), CommandError> {
+pub(super) async fn run(command: &ClaimCommand, target: &Target) -> Result<(), CommandError> {
     let claims = Box::pin(Claims::new(&kubeconfig(target)?)).await?;
-    match task {
-        ClaimTask::Deleted(output) => {
+    match command {
+        ClaimCommand::Deleted(output) => {
             let all = claims.deleted().await?;
             let values = Vec::from_iter(all.iter().map(value));
             print_result(output.output, &json!({ "deletedClaims": values }), &overview(&all))
         }
-        ClaimTask::Undelete {
+        ClaimCommand::Undelete {
             volume,
             to,
             delete_pods,
@@ -56,7 +56,7 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
             }
             print_result(output.output, &json!({"claim": claim, "volume": volume}), &words)
         }
-        ClaimTask::Erase { volume, yes } => {
+        ClaimCommand::Erase { volume, yes } => {
             let all = claims.deleted().await?;
             let deleted = find(&all, volume)?;
             let title = clean(&deleted.title());
@@ -72,7 +72,7 @@ pub(super) async fn run(task: &ClaimTask, target: &Target) -> Result<(), Command
                 )),
             }
         }
-        ClaimTask::Revert {
+        ClaimCommand::Revert {
             claim,
             snapshot,
             yes,

@@ -106,6 +106,8 @@ pub struct RunConfig {
     pub timing: revoada::Timing,
     /// Settings of the controllers.
     pub control: engenho_control::Settings,
+    /// Settings of the HelmChart controller.
+    pub helm: engenho_helm::Options,
     /// Leaves `metrics.k8s.io` to metrics-server.
     pub without_metrics_api: bool,
     /// True with `--profile hardened`.

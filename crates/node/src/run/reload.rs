@@ -274,7 +274,7 @@ impl Reloader {
                 if let Some(path) = live
                     .authorization
                     .as_ref()
-                    .filter(|_| !self.cluster.started.effective.values("authorization-config").is_empty())
+                    .filter(|_| self.cluster.started.effective.has("authorization-config"))
                 {
                     authorization::reload(&self.api.authorizers, path)?;
                 }

@@ -31,8 +31,8 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// Time after which the wait for the cluster's settings is reported as a step of the start.
 const SETTINGS_STEP_AFTER: Duration = Duration::from_secs(3);
 
-/// Maximum time that a restored member waits for its new keys before it serves.
-const ROTATION_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Interval between the warnings of a restored member that waits for its new keys.
+const ROTATION_WARN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The sockets that were bound before consensus started.
 pub(super) struct Sockets {
@@ -58,6 +58,22 @@ async fn wait_for_new_keys(cx: &Context<'_>) {
         .await;
 }
 
+/// Runs [`wait_for_new_keys`], and names the ways out while that lasts.
+async fn warn_until_new_keys(cx: &Context<'_>) {
+    let mut rotated = Box::pin(wait_for_new_keys(cx));
+    while tokio::time::timeout(ROTATION_WARN_INTERVAL, &mut rotated)
+        .await
+        .is_err()
+    {
+        cx.progress.step("waiting for the key rotation of the restore");
+        tracing::warn!(
+            "the API stays closed until the restore's revocations and key rotation are complete; run `engenho status` and \
+             `engenho keys status` to see what they wait for, or, if nothing was revoked after the snapshot, restore it \
+             again with --replace --keep-credentials"
+        );
+    }
+}
+
 /// Starts the components and runs them until the member is stopped, leaves, halts or restarts for an upgrade.
 pub(super) async fn serve(
     context: Context<'_>,
@@ -74,8 +90,7 @@ pub(super) async fn serve(
     Pods::reserve_ports(cx, &sockets.mesh);
     Pods::probe_paths(cx);
     let pods = Pods::start(cx, sockets.images, sockets.image_threads);
-    let helm = crate::cli::component_flags::helm_options(&cx.settings.started.effective);
-    let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls, helm)?;
+    let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls)?;
     housekeeping::start(cx, sockets.mesh);
     disk_space::start(cx);
     attestation::start(cx, &control_plane, &reloadable, &source.effective);
@@ -101,11 +116,9 @@ pub(super) async fn serve(
         return exit.wait(maintenance.upgrade_restart()).await;
     }
     // The keys of a snapshot also accept the credentials that were revoked after it.
-    if cx.member.membership_view().config().voters.iter().eq([&cx.member.id()]) {
-        let rotated = tokio::time::timeout(ROTATION_WAIT_MAX, wait_for_new_keys(cx));
-        if let Err(ended) = exit.unless_ended(rotated).await {
-            return ended;
-        }
+    let is_sole_voter = cx.member.membership_view().config().voters.iter().eq([&cx.member.id()]);
+    if is_sole_voter && let Err(ended) = exit.unless_ended(warn_until_new_keys(cx)).await {
+        return ended;
     }
     let certificate = no_quorum::warn_while_waiting(cx, credentials.first_certificate(cx));
     let serving = match exit.unless_stopped(certificate).await {
@@ -115,6 +128,7 @@ pub(super) async fn serve(
     };
     let endpoint = Endpoint::start(cx, &control_plane, serving, sockets.etcd).await?;
     pods.start_kubelet(cx, &credentials, &endpoint);
+    super::components::start_backup_relay(cx, calls, &endpoint);
     let listener = ApiListener::new(cx, &control_plane, &endpoint)?;
     addons::start(cx, &endpoint);
     no_quorum::start(cx, calls, &control_plane, &endpoint);

@@ -1,7 +1,7 @@
 //! Start-up and shutdown of the layers below the components: data directory, identity, sockets, mesh and consensus.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -23,6 +23,7 @@ use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings, minor_version};
 use engenho_peers::Socket;
 use foundation::file;
+use revoada::calls::CallTable;
 use revoada::quic::serve_joins;
 use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust, MembershipView};
 use revoada_core::MemberId;
@@ -90,7 +91,7 @@ pub async fn run(
             data_dir: &data_dir,
             key: &key,
             requested: &requested,
-            is_witness: source.effective.values("witness") == ["true"],
+            is_witness: source.effective.is_on("witness"),
             progress: &progress,
         };
         arrival = Box::pin(first.wait(settings, &stop)).await?;
@@ -139,8 +140,9 @@ pub async fn run(
     let announcement = startup.announcement(&listeners, &found, minor)?;
 
     let stores = Arc::new(Stores::default().scale_watch_cache(cache_bytes));
-    let calls = startup.call_handler(&key_store);
-    let options = startup.member_options(announcement.clone(), &stores, &calls, &mesh);
+    let calls = MeshCallHandler::default();
+    let call_table = Arc::new(calls.table(&key_store, &startup.config.data_dir));
+    let options = startup.member_options(announcement.clone(), &stores, &call_table, &mesh);
     let warnings = Arc::new(Warnings::with_control_keys(keys::of_control_members()));
     if is_resuming {
         copy_guard::check(&data_dir, &trust.membership_view(), &warnings)?;
@@ -157,8 +159,7 @@ pub async fn run(
     );
     let member = TokioContext::new(start, consensus.handle().clone()).await?;
     let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
-    // This is the only place that sets it.
-    let _ = calls.member.set(member.clone());
+    call_table.connect(&member);
     let guard = copy_guard::watch(member.clone(), data_dir.path().to_owned(), Arc::clone(&warnings));
     let guard = member.stop_token().run_until_cancelled_owned(guard);
     member.supervise("copy detection", async move {
@@ -281,7 +282,7 @@ impl Startup<'_> {
         let requested_level = config.format_level.to_string();
         let level = known.state().level().to_string();
         let mut settings = vec![("name", config.name.as_str(), self.name)];
-        if flags.values("witness") == ["true"] && !self.is_witness {
+        if flags.is_on("witness") && !self.is_witness {
             settings.push(("witness", "true", "false"));
         }
         if !is_founding && matches!(config.mode, Mode::Up) {
@@ -406,24 +407,11 @@ impl Startup<'_> {
         Ok(announcement)
     }
 
-    fn call_handler(&self, key_store: &Arc<KeyStore>) -> Arc<MeshCallHandler> {
-        Arc::new(MeshCallHandler {
-            member: OnceLock::new(),
-            local: OnceLock::new(),
-            key_store: Arc::clone(key_store),
-            data_dir: self.config.data_dir.clone(),
-            traffic: Arc::default(),
-            kubelet: OnceLock::new(),
-            attestation: OnceLock::new(),
-            settings: OnceLock::new(),
-        })
-    }
-
     fn member_options(
         &self,
         announcement: Announcement,
         stores: &Arc<Stores>,
-        calls: &Arc<MeshCallHandler>,
+        calls: &Arc<CallTable>,
         mesh: &Arc<QuicMesh>,
     ) -> MemberOptions {
         let mesh = Arc::clone(mesh);

@@ -1,4 +1,4 @@
-//! Properties of the cluster's settings: which are secret, which guard the API, and which members need them.
+//! Lookups in the table of settings: which are storable, secret or guard the API, and which members need them.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -7,7 +7,7 @@ use engenho_host::failure::{Failure, FailureKind};
 use revoada_core::Class;
 
 use super::failure;
-use crate::cli::{ConfigKey, SettingClass, member_keys};
+use crate::cli::{ConfigKey, SentTo, Setting, SettingClass, member_keys};
 
 pub(crate) const S3_CREDENTIALS: &str = "s3-credentials-file";
 pub(crate) const S3_ENDPOINT: &str = "s3-endpoint";
@@ -16,50 +16,6 @@ pub(crate) const PROXY_CA: &str = "requestheader-client-ca-file";
 pub(crate) const PROXY_NAMES: &str = "requestheader-allowed-names";
 pub(crate) const REPOSITORY: &str = "volume-backup-repository";
 pub(crate) const PASSPHRASE: &str = "volume-backup-passphrase-file";
-
-/// Settings whose files are never shown.
-const SECRET: [&str; 6] = [
-    "authentication-token-webhook-config-file",
-    "registries",
-    S3_CREDENTIALS,
-    "snapshot-passphrase-file",
-    "token-auth-file",
-    PASSPHRASE,
-];
-
-/// Settings without which a member would serve the API under other rules.
-const ACCESS: [&str; 11] = [
-    "admission-control-config-file",
-    "audit-policy",
-    "authentication-config",
-    "authentication-token-webhook-config-file",
-    "authorization-config",
-    "encrypt-resources",
-    "etcd-registry-writes",
-    "profile",
-    "requestheader-allowed-names",
-    "requestheader-client-ca-file",
-    "token-auth-file",
-];
-
-/// Those of [`ACCESS`] that are sources of credentials.
-const CREDENTIALS: [&str; 4] = [
-    "authentication-config",
-    "authentication-token-webhook-config-file",
-    PROXY_CA,
-    "token-auth-file",
-];
-
-/// Settings that a member of the class node uses, besides those of volume backups.
-const OF_NODES: [&str; 7] = [
-    "certificate-lifetime",
-    "direct-routes",
-    "disable",
-    "election-timeout-ms",
-    "pod-encryption",
-    "profile",
-    "registries",
-];
 
 static KEYS: LazyLock<Vec<ConfigKey>> = LazyLock::new(member_keys);
 
@@ -83,7 +39,7 @@ pub(crate) fn find(name: &str) -> Option<&'static ConfigKey> {
 /// Like [`find`], with the reason that the cluster cannot store the key.
 pub(crate) fn require(name: &str) -> Result<&'static ConfigKey, Failure> {
     find(name).ok_or_else(|| {
-        let message = match SettingClass::of(name) {
+        let message = match Setting::find(name).map(|row| row.class) {
             Some(SettingClass::Machine) => {
                 format!("{name} is a setting of each machine: set it in that member's flags or configuration file")
             }
@@ -107,7 +63,7 @@ pub(crate) fn require(name: &str) -> Result<&'static ConfigKey, Failure> {
 
 /// A key of a later release counts as secret.
 pub(crate) fn is_secret(name: &str) -> bool {
-    SECRET.contains(&name) || SettingClass::of(name).is_none()
+    Setting::find(name).is_none_or(|row| row.is_secret)
 }
 
 /// Returns a member's own texts of a key, without the user and password of an S3 endpoint.
@@ -124,13 +80,18 @@ pub(crate) fn without_userinfo(name: &str, values: &[String]) -> Vec<String> {
     values.iter().map(strip).collect()
 }
 
+/// Returns whether a setting opens the repository of volume backups. A node uses that through a control member.
+pub fn opens_backups(name: &str) -> bool {
+    [PASSPHRASE, S3_CREDENTIALS].contains(&name)
+}
+
 pub(crate) fn guards_access(name: &str) -> bool {
-    ACCESS.contains(&name)
+    Setting::find(name).is_some_and(|row| row.guards_access)
 }
 
 /// Returns whether a setting lets users in.
 pub(crate) fn grants_access(name: &str) -> bool {
-    CREDENTIALS.contains(&name)
+    Setting::find(name).is_some_and(|row| row.grants_access)
 }
 
 /// Returns whether a member reads the setting's file whenever it needs it, as it does with passphrases.
@@ -140,12 +101,12 @@ pub(crate) fn is_read_at_each_use(name: &str) -> bool {
 
 /// Returns whether a member of `class` needs a setting. `repository` is the cluster's for volume backups.
 pub(crate) fn is_needed(name: &str, class: Class, repository: Option<&str>) -> bool {
-    match class {
-        Class::Control => true,
-        Class::Witness => name == "election-timeout-ms",
-        Class::Node if name.starts_with("s3-") => repository.is_some_and(|location| location.starts_with("s3://")),
-        Class::Node if name == PASSPHRASE => repository.is_some(),
-        Class::Node => name.starts_with("volume-backup-") || OF_NODES.contains(&name),
+    let sent_to = Setting::find(name).map_or(SentTo::ControlMembers, |row| row.sent_to);
+    match (class, sent_to) {
+        (Class::Control, _) | (_, SentTo::AllMembers) | (Class::Node, SentTo::Nodes) => true,
+        (Class::Node, SentTo::NodesWithRepository) => repository.is_some(),
+        (Class::Node, SentTo::NodesWithS3) => repository.is_some_and(|location| location.starts_with("s3://")),
+        (Class::Node, SentTo::ControlMembers) | (Class::Witness, _) => false,
     }
 }
 
@@ -165,13 +126,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listed_keys_are_storable() {
-        for name in SECRET.iter().chain(&ACCESS).chain(&CREDENTIALS).chain(&OF_NODES) {
-            assert!(find(name).is_some(), "{name}");
-        }
-    }
-
-    #[test]
     fn userinfo_is_removed_only_from_the_s3_endpoint() {
         for (name, text, expected) in [
             (S3_ENDPOINT, "https://u:p@/w@s3.test:9000", "https://s3.test:9000"),
@@ -184,9 +138,11 @@ mod tests {
     }
 
     #[test]
-    fn node_gets_only_the_secrets_of_its_images_and_backups() {
-        let secrets =
-            |class, repository| Vec::from_iter(SECRET.into_iter().filter(|name| is_needed(name, class, repository)));
+    fn node_needs_at_most_the_secrets_of_its_images_and_backups() {
+        let secrets = |class, repository| {
+            let names = storable().map(|key| key.name.as_str());
+            Vec::from_iter(names.filter(|name| is_secret(name) && is_needed(name, class, repository)))
+        };
         assert_eq!(secrets(Class::Witness, Some("s3://b")), [""; 0]);
         assert_eq!(secrets(Class::Node, None), ["registries"]);
         assert_eq!(

@@ -45,6 +45,18 @@ fn describe(error: &CommandError) -> anyhow::Error {
     anyhow!(without_memory_paths(text.trim_end_matches("; ")))
 }
 
+/// Returns the stored values. A node has the repository of volume backups without its passphrase, and uses a relay.
+fn with_relay(in_use: &InUse) -> Values {
+    let mut values = in_use.stored.clone();
+    if in_use.is_complete && values.contains_key(keys::REPOSITORY) {
+        values.entry(keys::PASSPHRASE.to_owned()).or_insert_with(|| Value {
+            values: vec![engenho_volume_backup::RepositoryConfig::RELAYED.to_owned()],
+            ..Value::default()
+        });
+    }
+    values
+}
+
 /// Returns a member's flags without those for the cluster's settings.
 fn machine_flags(own: &EffectiveConfig) -> EffectiveConfig {
     let mut flags = own.clone();
@@ -73,9 +85,7 @@ impl Base {
         for key in keys::all() {
             let name = key.name.as_str();
             // A configuration file may have the names without a CA, but a command line may not.
-            let is_unused = name == "requestheader-allowed-names"
-                && !supplied.contains_key(name)
-                && effective.values("requestheader-client-ca-file").is_empty();
+            let is_unused = name == keys::PROXY_NAMES && !supplied.contains_key(name) && !effective.has(keys::PROXY_CA);
             if effective.origin(name) == Origin::Default || is_unused {
                 continue;
             }
@@ -115,7 +125,7 @@ impl Base {
         } else {
             own.clone()
         };
-        let supplied = &in_use.stored;
+        let supplied = &with_relay(in_use);
         let error = match self.build(own, supplied, files) {
             Ok(merged) => return Ok(merged),
             Err(error) => error,

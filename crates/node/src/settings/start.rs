@@ -140,7 +140,7 @@ fn seeds(flags: &OwnValues) -> Result<Values, CommandError> {
 
 /// Returns the values of `record` that would fail at the next start, or the reason that this would fail as a whole.
 pub(super) fn rehearse(base: &Base, arguments: &[OsString], record: &Record) -> Result<BTreeMap<String, String>> {
-    let mut cli = cli::parse(arguments).map_err(|stop| match stop {
+    let cli = cli::parse(arguments).map_err(|stop| match stop {
         cli::ParseError::Usage(error) => anyhow!(error.message),
         cli::ParseError::Help(_) => anyhow!("its command line is invalid"),
     })?;

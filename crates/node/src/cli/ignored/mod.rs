@@ -1,6 +1,6 @@
 //! Warnings for flags that have no effect on a command.
 //!
-//! They are not errors, because released command lines must keep working. Only the command line counts: one environment
+//! They are not errors, because existing scripts must keep working. Only the command line counts: one environment
 //! and one configuration file serve many commands.
 
 #[cfg(test)]
@@ -8,45 +8,30 @@ mod tests;
 
 use revoada_core::Class;
 
-use super::{Cli, Command, ConfigCommand, EffectiveConfig, Origin, Scope, SnapshotCommand};
+use super::{
+    Cli, Command, ConfigCommand, EffectiveConfig, Origin, SETTINGS, Scope, SnapshotCommand, UsedBy, VolumeCommand,
+};
 
 /// The commands for which `-o wide` shows more than `-o table`.
 const WIDE: [&str; 5] = ["compliance scan", "explain pod", "image list", "image peers", "status"];
-const S3_SERVER: &str = "s3-credentials-file s3-endpoint s3-region";
-const BACKUP_SCHEDULE: &str = "volume-backup-passphrase-file volume-backup-keep volume-backup-keep-daily \
-    volume-backup-keep-weekly volume-backup-keep-monthly volume-backup-check-interval";
-/// Flags that only a member with pods uses, besides [`BACKUP_SCHEDULE`].
-const PODS: &str = "cni pod-mtu volume-backup-interval volume-backup-max-pause volume-backup-namespace-limit \
-    volume-backup-repository volume-backup-timeout";
-/// Flags that only a control member uses.
-const CONTROL: &str = "gateway-access-log key-provider snapshot-dir snapshot-interval snapshot-keep \
-    snapshot-passphrase-file snapshot-s3";
-/// Flags of the API server, the controllers, the Node and image sharing, none of which a witness has.
-const SERVING: &str = "admission-control-config-file api-vip audit-policy authentication-config \
-    authentication-token-webhook-config-file authentication-token-webhook-version authorization-config \
-    certificate-lifetime content direct-routes disable encrypt-resources etcd etcd-insecure etcd-quota \
-    etcd-registry-writes fake-nodes fake-ready-after-ms helm-job-image \
-    image-credential-provider-bin-dir image-credential-provider-config kubelet-config \
-    label lb-pool node-monitor-grace-period pod-encryption requestheader-allowed-names requestheader-client-ca-file \
-    scheduler-config standard-paths store-quota store-retention taint tls-san token-auth-file";
 
 /// Returns a warning for each flag that the command does not use.
 pub(crate) fn warnings(cli: &Cli) -> Vec<String> {
     let flags = &cli.effective;
     let mut audit = Audit::new(flags, flags);
-    audit.global_flags();
+    audit.global_flags(&cli.command);
     audit.own_flags(&cli.command);
     let mut warnings = audit.warnings();
     // `import` refuses --dry-run in front of a subcommand.
     for flag in flags.stray.iter().filter(|flag| *flag != "dry-run") {
         warnings.push(format!(
             "--{flag} has no effect in front of the subcommand of `{}`",
-            cli.invoked
+            cli.invoked()
         ));
     }
-    if flags.command() == "dev" {
+    if matches!(cli.command, Command::Dev { command: None, .. }) {
         // These settings would configure `engenho up`, so a user expects them to reach the members.
-        let unusable = super::dev_task::unusable(flags).filter(|setting| setting.origin != Origin::Flag);
+        let unusable = super::dev::unusable(flags).filter(|setting| setting.origin != Origin::Flag);
         warnings.extend(unusable.map(|setting| {
             format!(
                 "the setting `{}` has no effect on the members of `engenho dev`",
@@ -72,13 +57,35 @@ pub(crate) fn admission_warnings(flags: &EffectiveConfig, class: Class, no_pods:
     let reported = audit.ignored.len();
     match class {
         Class::Witness => audit.witness_flags("on a witness"),
-        Class::Node => audit.ignore(true, CONTROL, "on a member that joined with a --node ticket"),
+        Class::Node => audit.ignore(true, UsedBy::Control, "on a member that joined with a --node ticket"),
         Class::Control => {}
     }
     if let Some(reason) = no_pods {
         audit.pod_flags(&format!("without pods: {reason}"));
     }
     audit.warnings().split_off(reported)
+}
+
+/// A selection of flags.
+trait Flags {
+    fn names(self) -> impl Iterator<Item = &'static str>;
+}
+
+/// Names that are separated by spaces.
+impl Flags for &'static str {
+    fn names(self) -> impl Iterator<Item = &'static str> {
+        self.split(' ')
+    }
+}
+
+/// The settings whose row has this value.
+impl Flags for UsedBy {
+    fn names(self) -> impl Iterator<Item = &'static str> {
+        SETTINGS
+            .iter()
+            .filter(move |row| row.used_by == self)
+            .map(|row| row.key)
+    }
 }
 
 struct Audit<'a> {
@@ -109,7 +116,7 @@ impl<'a> Audit<'a> {
     }
 
     fn has(&self, key: &str) -> bool {
-        !self.settings.values(key).is_empty()
+        self.settings.has(key)
     }
 
     fn is(&self, key: &str, value: &str) -> bool {
@@ -120,53 +127,64 @@ impl<'a> Audit<'a> {
         self.settings.values(key).iter().any(|url| url.starts_with("s3://"))
     }
 
-    /// Records those of the space-separated `flags` that were given, if `applies` is true.
-    fn ignore(&mut self, applies: bool, flags: &'static str, when: &str) {
-        for flag in flags.split(' ') {
+    /// Records those of the `flags` that were given, if `applies` is true.
+    fn ignore(&mut self, applies: bool, flags: impl Flags, when: &str) {
+        for flag in flags.names() {
             if applies && self.is_given(flag) && self.ignored.iter().all(|(known, _)| *known != flag) {
                 self.ignored.push((flag, when.to_owned()));
             }
         }
     }
 
-    fn ignore_without(&mut self, key: &str, flags: &'static str) {
+    fn ignore_without(&mut self, key: &str, flags: impl Flags) {
         self.ignore(!self.has(key), flags, &format!("without --{key}"));
     }
 
-    fn ignore_with(&mut self, key: &str, value: &str, flags: &'static str) {
+    fn ignore_with(&mut self, key: &str, value: &str, flags: impl Flags) {
         let when = format!("with --{key} {value}");
         self.ignore(self.is(key, value), flags, when.trim_end_matches(" true"));
     }
 
-    fn global_flags(&mut self) {
-        let command = self.given.command();
-        let on = format!("on `engenho {command}`");
-        self.ignore(self.has("bundle"), "data-dir kubeconfig context", "with --bundle");
+    fn global_flags(&mut self, command: &Command) {
+        let name = self.given.command();
+        let on = format!("on `engenho {name}`");
+        self.ignore(command.reads_bundle(), "data-dir kubeconfig context", "with --bundle");
         match Scope::of(command) {
-            Some(Scope::Cluster) => {
+            Scope::Cluster => {
                 let is_remote = self.is_given("kubeconfig") || self.is_given("context");
                 self.ignore(is_remote, "data-dir", "with --kubeconfig or --context");
             }
-            Some(Scope::Host) => self.ignore(true, "kubeconfig context", &format!("{on}, which acts on this machine")),
+            Scope::Host => self.ignore(true, "kubeconfig context", &format!("{on}, which acts on this machine")),
             // It tells the member, if there is one.
-            Some(Scope::Repository) if command == "volume forget" => {}
-            Some(Scope::Kubeconfig | Scope::Repository) => self.ignore(true, "data-dir", &on),
-            Some(Scope::Offline) => self.ignore(true, "data-dir kubeconfig context", &on),
-            Some(Scope::Member | Scope::MemberAndCluster) | None => {}
+            Scope::Repository
+                if matches!(
+                    command,
+                    Command::Volume {
+                        command: VolumeCommand::Forget(_)
+                    }
+                ) => {}
+            Scope::Kubeconfig | Scope::Repository => self.ignore(true, "data-dir", &on),
+            Scope::Offline => self.ignore(true, "data-dir kubeconfig context", &on),
+            Scope::Member | Scope::MemberAndCluster => {}
         }
-        self.ignore(
-            matches!(command, "completion" | "envtest" | "man" | "config schema"),
-            "config",
-            &on,
+        let has_no_settings = matches!(
+            command,
+            Command::Completion(_)
+                | Command::Envtest(_)
+                | Command::Man { .. }
+                | Command::Config {
+                    command: ConfigCommand::Schema
+                }
         );
-        let lacks_wide = self.is("output", "wide") && !WIDE.contains(&command);
+        self.ignore(has_no_settings, "config", &on);
+        let lacks_wide = self.is("output", "wide") && !WIDE.contains(&name);
         self.ignore(lacks_wide, "output", &format!("{on}, which has no wide format"));
     }
 
     fn own_flags(&mut self, command: &Command) {
         match command {
             Command::Up(_) | Command::Join(_) => self.member_flags(),
-            Command::Dev(_) => {
+            Command::Dev { .. } => {
                 self.member_flags();
                 self.ignore(self.is_given("dir"), "data-dir", "with --dir");
             }
@@ -182,8 +200,8 @@ impl<'a> Audit<'a> {
             Command::Snapshot { command } => self.snapshot_flags(command),
             Command::Volume { .. } => {
                 // Without the flag, `restore` uses the repository of the member's schedule, which may be in S3.
-                let is_directory = !self.settings.values("repository").is_empty() && !self.is_s3("repository");
-                self.ignore(is_directory, S3_SERVER, "without an s3:// repository");
+                let is_directory = self.has("repository") && !self.is_s3("repository");
+                self.ignore(is_directory, UsedBy::S3, "without an s3:// repository");
                 self.ignore(self.is("all", "true"), "yes", "with --all, which never replaces data");
             }
             Command::Import(_) => {
@@ -198,7 +216,7 @@ impl<'a> Audit<'a> {
     fn snapshot_flags(&mut self, command: &SnapshotCommand) {
         match command {
             SnapshotCommand::List { .. } => {
-                self.ignore_without("snapshot-s3", S3_SERVER);
+                self.ignore_without("snapshot-s3", UsedBy::S3);
                 self.ignore(self.has("snapshot-s3"), "snapshot-dir data-dir", "with --snapshot-s3");
                 self.ignore(self.has("snapshot-dir"), "data-dir", "with --snapshot-dir");
             }
@@ -208,7 +226,7 @@ impl<'a> Audit<'a> {
                 let is_local = !file.file.to_string_lossy().starts_with("s3://");
                 self.ignore(
                     is_local,
-                    S3_SERVER,
+                    UsedBy::S3,
                     "on a local file; name the snapshot as s3://BUCKET/KEY",
                 );
             }
@@ -216,14 +234,14 @@ impl<'a> Audit<'a> {
     }
 
     fn pod_flags(&mut self, when: &str) {
-        self.ignore(true, PODS, when);
-        self.ignore(true, BACKUP_SCHEDULE, when);
-        self.ignore(!self.has("snapshot-s3"), S3_SERVER, when);
+        self.ignore(true, UsedBy::Pods, when);
+        self.ignore(true, UsedBy::Schedule, when);
+        self.ignore(!self.has("snapshot-s3"), UsedBy::S3, when);
     }
 
     fn witness_flags(&mut self, when: &str) {
         self.pod_flags(when);
-        for flags in [CONTROL, SERVING, S3_SERVER] {
+        for flags in [UsedBy::Control, UsedBy::Serving, UsedBy::S3] {
             self.ignore(true, flags, when);
         }
         self.ignore(!self.is("runtime", "none"), "runtime", when);
@@ -255,15 +273,15 @@ impl<'a> Audit<'a> {
         );
         self.ignore_without("otlp-endpoint", "otlp-sample-ratio");
         self.ignore_without("volume-backup-repository", "volume-backup-interval");
-        self.ignore_without("volume-backup-repository", BACKUP_SCHEDULE);
+        self.ignore_without("volume-backup-repository", UsedBy::Schedule);
         for off in ["off", "0"] {
             self.ignore_with("volume-backup-interval", off, "volume-backup-repository");
-            self.ignore_with("volume-backup-interval", off, BACKUP_SCHEDULE);
+            self.ignore_with("volume-backup-interval", off, UsedBy::Schedule);
         }
         let uses_s3 = self.has("snapshot-s3") || self.is_s3("volume-backup-repository");
         self.ignore(
             !uses_s3,
-            S3_SERVER,
+            UsedBy::S3,
             "without --snapshot-s3 or an s3:// --volume-backup-repository",
         );
         self.ignore(self.has("ticket-file"), "join-peers join-secret-file", "with a ticket");

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use clap::Arg;
 
 use super::*;
-use crate::cli::{ParseError, parse};
+use crate::cli::{CredentialCommand, Output, ParseError, Setting, parse};
 
 /// Returns every command that can run, with its name.
 fn commands() -> Vec<(String, clap::Command)> {
@@ -82,7 +82,8 @@ fn every_flag_of_every_command_is_audited() {
     let member = flags(&<crate::cli::NodeFlags as clap::Args>::augment_args(
         clap::Command::new("member"),
     ));
-    let mut actual = BTreeSet::from_iter(member.iter().map(|flag| format!("MEMBER --{flag}")));
+    let without_row = member.iter().filter(|flag| Setting::find(flag).is_none());
+    let mut actual = BTreeSet::from_iter(without_row.map(|flag| format!("MEMBER --{flag}")));
     for (name, command) in commands()
         .into_iter()
         .chain([("GLOBAL".to_owned(), crate::cli::command())])
@@ -112,8 +113,8 @@ fn every_flag_of_every_command_is_audited() {
 fn every_command_uses_refuses_or_warns_about_each_global_flag() {
     use engenho_admin::Target;
     for (name, command) in commands() {
-        let scope = Scope::of(&name).unwrap_or_else(|| panic!("add `{name}` to `Scope::of`"));
         let line = format!("{name} {}", required(&command));
+        let scope = Scope::of(&parsed(&line).command);
         assert_eq!(warned(&line), [""; 0], "{line}");
         let local = format!("{line} --data-dir /d");
         let remote = format!("{line} --kubeconfig /k --context c");
@@ -139,10 +140,10 @@ fn every_command_uses_refuses_or_warns_about_each_global_flag() {
 fn every_cluster_command_opens_the_given_target() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("missing").display().to_string();
-    for (name, command) in commands()
-        .iter()
-        .filter(|(name, _)| Scope::of(name) == Some(Scope::Cluster))
-    {
+    for (name, command) in &commands() {
+        if Scope::of(&parsed(&format!("{name} {}", required(command))).command) != Scope::Cluster {
+            continue;
+        }
         let change = if name == "formation set" { "--voters 3" } else { "" };
         for flag in ["--data-dir", "--kubeconfig"] {
             let line = format!("{name} {} {change} {flag} {missing}", required(command));
@@ -182,10 +183,10 @@ fn every_flag_in_front_of_a_subcommand_is_used_or_reported() {
             }
         }
     }
-    assert_eq!(
-        parsed("ticket -o json revoke -- a").effective.values("output"),
-        ["json"]
-    );
+    let Command::Ticket(args) = parsed("ticket -o json revoke -- a").command else {
+        panic!("another command was parsed");
+    };
+    assert!(matches!(args.command, Some(CredentialCommand::Revoke { output, .. }) if output.output == Output::Json));
     assert!(matches!(
         try_parse("upgrade ./new --yes finalize"),
         Err(ParseError::Usage(_))
@@ -261,16 +262,17 @@ fn class_and_default_runtime_add_each_warning_once() {
 }
 
 #[test]
-fn every_member_flag_is_used_or_reported_on_a_witness() {
-    let used = "advertise api cluster-domain election-timeout-ms feature-gates image-quota kubernetes-version lease-reads \
-        log log-level mesh metrics name no-discovery no-self-upgrade node-ip otlp-endpoint otlp-sample-ratio peer \
-        pin-image profile registries service-account-issuer stop-with-stdin zone";
-    let own_rules = "format-level pod-cidr runtime service-cidr";
-    let lists = [used, own_rules, PODS, BACKUP_SCHEDULE, CONTROL, SERVING, S3_SERVER];
-    let member = <crate::cli::NodeFlags as clap::Args>::augment_args(clap::Command::new("member"));
+fn witness_warns_about_exactly_the_settings_that_it_does_not_use() {
+    let mut flags = parsed("up").effective;
+    for row in SETTINGS {
+        flags.replace(row.key, vec!["x".to_owned()]);
+    }
+    let mut audit = Audit::new(&flags, &flags);
+    audit.witness_flags("on a witness");
+    let unused = SETTINGS.iter().filter(|row| row.used_by != UsedBy::All);
     assert_eq!(
-        BTreeSet::from_iter(lists.iter().flat_map(|list| list.split(' '))),
-        BTreeSet::from_iter(member.get_arguments().filter_map(Arg::get_long))
+        BTreeSet::from_iter(audit.ignored.iter().map(|(flag, _)| *flag)),
+        BTreeSet::from_iter(unused.map(|row| row.key).chain(["runtime"]))
     );
 }
 
@@ -286,14 +288,10 @@ fn flag_wins_over_a_conflicting_key_of_the_file() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "merge = true\nsnapshot-s3 = 's3://b'\nname = 'a'\n").unwrap();
     let cli = |line: &str| parsed(&format!("{line} --config {}", file.path().display()));
-    assert_eq!(cli("kubeconfig").effective.values("merge"), ["true"]);
-    assert_eq!(cli("kubeconfig --out f").effective.values("merge"), ["false"]);
-    assert!(
-        cli("snapshot list --snapshot-dir d")
-            .effective
-            .values("snapshot-s3")
-            .is_empty()
-    );
-    assert_eq!(cli("up --snapshot-dir d").effective.values("snapshot-s3"), ["s3://b"]);
+    let merges = |line| matches!(cli(line).command, Command::Kubeconfig(args) if args.merge);
+    assert!(merges("kubeconfig"));
+    assert!(!merges("kubeconfig --out f"));
+    assert!(!cli("snapshot list --snapshot-dir d").effective.has("snapshot-s3"));
+    assert!(cli("up --snapshot-dir d").effective.has("snapshot-s3"));
     assert!(warnings(&cli("dev")).concat().contains("`name` has no effect"));
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_admin::api::GetStatus;
 use engenho_admin::{Client, is_answered};
 use engenho_host::identity::has_been_member;
 use foundation::{input, task};
@@ -22,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::access::{program, shell_word};
 use super::cluster::STATUS_DEADLINE;
-use crate::cli::{CONFIG_FILE, Cli, Origin, Scope};
+use crate::cli::{BinaryCommand, CONFIG_FILE, Cli, Command, KeysCommand, Origin, Scope, SnapshotCommand};
 use crate::commands::block_on;
 use crate::commands::install::SYSTEM_DATA_DIR;
 use crate::commands::snapshot::note;
@@ -122,7 +123,7 @@ pub(super) fn choose_member(members: &[PathBuf]) -> Result<Option<PathBuf>, Comm
         block_on(async {
             for member in members {
                 let client = Client::new(member);
-                let status = tokio::time::timeout(STATUS_DEADLINE, client.status()).await;
+                let status = tokio::time::timeout(STATUS_DEADLINE, client.call(&GetStatus)).await;
                 if matches!(status, Ok(Ok(status)) if status.cluster.quorum) {
                     chosen = Some(member.clone());
                     break;
@@ -146,28 +147,33 @@ pub(super) fn is_unambiguous(default_dir: &Path) -> bool {
 }
 
 /// Commands that start, remove or replace a member, or that move data in, never choose a disposable cluster.
-fn may_redirect(command: &str) -> bool {
-    Scope::of(command) == Some(Scope::Cluster)
-        || command.starts_with("image ")
+fn may_redirect(command: &Command) -> bool {
+    Scope::of(command) == Scope::Cluster
         || matches!(
             command,
-            "binary fetch" | "keys passphrase" | "snapshot save" | "snapshot list" | "support-bundle"
+            Command::Image { .. }
+                | Command::Binary {
+                    command: BinaryCommand::Fetch { .. }
+                }
+                | Command::Keys {
+                    command: KeysCommand::Passphrase { .. }
+                }
+                | Command::Snapshot {
+                    command: SnapshotCommand::Save { .. } | SnapshotCommand::List { .. }
+                }
+                | Command::SupportBundle(_)
         )
 }
 
 /// Points a command at a development cluster: the one in its `--data-dir`, or the running one if it names no target
 /// and this host has no member.
 pub(in crate::commands) fn redirect(cli: &mut Cli) -> Result<(), CommandError> {
-    if super::named::redirect(cli, may_redirect(cli.effective.command()))? {
+    if super::named::redirect(cli, may_redirect(&cli.command))? {
         return Ok(());
     }
-    let command = cli.effective.command();
+    let command = &cli.command;
     let common = &mut cli.common;
-    if !may_redirect(command)
-        || common.kubeconfig.is_some()
-        || common.context.is_some()
-        || !cli.effective.values("bundle").is_empty()
-    {
+    if !may_redirect(command) || common.kubeconfig.is_some() || common.context.is_some() || command.reads_bundle() {
         return Ok(());
     }
     let uid = rustix::process::geteuid().as_raw();
@@ -183,7 +189,8 @@ pub(in crate::commands) fn redirect(cli: &mut Cli) -> Result<(), CommandError> {
         }
         return Ok(());
     }
-    let has_kubeconfig = command == "ui" && default_context(None).is_ok_and(|context| context.path.exists());
+    let has_kubeconfig =
+        matches!(command, Command::Ui(_)) && default_context(None).is_ok_and(|context| context.path.exists());
     if has_kubeconfig || cli.effective.file.is_some() || host_has_member(&common.data_dir) {
         return Ok(());
     }
@@ -194,7 +201,7 @@ pub(in crate::commands) fn redirect(cli: &mut Cli) -> Result<(), CommandError> {
     let member = clean(&found.data_dir.to_string_lossy());
     if is_own(&found.data_dir) {
         common.data_dir = found.data_dir;
-    } else if is_own(&found.kubeconfig) && Scope::of(command) == Some(Scope::Cluster) {
+    } else if is_own(&found.kubeconfig) && Scope::of(command) == Scope::Cluster {
         common.kubeconfig = Some(found.kubeconfig);
     } else if uid == 0 {
         // The cluster runs in another mount namespace.

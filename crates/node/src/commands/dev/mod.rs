@@ -36,7 +36,7 @@ use self::run::{Plan, Signals};
 use self::screen::Screen;
 use self::settings::Settings;
 use super::sudo::SudoUser;
-use crate::cli::{DevArgs, EffectiveConfig};
+use crate::cli::{Common, DevArgs, DevCommand, EffectiveConfig};
 use crate::output::CommandError;
 
 /// Interval between status polls.
@@ -45,12 +45,18 @@ const PERIOD: Duration = Duration::from_millis(250);
 const STARTING_PERIOD: Duration = Duration::from_millis(25);
 
 /// Runs a subcommand. Without one, starts the members, shows their status, and stops them all on Ctrl-C.
-pub(crate) async fn dev(args: DevArgs, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
-    let result = match &flags.dev_task {
-        Some(task) => Box::pin(named::run(task, data_dir, flags))
+pub(super) async fn dev(
+    args: &DevArgs,
+    demo: bool,
+    command: Option<&DevCommand>,
+    common: &Common,
+    flags: &EffectiveConfig,
+) -> Result<(), CommandError> {
+    let result = match command {
+        Some(command) => Box::pin(named::run(command, common, flags))
             .await
             .map_err(|error| error.or_hint("see `engenho dev list` and `engenho dev logs NAME`")),
-        None => Box::pin(foreground(&args, data_dir, flags)).await,
+        None => Box::pin(foreground(args, demo, &common.data_dir, flags)).await,
     };
     result.map_err(|error| CommandError {
         hint: access::runnable(&error.hint),
@@ -58,12 +64,10 @@ pub(crate) async fn dev(args: DevArgs, data_dir: &Path, flags: &EffectiveConfig)
     })
 }
 
-async fn foreground(args: &DevArgs, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
+async fn foreground(args: &DevArgs, demo: bool, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
     let dir = cluster_dir::chosen(args.dir.as_deref(), data_dir, flags)?;
-    let mut demo = (flags.values("demo") == ["true"])
-        .then(|| Demo::new(args))
-        .transpose()?;
-    let settings = Settings::new(args, flags)?;
+    let mut demo = demo.then(|| Demo::new(args)).transpose()?;
+    let settings = Settings::new(args, flags, false)?;
     if let Some(dir) = dir {
         // A member with an unreadable copy of the settings warns by itself.
         crate::settings::check_flags(&dir.join("n1"), flags).await?;

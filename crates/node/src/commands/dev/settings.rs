@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engenho_host::runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::{DevArgs, EffectiveConfig, LogFormat, Origin, dev_task, member_keys, variable};
+use crate::cli::{DevArgs, EffectiveConfig, LogFormat, Origin, dev, member_keys, variable};
 use crate::output::CommandError;
 
 /// The settings that all members share. A named cluster stores them.
@@ -20,10 +20,10 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Collects the settings from the command line, the environment and the configuration file.
-    pub(crate) fn new(args: &DevArgs, given: &EffectiveConfig) -> Result<Self, CommandError> {
-        let unusable = Vec::from_iter(dev_task::unusable(given));
-        // The released `dev` only warns about a variable or a key, which may be meant for this machine's member.
-        let is_refused = |origin: Origin| origin == Origin::Flag || given.dev_task.is_some();
+    pub fn new(args: &DevArgs, given: &EffectiveConfig, is_named: bool) -> Result<Self, CommandError> {
+        let unusable = Vec::from_iter(dev::unusable(given));
+        // A foreground cluster only warns about a variable or a key, which may be meant for this machine's member.
+        let is_refused = |origin: Origin| origin == Origin::Flag || is_named;
         if let Some(setting) = unusable.iter().find(|setting| is_refused(setting.origin)) {
             let name = match (setting.origin, &given.file) {
                 (Origin::Environment, _) => variable(setting.key),
@@ -90,7 +90,7 @@ impl Settings {
     }
 }
 
-/// Returns the member flags that are fields of `args`. A program that builds its own `Cli` sets only those.
+/// Returns the member flags that are fields of `args`.
 fn own_flags(args: &DevArgs) -> Result<BTreeMap<String, Vec<String>>, CommandError> {
     let runtime = match args.runtime {
         None => None,
@@ -140,16 +140,21 @@ fn absolute(key: &str, path: &str) -> Result<String, CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::Command;
-    use crate::cli::dev_task::DevTask;
+    use crate::cli::{Command, DevCommand};
 
     fn settings(line: &str, file: &str) -> Result<Settings, CommandError> {
         let config = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&config, file).unwrap();
         let line = format!("engenho {line} --config {}", config.path().display());
         let cli = crate::cli::parse(&Vec::from_iter(line.split(' ').map(Into::into))).unwrap();
-        match (cli.effective.dev_task.as_deref(), &cli.command) {
-            (Some(DevTask::Create { args, .. }), _) | (None, Command::Dev(args)) => Settings::new(args, &cli.effective),
+        match &cli.command {
+            Command::Dev {
+                args, command: None, ..
+            } => Settings::new(args, &cli.effective, false),
+            Command::Dev {
+                command: Some(DevCommand::Create { args, .. }),
+                ..
+            } => Settings::new(args, &cli.effective, true),
             _ => panic!("{line}"),
         }
     }

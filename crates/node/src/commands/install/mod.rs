@@ -37,7 +37,7 @@ pub(crate) use self::uninstall_source::uninstall_source;
 use super::snapshot::note;
 use super::{block_on, config, member};
 use crate::cli::values::Seconds;
-use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, InstallArgs, join_secret};
+use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, InstallArgs, Output, join_secret};
 use crate::output::CommandError;
 use crate::run::install_guard::{self, SavedFile};
 use crate::settings::{check_flags, keys};
@@ -79,21 +79,20 @@ pub(crate) fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), 
 
 async fn run(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
     let root = as_root(args.root.clone())?;
-    if let [binary] = given.values("check-binary") {
+    let script = &args.script;
+    if let Some(binary) = &script.check_binary {
         let data_dir = uninstall::data_dir(root.read(CONFIG_FILE)?.as_deref(), given)?;
         return data_check::check_other(Path::new(binary), &root.path(data_dir)).await;
     }
-    let is_set = |flag| given.values(flag) == ["true"];
-    let wait = given.values("wait").first().and_then(|text| text.parse().ok());
-    let wait = wait.map(|Seconds(seconds)| Duration::from_secs(seconds));
-    if is_set("take-turn") {
+    let wait = script.wait.map(|Seconds(seconds)| Duration::from_secs(seconds));
+    if script.take_turn {
         let data_dir = uninstall::data_dir(root.read(CONFIG_FILE)?.as_deref(), given)?;
         return turn::take_for_package(&root.path(data_dir), wait).await;
     }
     let starts = root.is_live() && !args.no_start;
     let mut installation = prepare(root, &args, given).await?;
-    let report = Report::new(given.values("output") == ["json"], is_set("dry-run"));
-    if !is_set("dry-run") {
+    let report = Report::new(script.output.output == Output::Json, script.dry_run);
+    if !script.dry_run {
         if installation.needs_turn {
             let warning = turn::take(&installation.data_dir, wait).await?;
             installation.warnings.extend(warning);
@@ -101,11 +100,11 @@ async fn run(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandEr
         installation.apply()?;
     }
     report.changes(&installation)?;
-    let outcome = if is_set("dry-run") {
+    let outcome = if script.dry_run {
         Outcome::unchecked(State::DryRun)
     } else if !starts {
         Outcome::unchecked(State::Installed)
-    } else if is_set("no-wait") {
+    } else if script.no_wait {
         Outcome::unchecked(State::Started)
     } else {
         report.line("waiting for the member to become ready")?;

@@ -15,16 +15,16 @@ use crate::output::{CommandError, print};
 use crate::run::install_guard::SavedFile;
 
 /// Runs the command. It can be retried after a failure, because the configuration and the binary are removed last.
-pub(crate) fn uninstall(args: &UninstallArgs, force: bool, given: &EffectiveConfig) -> Result<(), CommandError> {
+pub fn uninstall(args: &UninstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
     let root = super::as_root(args.root.clone())?;
     let installed = root.read(CONFIG_FILE)?;
     let data_dir = data_dir(installed.as_deref(), given)?;
     let stored = root.path(&data_dir);
-    if args.data && !force {
+    if args.data && !args.force {
         volume_images::check_reset(&stored)?;
     }
     // Imported images may exist nowhere else.
-    let keep_images = !args.data || !is_data_dir(&stored) || imported_images::kept(&stored, force)?.is_some();
+    let keep_images = !args.data || !is_data_dir(&stored) || imported_images::kept(&stored, args.force)?.is_some();
     if args.data && !args.yes {
         let question = format!(
             "This deletes the member's data in {}. If it is the last member, the cluster is lost.",

@@ -26,7 +26,6 @@ use super::attestation::MemberImages;
 use super::{Context, Pods};
 use crate::run::calls::MeshCallHandler;
 use crate::run::{COMMIT, VERSION};
-use crate::settings::RemoteSettings;
 
 /// Maximum time to flush the audit log at shutdown, so that a hung disk cannot keep the process from exiting.
 const AUDIT_CLOSE_DEADLINE: Duration = Duration::from_secs(2);
@@ -69,7 +68,6 @@ impl ControlPlane {
         api_port: u16,
         pods: &Pods,
         calls: &MeshCallHandler,
-        helm: engenho_helm::Options,
     ) -> Result<(Self, ReloadableConfig)> {
         let config = cx.config;
         let dialer = Arc::new(EgressDialer::new(cx.member.clone(), Arc::clone(&cx.kubelet)));
@@ -86,16 +84,15 @@ impl ControlPlane {
             Arc::new(RemoteAdmin::default()),
         );
         engenho_import_target::install(&mut extensions, import_facts(cx));
-        extensions
-            .handlers
-            .push(Arc::new(RemoteSettings(Arc::clone(&cx.settings))));
         let member = cx.member.clone();
         let format_level = Box::new(move || member.membership_view().state().level());
-        engenho_volume_backup::cluster::install(&mut extensions, format_level);
+        let gets_credentials = super::backup_host::gets_credentials(cx.member.clone());
+        engenho_volume_backup::cluster::install(&mut extensions, format_level, gets_credentials);
         extensions.handlers.push(remote_admin.clone());
         let has_load_balancer = !config.control.without_load_balancer && !config.control.without_controllers;
         let addresses = engenho_traffic::ServiceAddresses { has_load_balancer };
         extensions.admitters.push(Arc::new(addresses));
+        extensions.admitters.push(Arc::new(engenho_traffic::HostlessRules));
         if config.is_hardened {
             extensions.admitters.push(Arc::new(hardened::DenyServiceExternalIps));
         }
@@ -126,6 +123,7 @@ impl ControlPlane {
         let has_volumes = !config.without_volumes && !controllers.without_controllers;
         let has_controllers = !controllers.without_controllers;
         let volumes = has_volumes.then(|| cx.member.clone());
+        let helm = config.helm.clone();
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             engenho_import_target::add_webhook_controller(manager);

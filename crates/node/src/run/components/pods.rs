@@ -133,7 +133,6 @@ impl Pods {
         });
         let mut node = BackupSetup::new(client, reader, cluster, cx.name.to_owned(), inventory, host);
         node.warnings = Arc::clone(&cx.warnings);
-        node.check_interval = crate::cli::backup_check_interval(&cx.settings.started.effective);
         let kubelet = Arc::clone(&cx.kubelet);
         let runtime = move || kubelet.get().map(|parts| parts.runtime);
         let running = Arc::clone(&self.volume_backups).run(node, runtime, cx.ending.clone());

@@ -10,25 +10,6 @@ use engenho_member::keys::SNAPSHOT_PASSPHRASE_FILE;
 use super::Context;
 use crate::cli::{self, EffectiveConfig};
 
-/// Settings that name a file. Members of every version must know each role, so the closest one is used.
-const SETTINGS: [(FileRole, &str); 15] = [
-    (FileRole::KubeletConfig, "kubelet-config"),
-    (FileRole::Keys, "snapshot-passphrase-file"),
-    (FileRole::Keys, "volume-backup-passphrase-file"),
-    (FileRole::Keys, "s3-credentials-file"),
-    (FileRole::Keys, "ticket-file"),
-    (FileRole::Keys, "join-secret-file"),
-    (FileRole::Keys, "token-auth-file"),
-    (FileRole::Keys, "authentication-token-webhook-config-file"),
-    (FileRole::Service, "authentication-config"),
-    (FileRole::Service, "authorization-config"),
-    (FileRole::Service, "admission-control-config-file"),
-    (FileRole::Service, "audit-policy"),
-    (FileRole::Service, "requestheader-client-ca-file"),
-    (FileRole::Service, "image-credential-provider-config"),
-    (FileRole::Service, "registries"),
-];
-
 /// Returns a function that inspects the files as they are at the time of a scan.
 pub(crate) fn inspector(cx: &Context<'_>, effective: &EffectiveConfig) -> impl Fn() -> Vec<FileFacts> + use<> {
     let mut fixed: Vec<(FileRole, PathBuf)> = vec![
@@ -42,7 +23,7 @@ pub(crate) fn inspector(cx: &Context<'_>, effective: &EffectiveConfig) -> impl F
         (FileRole::Service, "/etc/init.d/engenho".into()),
     ];
     fixed.extend(effective.file.clone().map(|path| (FileRole::Config, path)));
-    for (role, key) in SETTINGS {
+    for (role, key) in cli::SETTINGS.iter().filter_map(|row| Some((row.scanned_as?, row.key))) {
         fixed.extend(effective.values(key).iter().map(|path| (role, PathBuf::from(path))));
     }
     for provider in effective.values("key-provider") {

@@ -17,10 +17,7 @@ pub(crate) fn page() -> Vec<String> {
     let root = tree();
     let mut member = NodeFlags::augment_args(Command::new("member"));
     member.build();
-    let shared: Vec<&Arg> = own_arguments(&member).collect();
-    // The definitions come from `up`, because only `Cli` accepts `--disable helm`.
-    let up = own_arguments(root.find_subcommand("up").unwrap());
-    let member_flags: Vec<&Arg> = up.filter(|arg| contains(&shared, arg)).collect();
+    let member_flags: Vec<&Arg> = own_arguments(&member).collect();
 
     let mut blocks = vec![
         "# Commands".to_owned(),
@@ -92,9 +89,10 @@ fn contains(arguments: &[&Arg], wanted: &Arg) -> bool {
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    // `envtest` has a page of its own.
     command
         .get_subcommands()
-        .filter(|sub| !sub.is_hide_set() && sub.get_name() != "help")
+        .filter(|sub| !sub.is_hide_set() && !matches!(sub.get_name(), "help" | "envtest"))
 }
 
 /// Returns the visible arguments of a command, without the global flags and `--help`.

@@ -21,7 +21,7 @@ const POLL_MAX: Duration = Duration::from_secs(3600);
 
 impl Service {
     pub(super) async fn run_checks(&self) {
-        let (Some(schedule), Some(period)) = (&self.backups.config.schedule, self.node.check_interval) else {
+        let (Some(schedule), Some(period)) = (&self.backups.config.schedule, self.backups.config.check_interval) else {
             return;
         };
         loop {

@@ -35,7 +35,7 @@ impl Service {
             verified: state.verified.clone(),
             interval_seconds: schedule.map_or(0, |schedule| schedule.interval.as_secs().max(1)),
             check: schedule
-                .and(self.node.check_interval)
+                .and(self.backups.config.check_interval)
                 .map(|_| state.check.clone().unwrap_or_default()),
             damage: schedule.and(state.damage.clone()),
             damaged: state.damaged.clone(),

@@ -7,7 +7,6 @@ mod store;
 pub(super) mod supervisor;
 mod target;
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -23,8 +22,8 @@ use super::access::shell_word;
 use super::api_relay::{KUBECONFIG, read_kubeconfig};
 use super::settings::Settings;
 use super::{PERIOD, cleanup, cluster_dir, pods};
-use crate::cli::dev_task::{ClusterName, DevTask, Selection};
-use crate::cli::{DevArgs, EffectiveConfig, Origin, Output, OutputFlag, values};
+use crate::cli::dev::{ClusterName, Selection};
+use crate::cli::{Common, DevArgs, DevCommand, EffectiveConfig, Origin, Output, OutputFlag, values};
 use crate::commands::snapshot::note;
 use crate::commands::{print_json, unencodable};
 use crate::output::{CommandError, clean, plural, print, table};
@@ -32,17 +31,14 @@ use crate::output::{CommandError, clean, plural, print, table};
 const DEFAULT_NAME: &str = "dev";
 
 /// Runs a subcommand.
-pub(super) async fn run(task: &DevTask, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
-    let store = Store::new(data_dir, flags)?;
+pub(super) async fn run(command: &DevCommand, common: &Common, flags: &EffectiveConfig) -> Result<(), CommandError> {
+    let store = Store::new(&common.data_dir, flags)?;
     let name_of = |name: &ClusterName| {
-        let given = name
-            .cluster
-            .as_ref()
-            .or(flags.values("dev").first().filter(|name| !name.is_empty()));
-        valid_name(given.map_or(DEFAULT_NAME, String::as_str), flags)
+        let given = name.cluster.as_deref().or(common.dev_cluster());
+        valid_name(given.unwrap_or(DEFAULT_NAME), flags)
     };
-    match task {
-        DevTask::Create {
+    match command {
+        DevCommand::Create {
             name,
             timeout,
             merge,
@@ -55,7 +51,7 @@ pub(super) async fn run(task: &DevTask, data_dir: &Path, flags: &EffectiveConfig
             created?;
             report_ready(&cluster, true, output).await
         }
-        DevTask::Start { name, timeout, output } => {
+        DevCommand::Start { name, timeout, output } => {
             let cluster = existing(&store, &name_of(name)?)?;
             let is_changed = start(&store, &cluster, timeout.timeout.0).await?;
             let access = read_kubeconfig(&cluster.dir.join(KUBECONFIG))?;
@@ -64,8 +60,8 @@ pub(super) async fn run(task: &DevTask, data_dir: &Path, flags: &EffectiveConfig
             updates.filter_map(Result::err).for_each(|error| warn(&error));
             report_ready(&cluster, is_changed, output).await
         }
-        DevTask::Stop { clusters, output } | DevTask::Delete { clusters, output } => {
-            let is_deletion = matches!(task, DevTask::Delete { .. });
+        DevCommand::Stop { clusters, output } | DevCommand::Delete { clusters, output } => {
+            let is_deletion = matches!(command, DevCommand::Delete { .. });
             let name = name_of(&clusters.name)?;
             let is_implied = !clusters.all && clusters.name.cluster.is_none() && flags.origin("dev") == Origin::Default;
             if is_implied && is_another_users(&store.cluster(&name)) {
@@ -79,14 +75,14 @@ pub(super) async fn run(task: &DevTask, data_dir: &Path, flags: &EffectiveConfig
             store.prune();
             ended
         }
-        DevTask::List { output } => list(&store, output).await,
-        DevTask::Kubeconfig {
+        DevCommand::List { output } => list(&store, output).await,
+        DevCommand::Kubeconfig {
             name,
             path,
             merge,
             output,
         } => kubeconfig(&store, &name_of(name)?, *path, *merge, output).await,
-        DevTask::Logs { name, member, follow } => {
+        DevCommand::Logs { name, member, follow } => {
             logs::print(&existing(&store, &name_of(name)?)?, member.as_deref(), *follow).await
         }
     }
@@ -172,7 +168,7 @@ async fn create(
             ));
         }
     }
-    let settings = Settings::new(args, flags)?;
+    let settings = Settings::new(args, flags, true)?;
     pods::disabled_reason(&settings)?;
     let shared = merge.then(contexts::default_file).transpose()?;
     let mut lock = store.reserve(cluster).await?;

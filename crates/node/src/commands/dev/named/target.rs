@@ -4,29 +4,29 @@ use super::super::cluster_dir;
 use super::super::discovery::choose_member;
 use super::store::Store;
 use super::{belongs_to_root, existing, valid_name};
-use crate::cli::{Cli, Origin, Scope};
+use crate::cli::{Cli, Command, Origin, Scope};
 use crate::output::CommandError;
 
 /// Points a command at a running member of the cluster that `--dev` names. Returns false if the flag has no say.
 pub(in super::super) fn redirect(cli: &mut Cli, may_redirect: bool) -> Result<bool, CommandError> {
     let flags = &cli.effective;
-    let Some(name) = flags.values("dev").first().filter(|name| !name.is_empty()) else {
+    let Some(name) = cli.common.dev_cluster() else {
         return Ok(false);
     };
-    let (command, is_flag) = (flags.command(), flags.origin("dev") == Origin::Flag);
-    let scope = Scope::of(command);
-    if flags.dev_task.is_some() {
+    let is_flag = flags.origin("dev") == Origin::Flag;
+    let scope = Scope::of(&cli.command);
+    if matches!(cli.command, Command::Dev { command: Some(_), .. }) {
         return Ok(false);
     }
     let source = flags.describe_origin("dev");
     if !may_redirect {
         // The variable serves many commands, but one that changes a member must not fall back to this machine's.
-        let is_risky = matches!(scope, Some(Scope::Member | Scope::MemberAndCluster))
-            && !matches!(command, "up" | "join" | "install")
+        let is_risky = matches!(scope, Scope::Member | Scope::MemberAndCluster)
+            && !matches!(cli.command, Command::Up(_) | Command::Join(_) | Command::Install(_))
             && flags.origin("data-dir") != Origin::Flag;
         return match is_flag || is_risky {
             true => Err(CommandError::usage(
-                format!("`{}` cannot use the cluster that {source} names", cli.invoked),
+                format!("`{}` cannot use the cluster that {source} names", cli.invoked()),
                 "remove that setting; to act on one member, set --data-dir to its directory",
             )),
             false => Ok(false),
@@ -50,7 +50,7 @@ pub(in super::super) fn redirect(cli: &mut Cli, may_redirect: bool) -> Result<bo
     let store = Store::new(&cli.common.data_dir, flags)?;
     let name = valid_name(name, flags)?;
     if let Some(cluster) = belongs_to_root(&store, &name).filter(|cluster| cluster.kubeconfig().exists())
-        && scope == Some(Scope::Cluster)
+        && scope == Scope::Cluster
     {
         let path = cluster.kubeconfig();
         cli.effective.replace("kubeconfig", vec![path.display().to_string()]);

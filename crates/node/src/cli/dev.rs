@@ -1,52 +1,63 @@
-//! Subcommands of `engenho dev`, the member flags that it takes, and the global flag `--dev`.
-//!
-//! The released struct [`DevArgs`] cannot get new fields, so [`Cli`](super::Cli) adds these, and its field `effective`
-//! has their values.
+//! Arguments of `engenho dev`, and the member flags that it takes.
 
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use std::path::PathBuf;
 
+use clap::{Arg, Args, Command, Subcommand};
+
+use super::setting_table::{OWN_CLUSTER, SETTINGS};
 use super::values::{self, Seconds};
-use super::{DevArgs, EffectiveConfig, Origin, OutputFlag, UpArgs, variable};
+use super::{Component, EffectiveConfig, FakeFlags, JoinSecretFlags, LogFlags, Origin, OutputFlag, UpArgs, variable};
 
-/// The settings of `up` that cannot apply to the members of a development cluster, with the advice for each.
-const UNUSABLE: [(&str, &str); 8] = [
-    (
-        "name",
-        "remove it: the members are n1, n2 and so on, and `engenho dev create NAME` names a cluster",
-    ),
-    (
-        "api mesh metrics content",
-        "remove it: each member gets free ports, starting at --base-port",
-    ),
-    (
-        "advertise node-ip peer",
-        "remove it: each member gets its own address on a private network",
-    ),
-    (
-        "api-vip",
-        "remove it: the cluster's kubeconfig already leads to a running member",
-    ),
-    (
-        "etcd etcd-insecure",
-        "remove it, and use etcd.sock in a member's directory",
-    ),
-    (
-        "standard-paths",
-        "remove it: the members would share the kubelet's directories",
-    ),
-    (
-        "ticket-file witness join-secret join-secret-file join-peers",
-        "remove it: the members form a cluster of their own",
-    ),
+/// A variable and a hidden flag of `up` that cannot apply to a development cluster. They are no settings, and have no row.
+const OTHER_UNUSABLE: [(&str, &str); 2] = [
+    ("join-secret", OWN_CLUSTER),
     (
         "stop-with-stdin",
         "remove it: the members always end with their supervisor",
     ),
 ];
 
-// A doc comment here would replace the help text of `dev`.
+/// Flags of `dev` and `dev create`, besides those that are only passed on to the members.
+#[derive(Debug, Clone, Args)]
+pub struct DevArgs {
+    /// Number of members (1 to 50)
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=50))]
+    pub nodes: u16,
+    /// Container runtime: `embedded`, with separate Linux namespaces for each member, or `none` [default: embedded if
+    /// run as root without --fake-nodes, otherwise none]
+    #[arg(long, value_name = "RUNTIME", value_parser = values::runtime)]
+    pub runtime: Option<engenho_host::runtime::Runtime>,
+    /// Directory for the members' data, kept on exit [default: --data-dir if it is set, or a temporary directory]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Keep the temporary directory on exit
+    #[arg(long)]
+    pub keep: bool,
+    /// First port to try; each member uses three consecutive ports
+    #[arg(long, value_name = "PORT", default_value_t = 16443, value_parser = clap::value_parser!(u16).range(1024..=60000))]
+    pub base_port: u16,
+    /// Print the members' logs
+    #[arg(long)]
+    pub logs: bool,
+    /// Built-in component to disable, so that an add-on can replace it; repeatable
+    #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
+    pub disable: Vec<Component>,
+    /// Addresses for LoadBalancer Services, Gateways and Ingresses: `auto` for a range on the members' bridge,
+    /// FIRST-LAST, a CIDR or one address; repeatable [default: the nodes' own addresses]
+    #[arg(long, value_name = "RANGE", value_parser = super::traffic_flags::range_or_auto, value_delimiter = ',')]
+    pub lb_pool: Vec<String>,
+    /// Kubernetes version of a new cluster, such as 1.36 [default: see `engenho version`]
+    #[arg(long, value_name = "VERSION", value_parser = engenho_member::settings::parse_version)]
+    pub kubernetes_version: Option<engenho_features::KubernetesVersion>,
+    #[command(flatten)]
+    pub fake: FakeFlags,
+    #[command(flatten)]
+    pub log: LogFlags,
+}
+
+/// Subcommands of `dev`.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum DevTask {
+pub enum DevCommand {
     /// Start a named cluster in the background, and wait until it can run pods
     #[command(after_help = "Examples:\n  \
         sudo engenho dev create\n  \
@@ -54,6 +65,7 @@ pub(crate) enum DevTask {
         line=$(engenho dev create api-tests) && eval \"$line\"\n\n\
         Standard output gets the line that exports KUBECONFIG. If the start fails, nothing is left.\n\
         Without root, the cluster serves the API and runs no pods.")]
+    #[command(args = member_flags(), mut_args = for_named_cluster)]
     Create {
         #[command(flatten)]
         name: ClusterName,
@@ -139,15 +151,17 @@ pub(crate) enum DevTask {
     },
 }
 
+/// The name of a cluster.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct ClusterName {
+pub struct ClusterName {
     /// Name of the cluster [default: --dev, or `dev`]
     #[arg(value_name = "NAME", value_parser = values::member_name)]
     pub cluster: Option<String>,
 }
 
+/// One cluster, or all.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Selection {
+pub struct Selection {
     #[command(flatten)]
     pub name: ClusterName,
     /// Select all of your named clusters
@@ -155,63 +169,42 @@ pub(crate) struct Selection {
     pub all: bool,
 }
 
+/// The `--timeout` flag.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct TimeoutFlag {
+pub struct TimeoutFlag {
     /// Maximum wait until the cluster is ready
     #[arg(long, value_name = "DURATION", default_value = "2m")]
     pub timeout: Seconds,
 }
 
-impl DevTask {
-    /// Returns the task that the matches of the whole command line name, if they do.
-    pub(super) fn of(matches: &ArgMatches) -> Result<Option<Box<Self>>, clap::Error> {
-        match matches.subcommand() {
-            Some(("dev", inner)) if inner.subcommand_name().is_some_and(Self::has_subcommand) => {
-                Ok(Some(Box::new(Self::from_arg_matches(inner)?)))
-            }
-            _ => Ok(None),
-        }
+/// Returns the flags of `up` that [`DevArgs`] lacks, which the members get as text. The unusable ones are hidden, and
+/// exist to be refused with advice.
+pub(super) fn member_flags() -> Vec<Arg> {
+    let up = UpArgs::augment_args(Command::new("up"));
+    let omitted = JoinSecretFlags::augment_args(DevArgs::augment_args(Command::new("dev")));
+    let is_passed = |arg: &&Arg| omitted.get_arguments().all(|own| own.get_id() != arg.get_id());
+    Vec::from_iter(up.get_arguments().filter(is_passed).map(|arg| {
+        let is_unusable = unusable_keys().any(|(key, _)| arg.get_long() == Some(key));
+        arg.clone().hide(is_unusable || arg.is_hide_set())
+    }))
+}
+
+/// Adapts a flag of `dev` to `dev create`.
+fn for_named_cluster(arg: Arg) -> Arg {
+    match arg.get_long() {
+        Some("nodes") => arg.default_value("1"),
+        Some("keep") => arg.help("Keep the data and the logs if the start fails"),
+        Some("base-port") => arg
+            .hide_default_value(true)
+            .help("First port to try for the API, and then for the members [default: any free ports]"),
+        Some("dir" | "logs") => arg.hide(true),
+        _ => arg,
     }
 }
 
-/// Returns the flag `--dev`.
-pub(super) fn global_flag() -> Arg {
-    let flag = Arg::new("dev_cluster").long("dev").global(true).value_name("NAME");
-    flag.help("Send the command to this cluster of `engenho dev create`")
-}
-
-/// Adds the subcommands and the member flags to `dev`.
-pub(super) fn augment(dev: Command) -> Command {
-    let up = UpArgs::augment_args(Command::new("up"));
-    let dev = DevTask::augment_subcommands(with_member_flags(dev, &up)).args_conflicts_with_subcommands(true);
-    dev.mut_subcommands(|command| match command.get_name() {
-        "create" => with_member_flags(command, &up).mut_args(|arg| match arg.get_long() {
-            Some("nodes") => arg.default_value("1"),
-            Some("keep") => arg.help("Keep the data and the logs if the start fails"),
-            Some("base-port") => arg
-                .hide_default_value(true)
-                .help("First port to try for the API, and then for the members [default: any free ports]"),
-            Some("dir" | "logs") => arg.hide(true),
-            _ => arg,
-        }),
-        _ => command,
-    })
-}
-
-/// Adds the flags of `up` that a command lacks. The unusable ones are hidden, and exist to be refused with advice.
-fn with_member_flags(command: Command, up: &Command) -> Command {
-    let is_new = |arg: &&Arg| command.get_arguments().all(|own| own.get_id() != arg.get_id());
-    let added = Vec::from_iter(up.get_arguments().filter(is_new).map(|arg| {
-        let is_unusable = unusable_keys().any(|(key, _)| arg.get_long() == Some(key));
-        arg.clone().hide(is_unusable || arg.is_hide_set())
-    }));
-    command.args(added)
-}
-
 fn unusable_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
-    UNUSABLE
-        .into_iter()
-        .flat_map(|(keys, advice)| keys.split(' ').map(move |key| (key, advice)))
+    let settings = SETTINGS.iter().filter_map(|row| Some((row.key, row.dev_advice?)));
+    settings.chain(OTHER_UNUSABLE)
 }
 
 /// A setting that was given to `dev` and cannot apply.

@@ -10,11 +10,11 @@ use serde_json::json;
 
 use super::print_json;
 use super::snapshot::note;
-use crate::cli::{ChangeFlags, ConfigTask, Output};
+use crate::cli::{ChangeFlags, Output, SettingsCommand};
 use crate::output::{CommandError, clean, print, rfc3339, table};
 use crate::settings::keys;
 use crate::settings::record::{Edits, Stamp, Value};
-use crate::settings::wire::{Effective, Request, State, View, Written};
+use crate::settings::wire::{Effective, GetSettings, Reply, Request, State, View, Written};
 
 const POLL: Duration = Duration::from_millis(250);
 /// Time without any member's progress after which the wait ends.
@@ -29,47 +29,71 @@ const HARDENED_WARNING: &str = "warning: pods that violate the Pod Security leve
 type Row = (String, String, Effective);
 
 /// Runs the command.
-pub(super) async fn run(task: &ConfigTask, target: &Target) -> Result<(), CommandError> {
+pub(super) async fn run(command: &SettingsCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let mut is_hardening = false;
-    let (request, flags) = match task {
-        ConfigTask::Get {
+    let (request, flags) = match command {
+        SettingsCommand::Get {
             key: Some(key),
             raw: true,
             ..
         } => {
-            let text: String = client.request_settings(&Request::Raw { key: key.clone() }).await?;
+            let Reply::Text(Some(text)) = client.call(&Request::Raw { key: key.clone() }).await? else {
+                return Err(unexpected_reply());
+            };
             return print(&text.replace("\r\n", "\n"));
         }
-        ConfigTask::Get {
+        SettingsCommand::Get {
             key, history, output, ..
-        } => return get(client.settings().await?, key.as_deref(), *history, output.output),
-        ConfigTask::Set { settings, change } => {
+        } => {
+            return get(
+                client.call(&GetSettings).await?,
+                key.as_deref(),
+                *history,
+                output.output,
+            );
+        }
+        SettingsCommand::Set { settings, change } => {
             let (edits, dry_run) = (edits(settings)?, change.dry_run);
             is_hardening = matches!(&settings[..], [key, value] if key == "profile" && value == "hardened")
                 || settings.iter().any(|setting| setting == "profile=hardened");
             (Request::Edit { edits, dry_run }, change)
         }
-        ConfigTask::Unset { keys, change } => {
+        SettingsCommand::Unset { keys, change } => {
             let (edits, dry_run) = (keys.iter().map(|key| (key.clone(), None)).collect(), change.dry_run);
             (Request::Edit { edits, dry_run }, change)
         }
-        ConfigTask::Adopt { keys, change } => {
+        SettingsCommand::Adopt { keys, change } => {
             let (keys, dry_run) = (keys.clone(), change.dry_run);
             (Request::Adopt { keys, dry_run }, change)
         }
     };
-    let written: Written = client.request_settings(&request).await?;
+    let Reply::Written(written) = client.call(&request).await? else {
+        return Err(unexpected_reply());
+    };
     if is_hardening && written.changed.iter().any(|key| key == "profile") {
         note(HARDENED_WARNING);
     }
-    report(&client, &written, flags, matches!(task, ConfigTask::Unset { .. })).await
+    report(
+        &client,
+        &written,
+        flags,
+        matches!(command, SettingsCommand::Unset { .. }),
+    )
+    .await
+}
+
+fn unexpected_reply() -> CommandError {
+    CommandError::failed(
+        "the member sent an unexpected response",
+        "use the same version of engenho as the member",
+    )
 }
 
 /// Lists the settings that the cluster stores once its format level has risen. The leader does that in the background.
 pub(super) async fn report_upgrade(client: &Client) {
     let started = Instant::now();
-    while let Ok(view) = client.settings::<View>().await {
+    while let Ok(view) = client.call(&GetSettings).await {
         if view.complete {
             let stored = Vec::from_iter(view.settings.into_keys()).join(", ");
             if !stored.is_empty() {
@@ -239,10 +263,11 @@ async fn report(client: &Client, written: &Written, flags: &ChangeFlags, is_remo
             (false, false) => format!("changed {changed} in revision {}", written.revision),
         })?;
     }
-    let is_shared = |key: &&String| keys::is_secret(key) && keys::may_be_needed(key, Class::Node);
+    let is_shared =
+        |key: &&String| keys::is_secret(key) && !keys::opens_backups(key) && keys::may_be_needed(key, Class::Node);
     for key in written.changed.iter().filter(is_shared).filter(|_| !is_removal) {
         note(&format!(
-            "warning: members of the class node get the secret {key} if their pods or volume backups need it"
+            "warning: members of the class node get the secret {key} for their pods"
         ));
     }
     let (rows, outcome) = match flags.dry_run || flags.no_wait {
@@ -292,7 +317,7 @@ async fn wait(client: &Client, written: &Written) -> (Vec<Row>, Result<(), Comma
     let mut access = Ok(());
     loop {
         // A member that restarts for the change does not answer for a moment.
-        let error = match client.settings::<View>().await {
+        let error = match client.call(&GetSettings).await {
             Ok(view) if view.unconfirmed.is_none() => {
                 last = rows(&view, &written.keys, written.revision);
                 if let Err(error) = require_current(&view, written) {

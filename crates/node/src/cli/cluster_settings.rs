@@ -1,15 +1,12 @@
 //! Arguments of `engenho config get`, `set`, `unset` and `adopt`.
-//!
-//! The released enum [`ConfigCommand`](super::ConfigCommand) cannot get new variants, so [`Cli`](super::Cli) adds these
-//! subcommands, and its field `effective` has their arguments.
 
-use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
+use clap::{Args, Subcommand};
 
 use super::OutputFlag;
 
-// A doc comment here would replace the help text of `config`.
+/// Subcommands of `config` for the settings that the cluster stores.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum ConfigTask {
+pub enum SettingsCommand {
     /// Show the cluster's settings, who changed them, and their state on each member
     #[command(after_help = "Examples:\n  \
         engenho config get\n  \
@@ -63,8 +60,9 @@ pub(crate) enum ConfigTask {
     },
 }
 
+/// Flags of the commands that change settings.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct ChangeFlags {
+pub struct ChangeFlags {
     /// Only validate, and list the settings that would change
     #[arg(long)]
     pub dry_run: bool,
@@ -73,16 +71,4 @@ pub(crate) struct ChangeFlags {
     pub no_wait: bool,
     #[command(flatten)]
     pub output: OutputFlag,
-}
-
-impl ConfigTask {
-    /// Returns the task that the matches of the whole command line name, if they do.
-    pub(super) fn of(matches: &ArgMatches) -> Result<Option<Box<Self>>, clap::Error> {
-        match matches.subcommand() {
-            Some(("config", inner)) if inner.subcommand_name().is_some_and(Self::has_subcommand) => {
-                Ok(Some(Box::new(Self::from_arg_matches(inner)?)))
-            }
-            _ => Ok(None),
-        }
-    }
 }

@@ -1,0 +1,68 @@
+//! `engenho volume check` and `rehearse`.
+
+use std::path::Path;
+
+use engenho_volume_backup::verify::{self, ReadData};
+use serde_json::json;
+
+use super::volume_backup::own_member;
+use super::{block_on, print_json};
+use crate::cli::{Output, VolumeCheckArgs, VolumeRehearseArgs};
+use crate::output::{CommandError, bytes, clean, duration, print, rfc3339};
+
+const REPOSITORY_HINT: &str = "check --repository and --passphrase-file";
+
+pub(super) fn check(args: &VolumeCheckArgs, data_dir: &Path) -> Result<(), CommandError> {
+    let VolumeCheckArgs {
+        read_data,
+        read_data_subset,
+        repair,
+        repository,
+        output,
+    } = args;
+    let read_data = read_data_subset.unwrap_or(if *read_data { ReadData::All } else { ReadData::None });
+    let checked = verify::check(data_dir, &repository.config()?, read_data, *repair)
+        .map_err(|error| CommandError::from(error).or_hint(REPOSITORY_HINT))?;
+    if output.output == Output::Json {
+        print_json(&json!(checked))?;
+    } else {
+        checked.lines().iter().try_for_each(|line| print(&clean(line)))?;
+    }
+    if checked.intact {
+        return Ok(());
+    }
+    let hint = if *repair {
+        "run `engenho volume backup` for the claims, check again, and forget the backups that stay damaged"
+    } else {
+        "put missing files back if you can, and then repeat the command with --repair"
+    };
+    Err(CommandError::failed("the backup repository is damaged", hint))
+}
+
+pub(super) fn rehearse(args: &VolumeRehearseArgs, data_dir: &Path) -> Result<(), CommandError> {
+    let VolumeRehearseArgs {
+        claim,
+        backup,
+        repository,
+        output,
+    } = args;
+    let (config, mut cluster) = (repository.config()?, String::new());
+    // Without a member, the backups of one cluster are still unambiguous.
+    let _ = block_on(async {
+        cluster = own_member(data_dir).await?.0;
+        Ok(())
+    });
+    let done = verify::rehearse(data_dir, &config, &cluster, claim, backup.as_deref())
+        .map_err(|error| CommandError::from(error).or_hint(REPOSITORY_HINT))?;
+    if output.output == Output::Json {
+        return print_json(&json!(done));
+    }
+    print(&format!(
+        "backup {:.8} of {claim} from {} is intact: read {} in {}; a restore needs {} of disk space",
+        done.backup.id,
+        rfc3339(done.backup.time_ms),
+        bytes(done.bytes),
+        duration(done.duration_ms),
+        bytes(done.needed_bytes)
+    ))
+}
