@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_core::health::{FaultyPath, PathFault, PathLayer};
@@ -45,7 +45,7 @@ impl World<'_> {
     pub(super) fn advance(&mut self, begun_ms: u64, at_ms: u64) -> anyhow::Result<()> {
         while let Some((due_ms, fault)) = self.health.pending.pop_front_if(|(due_ms, _)| *due_ms < at_ms) {
             self.until(begun_ms + due_ms)?;
-            match self.inject(fault)? {
+            match self.inject(fault) {
                 Some(machine) => self.note(
                     self.now_ms(),
                     fault.kind(),
@@ -59,11 +59,11 @@ impl World<'_> {
     }
 
     /// Returns the affected machine.
-    fn inject(&mut self, fault: HealthFault) -> anyhow::Result<Option<u16>> {
+    fn inject(&mut self, fault: HealthFault) -> Option<u16> {
         let hosts = self.hosts.clone();
         let host = |machine: &u16| &hosts[usize::from(*machine)];
         (self.health.hung).retain(|machine| host(machine).disk.state() == DiskState::Hung);
-        Ok(match fault {
+        match fault {
             HealthFault::HangDisk(target) => self.resolve(target).inspect(|machine| {
                 host(machine).disk.set_hung(true);
                 self.health.hung.push_back(*machine);
@@ -76,8 +76,7 @@ impl World<'_> {
                 host(&machine).health.lies.store(true, Ordering::Relaxed);
                 Some(machine)
             }
-            _ => bail!("unknown health fault: {fault}"),
-        })
+        }
     }
 
     pub(super) fn has_hung_disk(&self) -> bool {

@@ -14,7 +14,6 @@ use engenho_control::{FakeNodes, SchedulerConfig, Settings};
 use engenho_host::failure::FailureKind;
 use engenho_host::runtime::Runtime;
 use engenho_kubelet::{CredentialProvider, KubeletConfig};
-use engenho_kubelet::{CredentialProvider, KubeletConfig};
 use engenho_pods::{EncryptionSetting, NetworkConfig};
 use ipnet::IpNet;
 

@@ -1,7 +1,8 @@
 //! Formatting of chain blocks as text, tables and JSON.
 
 use data_encoding::HEXLOWER;
-pub(crate) use engenho_host::chain_text::{ChainNames, describe_event, formation_words};
+pub(crate) use engenho_host::chain_text::describe_event;
+pub use engenho_host::chain_text::{ChainNames, formation_words};
 use revoada_core::MemberId;
 use revoada_core::chain::{Block, Bundle, Event, Seal};
 use revoada_core::release::ReleaseRecord;

@@ -15,7 +15,7 @@ pub use engenho_host::text::{bytes, duration, rfc3339};
 pub use error::CommandError;
 pub(crate) use formation::{LAST_KNOWN, NO_QUORUM, quorum_warning};
 pub(crate) use status::link_changes;
-pub use status::{changes, status_json, status_table, status_table_with, upgrade_words};
+pub use status::{changes, status_json, status_table, upgrade_words};
 pub(crate) use text::shell_quoted;
 pub use text::{plural, print, print_screen, table};
 

@@ -23,12 +23,7 @@ pub fn status_json(status: &FullStatus) -> Result<Value, serde_json::Error> {
 }
 
 /// Formats the status as a table. `now_ms` is the current time in milliseconds since the Unix epoch.
-pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
-    status_table_with(status, None, &[], wide, now_ms)
-}
-
-/// Like [`status_table`], with the cluster's Kubernetes version and this member's links.
-pub fn status_table_with(
+pub fn status_table(
     status: &FullStatus,
     kubernetes: Option<&KubernetesStatus>,
     links: &[LinkStatus],
@@ -433,6 +428,13 @@ pub(crate) mod tests {
             halted: None,
             snapshot: Default::default(),
             upgrade: None,
+            kubernetes: None,
+            volume_backups: Vec::new(),
+            backup_verifications: Vec::new(),
+            volumes: Vec::new(),
+            release: None,
+            links: Vec::new(),
+            unhealthy: Vec::new(),
         }
     }
 
@@ -451,8 +453,8 @@ n1*   0101010101  voter           alive  https://127.0.0.1:6441  yes    0    a  
 n2    0202020202  voter (leader)  alive  https://127.0.0.1:6442  yes    1    -     0.1.0
 n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -     0.1.0
 ";
-        assert_eq!(status_table(&status(), false, 1_760_000_012_345), want);
-        let wide = status_table(&status(), true, 0);
+        assert_eq!(status_table(&status(), None, &[], false, 1_760_000_012_345), want);
+        let wide = status_table(&status(), None, &[], true, 0);
         assert!(wide.contains("ADDRESSES") && wide.contains("127.0.0.1:7441") && wide.contains(&"03".repeat(32)));
     }
 
@@ -464,7 +466,7 @@ n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -  
             {"member": n3, "path": "relayed", "via": n2, "rttMs": 48},
         ]);
         let links: Vec<LinkStatus> = serde_json::from_value(links).unwrap();
-        let text = status_table_with(&status, None, &links, false, 0);
+        let text = status_table(&status, None, &links, false, 0);
         for end in [
             "  LINK\n",
             "  -\nn2 ",
@@ -488,7 +490,7 @@ n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -  
         status.missing = vec!["n2".into(), "n3".into()];
         status.cluster.members[1].state = "dead".into();
         status.halted = Some("split\u{1b} brain".into());
-        let text = status_table(&status, false, 0);
+        let text = status_table(&status, None, &[], false, 0);
         assert!(text.contains("Leader      unknown, quorum no\n"));
         assert!(text.contains("Problem     no quorum, so writes fail; unreachable: n2; unable to store writes: n3\n"));
         assert!(text.contains("Warning     this is the last known state"));
