@@ -9,24 +9,24 @@ use bytes::Bytes;
 use engenho_replication::{Disk, DiskError, Regions, Seed, SnapshotReport, describe};
 use fastrand::Rng;
 
-pub const BLOCK_BYTES: u64 = 4;
-pub const REGION_BLOCKS: usize = 2;
-pub const REGION_BYTES: u64 = BLOCK_BYTES * REGION_BLOCKS as u64;
+pub(crate) const BLOCK_BYTES: u64 = 4;
+pub(crate) const REGION_BLOCKS: usize = 2;
+pub(crate) const REGION_BYTES: u64 = BLOCK_BYTES * REGION_BLOCKS as u64;
 
-pub fn blocks(offset: u64, length: u64) -> Range<usize> {
+pub(crate) fn blocks(offset: u64, length: u64) -> Range<usize> {
     (offset / BLOCK_BYTES) as usize..((offset + length) / BLOCK_BYTES) as usize
 }
 
-pub fn to_bytes(values: &[u32]) -> Bytes {
+pub(crate) fn to_bytes(values: &[u32]) -> Bytes {
     values.iter().flat_map(|value| value.to_le_bytes()).collect()
 }
 
-pub fn to_values(bytes: &[u8]) -> impl Iterator<Item = u32> {
+pub(crate) fn to_values(bytes: &[u8]) -> impl Iterator<Item = u32> {
     bytes.as_chunks().0.iter().map(|chunk| u32::from_le_bytes(*chunk))
 }
 
 #[derive(Clone, Default)]
-pub struct Image {
+pub(crate) struct Image {
     /// Whether a drill has put back this older state, and the protocol may not have noticed yet.
     pub rolled_back: bool,
     /// Empty if it is damaged.
@@ -82,7 +82,7 @@ impl Image {
 }
 
 #[derive(Default)]
-pub struct Medium {
+pub(crate) struct Medium {
     pub image: Option<Image>,
     pub snapshots: BTreeMap<String, (SnapshotReport, Vec<u32>)>,
     /// The content of the snapshot that the volume is created from.
@@ -109,14 +109,14 @@ pub struct Medium {
 
 impl Medium {
     /// Marks random regions, as the real store's spare marks do once its process has died.
-    pub fn reveal_spare_marks(&mut self, rng: &mut Rng) {
+    pub(crate) fn reveal_spare_marks(&mut self, rng: &mut Rng) {
         if let Some(image) = &mut self.image {
             let regions = 0..image.cached.len().div_ceil(REGION_BLOCKS) as u64;
             image.marked.extend(regions.filter(|_| rng.bool()));
         }
     }
 
-    pub fn cut_power(&mut self, rng: &mut Rng) {
+    pub(crate) fn cut_power(&mut self, rng: &mut Rng) {
         self.disabled = false;
         self.losses += 1;
         self.snapshots.retain(|_, (snapshot, _)| snapshot.finished);
@@ -129,14 +129,14 @@ impl Medium {
 
 /// A handle to a medium, which outlives the processes that use it.
 #[derive(Clone, Default)]
-pub struct SimDisk(Rc<RefCell<Medium>>);
+pub(crate) struct SimDisk(Rc<RefCell<Medium>>);
 
 impl SimDisk {
-    pub fn medium(&self) -> RefMut<'_, Medium> {
+    pub(crate) fn medium(&self) -> RefMut<'_, Medium> {
         self.0.borrow_mut()
     }
 
-    pub fn image(&self) -> RefMut<'_, Image> {
+    pub(crate) fn image(&self) -> RefMut<'_, Image> {
         RefMut::map(self.medium(), |medium| medium.image.as_mut().expect("the image exists"))
     }
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::file::{read_file, read_text};
 
 /// Returns the endpoint and credentials of a kubeconfig's current context.
-pub fn endpoint(path: &Path) -> Result<Endpoint> {
+pub(crate) fn endpoint(path: &Path) -> Result<Endpoint> {
     let strings = [
         "current-context",
         "*/*/name",

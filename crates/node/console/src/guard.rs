@@ -23,13 +23,13 @@ const ALLOWED: &str = r"(?x)^(
     )(/[a-z0-9][a-z0-9.-]*)?
 )$";
 
-pub struct Guard {
+pub(crate) struct Guard {
     pub token: String,
     allowed: Regex,
 }
 
 impl Guard {
-    pub fn new() -> anyhow::Result<Self> {
+    pub(crate) fn new() -> anyhow::Result<Self> {
         let mut random = [0; 24];
         getrandom::fill(&mut random).map_err(anyhow::Error::msg)?;
         Ok(Self {
@@ -39,7 +39,7 @@ impl Guard {
     }
 
     /// Static assets have no data, and need no token.
-    pub fn check<B>(&self, request: &Request<B>, is_asset: bool) -> Result<(), (StatusCode, &'static str)> {
+    pub(crate) fn check<B>(&self, request: &Request<B>, is_asset: bool) -> Result<(), (StatusCode, &'static str)> {
         let text = |name| {
             request
                 .headers()

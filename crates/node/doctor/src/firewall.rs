@@ -38,7 +38,7 @@ struct Group {
 }
 
 /// Reports host firewalls that drop pod traffic, and the ports that other members and clients need.
-pub async fn checks(args: &CheckOptions, options: &Options) -> Vec<Check> {
+pub(crate) async fn checks(args: &CheckOptions, options: &Options) -> Vec<Check> {
     let mut found = network::inspect_firewalls(options).await;
     if args.runtime == Runtime::None {
         found.blocking.clear();

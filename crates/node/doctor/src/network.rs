@@ -10,7 +10,7 @@ use super::{Check, CheckOptions, Level};
 const RECEIVE_BUFFER_WARN_BYTES: u64 = 200_000;
 
 /// Runs the network checks.
-pub fn checks(args: &CheckOptions) -> Vec<Check> {
+pub(crate) fn checks(args: &CheckOptions) -> Vec<Check> {
     let running = args.is_member_running;
     let mut checks = vec![
         port(

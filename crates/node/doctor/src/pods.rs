@@ -21,7 +21,7 @@ const CRI_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Runs the pod checks. None has the level `Fail`, because a member also runs without pods. Ports are not checked while
 /// a member is running. `program` is the executable of pod shims.
-pub fn checks(args: &CheckOptions, program: &Path) -> Vec<Check> {
+pub(crate) fn checks(args: &CheckOptions, program: &Path) -> Vec<Check> {
     let (data_dir, running) = (args.data_dir.as_path(), args.is_member_running);
     let runtime = &args.runtime;
     let cni = args

@@ -25,7 +25,7 @@ const LOCATIONS: [&str; 6] = [
 const FILES_MAX: usize = 256;
 
 /// Returns a finding for each saved ruleset below `root` that has one of engenho's tables or cannot be read.
-pub fn checks(root: &Path) -> Vec<Check> {
+pub(crate) fn checks(root: &Path) -> Vec<Check> {
     let files = LOCATIONS.iter().flat_map(|location| files(root.join(location)));
     files.filter_map(|path| check(&path)).collect()
 }

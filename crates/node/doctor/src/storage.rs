@@ -22,7 +22,7 @@ const SYNC_WARN: Duration = Duration::from_millis(10);
 const SYNC_FAIL: Duration = Duration::from_millis(200);
 
 /// Runs the storage checks.
-pub fn checks(data_dir: &Path, runs_pods: bool) -> Vec<Check> {
+pub(crate) fn checks(data_dir: &Path, runs_pods: bool) -> Vec<Check> {
     let Some(place) = existing(data_dir) else {
         return vec![Check::new(
             "data directory",

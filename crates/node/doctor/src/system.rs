@@ -23,7 +23,7 @@ const SKEW_MS_MAX: u64 = 5 * 60 * 1000;
 const CLOCK_MIN_S: u64 = engenho_pki::CLOCK_MIN_MS / 1000;
 
 /// Runs the host checks.
-pub fn checks(default_name: &str) -> Vec<Check> {
+pub(crate) fn checks(default_name: &str) -> Vec<Check> {
     vec![
         kernel(),
         open_files(),

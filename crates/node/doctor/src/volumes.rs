@@ -12,7 +12,7 @@ use super::{Check, CheckOptions, Level};
 const NAME: &str = "volumes";
 
 /// Runs the checks. The feature is optional, so a lack is a warning only on a host that has volumes.
-pub fn checks(options: &CheckOptions) -> Vec<Check> {
+pub(crate) fn checks(options: &CheckOptions) -> Vec<Check> {
     if options.runtime == Runtime::None {
         return Vec::new();
     }

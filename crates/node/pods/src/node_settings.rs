@@ -135,7 +135,7 @@ fn thermal_counters() -> Vec<String> {
 }
 
 /// Returns the host's resolvers and search domains.
-pub fn host_dns() -> engenho_cri::v1::DnsConfig {
+pub(crate) fn host_dns() -> engenho_cri::v1::DnsConfig {
     parse_resolv_conf(&resolvers())
 }
 

@@ -91,7 +91,7 @@ pub(crate) struct ServerState {
 
 impl ServerState {
     /// Creates the state with empty caches.
-    pub fn new(mut deps: Deps, loopback: Loopback) -> Self {
+    pub(crate) fn new(mut deps: Deps, loopback: Loopback) -> Self {
         let version = deps.options.features.version();
         if deps.version.minor.parse::<u32>() != Ok(version.minor()) {
             deps.version = deps.version.for_version(version);

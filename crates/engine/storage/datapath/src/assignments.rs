@@ -69,7 +69,7 @@ pub(crate) struct Assignments {
 }
 
 impl Assignments {
-    pub fn open(state: &Path) -> io::Result<Self> {
+    pub(crate) fn open(state: &Path) -> io::Result<Self> {
         let dir = state.join(DIRECTORY);
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         state.ancestors().take(2).try_for_each(file::sync_directory)?;
@@ -79,7 +79,7 @@ impl Assignments {
         Ok(Self { dir })
     }
 
-    pub fn names(&self) -> io::Result<Vec<String>> {
+    pub(crate) fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let file = entry?.file_name();
@@ -89,7 +89,7 @@ impl Assignments {
         Ok(names)
     }
 
-    pub fn load(&self, volume: &str) -> io::Result<(Record, VolumeOptions)> {
+    pub(crate) fn load(&self, volume: &str) -> io::Result<(Record, VolumeOptions)> {
         match FORMAT.read(&self.path(volume)) {
             Ok(Some(Stored { record, options })) => Ok((record, options.unwrap_or_default())),
             Ok(None) => Err(ErrorKind::NotFound.into()),
@@ -102,7 +102,7 @@ impl Assignments {
         }
     }
 
-    pub fn save(&self, volume: &str, record: &Record, options: VolumeOptions) -> io::Result<()> {
+    pub(crate) fn save(&self, volume: &str, record: &Record, options: VolumeOptions) -> io::Result<()> {
         let options = Some(options).filter(|options| *options != VolumeOptions::default());
         let content = FORMAT.encode(&Stored { record, options })?;
         let replace = || file::replace(&self.path(volume), &content, 0o600);
@@ -124,7 +124,7 @@ impl Assignments {
         saved
     }
 
-    pub fn remove(&self, volume: &str) -> io::Result<()> {
+    pub(crate) fn remove(&self, volume: &str) -> io::Result<()> {
         match fs::remove_file(self.path(volume)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => file::sync_directory(&self.dir),

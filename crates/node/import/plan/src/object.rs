@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-pub use engenho_apimachinery::json::uid;
+pub(crate) use engenho_apimachinery::json::uid;
 use engenho_apimachinery::json::{at, items, text};
 use serde_json::Value;
 

@@ -36,7 +36,7 @@ fn normalised(name: &str) -> String {
 }
 
 /// Returns whether values of a format are validated.
-pub fn is_known(name: &str) -> bool {
+pub(crate) fn is_known(name: &str) -> bool {
     KNOWN.contains(&normalised(name).as_str())
 }
 

@@ -130,7 +130,11 @@ fn sysctl(netns: &Netns, path: &str, value: &str) {
     netns.inside(|| std::fs::write(format!("/proc/sys/net/{path}"), value).unwrap());
 }
 
-pub fn start_proxy<const N: usize>(node: &Node, addresses: [&'static str; N], api: &FakeApi) -> (Proxy, Runtime) {
+pub(crate) fn start_proxy<const N: usize>(
+    node: &Node,
+    addresses: [&'static str; N],
+    api: &FakeApi,
+) -> (Proxy, Runtime) {
     let node_name = node.options.node.clone();
     node.netns.inside(move || {
         let runtime = tokio::runtime::Builder::new_multi_thread()

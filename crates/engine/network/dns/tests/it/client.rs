@@ -24,7 +24,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub async fn start(api: &FakeApi, upstreams: Vec<SocketAddr>, resolv_conf: PathBuf) -> Self {
+    pub(crate) async fn start(api: &FakeApi, upstreams: Vec<SocketAddr>, resolv_conf: PathBuf) -> Self {
         let stop = CancellationToken::new();
         let mut setup = DnsSetup::new("cluster.local", vec!["127.0.0.1:0".parse().unwrap()], stop.clone());
         setup.client = Some(api.client());

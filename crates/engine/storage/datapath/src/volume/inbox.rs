@@ -36,11 +36,11 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub fn connection(&self) -> u64 {
+    pub(crate) fn connection(&self) -> u64 {
         self.caller.as_ref().map_or(0, |caller| caller.connection)
     }
 
-    pub fn may_overtake(&self) -> bool {
+    pub(crate) fn may_overtake(&self) -> bool {
         self.caller.is_none() && self.request.may_overtake()
     }
 }
@@ -83,7 +83,7 @@ pub(super) struct Inbox {
 
 impl Inbox {
     /// Adds a job without blocking, and without waking the replica's thread.
-    pub fn push(&self, job: Job, encoded_bytes: usize) {
+    pub(crate) fn push(&self, job: Job, encoded_bytes: usize) {
         let mut state = self.state.lock();
         state.has_reads |= job.may_overtake();
         let next = &mut state.next;
@@ -92,7 +92,7 @@ impl Inbox {
     }
 
     /// Waits until a link may be read. Returns false once the queue is closed.
-    pub fn await_room(&self) -> bool {
+    pub(crate) fn await_room(&self) -> bool {
         let mut state = self.state.lock();
         self.emptied.wait_while(&mut state, |state| {
             !state.closed && state.next.remote_bytes >= REMOTE_BYTES_MAX
@@ -100,33 +100,33 @@ impl Inbox {
         !state.closed
     }
 
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.filled.notify_one();
     }
 
-    pub fn request_apply(&self) {
+    pub(crate) fn request_apply(&self) {
         self.state.lock().next.apply = true;
         self.wake();
     }
 
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state.lock().closed = true;
         self.wake();
         self.emptied.notify_all();
     }
 
     /// Empties a closed queue, and opens it again. Its last reader must have ended.
-    pub fn reopen(&self) {
+    pub(crate) fn reopen(&self) {
         *self.state.lock() = State::default();
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         let state = self.state.lock();
         !state.next.apply && state.next.jobs.is_empty()
     }
 
     /// Waits until there is work, the queue is closed, or the deadline has passed.
-    pub fn await_work(&self, deadline: Option<Instant>) {
+    pub(crate) fn await_work(&self, deadline: Option<Instant>) {
         let is_idle = |state: &mut State| !state.closed && !state.next.apply && state.next.jobs.is_empty();
         match deadline {
             Some(deadline) => _ = self.filled.wait_while_until(&mut self.state.lock(), is_idle, deadline),
@@ -134,31 +134,31 @@ impl Inbox {
         }
     }
 
-    pub fn take(&self) -> Batch {
+    pub(crate) fn take(&self) -> Batch {
         let batch = std::mem::take(&mut self.state.lock().next);
         self.emptied.notify_all();
         batch
     }
 
     /// Returns whether the local device has read since the last call.
-    pub fn take_has_reads(&self) -> bool {
+    pub(crate) fn take_has_reads(&self) -> bool {
         std::mem::take(&mut self.state.lock().has_reads)
     }
 
     /// Holds back all jobs but local reads until [`Self::end_sync`], and takes those that wait.
-    pub fn begin_sync(&self) -> Vec<Job> {
+    pub(crate) fn begin_sync(&self) -> Vec<Job> {
         let mut state = self.state.lock();
         state.syncing_since = Some(Instant::now());
         state.take_reads()
     }
 
-    pub fn end_sync(&self) {
+    pub(crate) fn end_sync(&self) {
         self.state.lock().syncing_since = None;
     }
 
     /// Takes all jobs, if the only work is reads, small writes, and flushes that hold up no reader. During a sync, it
     /// takes the local reads.
-    pub fn take_small_io(&self) -> Option<Vec<Job>> {
+    pub(crate) fn take_small_io(&self) -> Option<Vec<Job>> {
         let mut state = self.state.lock();
         if let Some(since) = state.syncing_since {
             return (since.elapsed() < OVERTAKING_MAX).then(|| state.take_reads());
