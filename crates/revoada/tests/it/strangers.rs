@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::it::harness::{Node, VERSION, key, wait};
 
-#[allow(dead_code, clippy::all)]
+#[allow(dead_code, unreachable_pub, clippy::all)]
 mod pb {
     tonic::include_proto!("engenho.mesh.v1");
 }

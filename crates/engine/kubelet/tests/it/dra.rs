@@ -17,12 +17,12 @@ use self::v1::*;
 use crate::it::{Fixture, pod, until};
 
 mod v1 {
-    #![allow(dead_code, clippy::all)]
+    #![allow(dead_code, unreachable_pub, clippy::all)]
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
 }
 
 mod v1beta1 {
-    #![allow(dead_code, clippy::all)]
+    #![allow(dead_code, unreachable_pub, clippy::all)]
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
 }
 
