@@ -1,95 +1,109 @@
-//! Dispatch of the unary RPCs that other members make over the mesh.
+//! The table of the unary RPCs that other members make over the mesh.
 
-use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use engenho_admin_service::controllers;
-use engenho_member::api::LocalApi;
-use engenho_member::keys::{self, KeyStore};
-use engenho_member::{certificates, rotation};
-use revoada::{CallHandler, Member};
-use revoada_core::MemberId;
+use engenho_attest::Attestation;
+use engenho_member::api::{LocalApi, member_name};
+use engenho_member::keys::KeyStore;
+use engenho_volume_backup::relay::{self, Relay};
+use revoada::calls::{CallTable, Callers, Codec, Deferred, Incoming, Raw};
+use revoada::mesh_call;
+use revoada_core::Class;
 
-use super::VERSION;
-use crate::settings::{self, Settings};
+use crate::settings::Settings;
 
-/// Dispatches calls by method.
+/// The services that handle mesh calls. Most start after the mesh.
+#[derive(Default)]
 pub(crate) struct MeshCallHandler {
-    pub member: OnceLock<Member>,
-    pub local: OnceLock<Arc<LocalApi>>,
-    pub key_store: Arc<KeyStore>,
-    pub attestation: OnceLock<Arc<engenho_attest::Attestation>>,
-    pub settings: OnceLock<Arc<Settings>>,
-    pub data_dir: PathBuf,
+    pub local: Deferred<LocalApi>,
+    pub attestation: Deferred<Attestation>,
+    pub settings: Deferred<Settings>,
     pub traffic: Arc<engenho_traffic::Leader>,
-    pub kubelet: OnceLock<Arc<engenho_pods::KubeletSlot>>,
+    pub kubelet: Deferred<engenho_pods::KubeletSlot>,
+    pub backup_relay: Deferred<Relay>,
 }
 
-#[async_trait::async_trait]
-impl CallHandler for MeshCallHandler {
-    fn is_public(&self, method: &str) -> bool {
-        [
-            keys::METHOD_INFO,
-            controllers::METHOD_CONTROLLERS,
-            engenho_upgrade::METHOD_PART,
-            settings::METHOD_FOLLOW,
-            engenho_traffic::METHOD_POLL,
-            engenho_traffic::METHOD_REPORT,
-            engenho_pods::METHOD_READINESS,
-            revoada::member::METHOD_SUPERSEDED,
-        ]
-        .contains(&method)
+impl MeshCallHandler {
+    /// Returns the table with every service's handlers.
+    pub(crate) fn table(&self, key_store: &Arc<KeyStore>, data_dir: &Path) -> CallTable {
+        let mut table = CallTable::default();
+        table.add_superseded_blocks();
+        key_store.register_calls(&mut table);
+        engenho_member::certificates::register_calls(&mut table, key_store);
+        engenho_member::rotation::register_calls(&mut table, key_store);
+        engenho_admin_service::controllers::register_calls(&mut table, &self.local);
+        engenho_pods::register_calls(&mut table, &self.kubelet);
+        engenho_upgrade::register_calls(&mut table, data_dir);
+        self.traffic.register_calls(&mut table);
+        Attestation::register_calls(&mut table, &self.attestation);
+        Settings::register_calls(&mut table, &self.settings);
+        table.add_deferred(&self.backup_relay, relay_backup);
+        table
+    }
+}
+
+/// A node's message to the backup relay, which has its own encoding.
+pub(crate) struct RelayBackup(pub Bytes);
+
+mesh_call!(RelayBackup as Raw => Vec<u8> as Raw, relay::METHOD, Callers::All);
+
+impl Codec<RelayBackup> for Raw {
+    fn to_payload(request: &RelayBackup) -> Option<Vec<u8>> {
+        Some(request.0.to_vec())
     }
 
-    async fn call(&self, peer: MemberId, method: &str, payload: Bytes) -> Result<Bytes, String> {
-        let member = self.member.get().ok_or("this member is still starting")?;
-        let answer = match method {
-            keys::METHOD_MATERIAL | keys::METHOD_INFO => self.key_store.answer(member, peer, method)?,
-            controllers::METHOD_CONTROLLERS => {
-                let local = self.local.get().ok_or("this member is still starting")?;
-                serde_json::to_vec(&controllers::own(local)).map_err(|error| error.to_string())?
-            }
-            controllers::METHOD_EXPLAIN => {
-                let local = self.local.get().ok_or("this member is still starting")?;
-                controllers::answer_explain(local, &payload)?
-            }
-            engenho_traffic::METHOD_POLL => self.traffic.answer(member, peer, &payload).await?,
-            engenho_traffic::METHOD_REPORT => self
-                .traffic
-                .accept_report(member, peer, &payload)
-                .map(|()| Vec::new())
-                .map_err(|error| error.to_string())?,
-            engenho_traffic::METHOD_STORED => self.traffic.stored().answer(member, peer, &payload).await?,
-            engenho_pods::METHOD_READINESS => {
-                let kubelet = self.kubelet.get().ok_or("this member is still starting")?;
-                engenho_pods::answer_readiness(kubelet).map_err(|error| error.to_string())?
-            }
-            engenho_attest::METHOD => {
-                let attestation = self.attestation.get().ok_or("this member is still starting")?;
-                attestation
-                    .answer(&payload)
-                    .await
-                    .map_err(|error| format!("{error:#}"))?
-            }
-            revoada::member::METHOD_SUPERSEDED => member.accept_superseded(&payload).map(|()| Vec::new())?,
-            settings::METHOD_FOLLOW
-            | settings::METHOD_ADMIN
-            | settings::METHOD_CHECK
-            | settings::METHOD_REPORT
-            | settings::METHOD_IN_USE => {
-                let settings = self.settings.get().ok_or("this member is still starting")?;
-                settings.answer(peer, method, &payload).await?
-            }
-            rotation::METHOD_KEY_VERSION => rotation::answer_version(&self.key_store)?,
-            certificates::METHOD_SIGN => certificates::answer_sign(&self.key_store, member, peer, &payload)?,
-            engenho_upgrade::METHOD_PART => engenho_upgrade::answer_part(&self.data_dir, &payload)
-                .await
-                .map_err(|error| format!("{error:#}"))?,
-            _ => {
-                return Err(format!("unknown method {method:?}: this member runs engenho {VERSION}"));
-            }
-        };
-        Ok(Bytes::from(answer))
+    fn from_payload(payload: &[u8]) -> Option<RelayBackup> {
+        Some(RelayBackup(Bytes::copy_from_slice(payload)))
+    }
+}
+
+async fn relay_backup(relay: Arc<Relay>, incoming: Incoming, request: RelayBackup) -> Result<Vec<u8>, String> {
+    let Incoming { member, peer } = incoming;
+    let is_node = member.membership_view().chain().class(&peer) == Some(Class::Node);
+    if !is_node || member.class() != Some(Class::Control) {
+        return Err("only a control member relays backups, and only for a node".to_owned());
+    }
+    let reply = relay.answer(&member_name(&member, &peer), &request.0).await;
+    reply.map(Vec::from).map_err(|error| format!("{error:#}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use revoada::CallHandler;
+    use revoada_core::MemberId;
+
+    use super::*;
+
+    #[test]
+    fn released_methods_keep_their_names_and_callers() {
+        let dir = tempfile::tempdir().unwrap();
+        let key_store = Arc::new(KeyStore::open(dir.path(), MemberId([1; 32])).unwrap());
+        let table = MeshCallHandler::default().table(&key_store, dir.path());
+        for (method, is_public) in [
+            ("attest", false),
+            ("cluster-info", true),
+            ("controllers", true),
+            ("explain-pod", false),
+            ("key-version", false),
+            ("material", false),
+            ("pods.readiness", true),
+            ("settings-admin", false),
+            ("settings-check", false),
+            ("settings-follow", true),
+            ("settings-in-use", false),
+            ("settings-report", false),
+            ("sign", false),
+            ("superseded-blocks", true),
+            ("traffic.poll", true),
+            ("traffic.report", true),
+            ("traffic.stored", false),
+            ("upgrade-part", true),
+        ] {
+            assert!(table.methods().any(|found| found == method), "{method}");
+            assert_eq!(table.is_public(method), is_public, "{method}");
+        }
+        assert!(!table.is_public("unknown"));
     }
 }

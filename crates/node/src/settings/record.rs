@@ -245,12 +245,17 @@ impl Record {
 
     /// Returns whether a member of `class` needs a setting.
     pub(crate) fn is_needed(&self, key: &str, class: Class) -> bool {
+        if self.complete && class == Class::Node && keys::opens_backups(key) {
+            // A part has it only for the node's own repository.
+            return self.class == Some(Class::Node) && self.entries.contains_key(key);
+        }
         let repository = self.value(keys::REPOSITORY).and_then(|value| value.values.first());
         keys::is_needed(key, class, repository.map(String::as_str))
     }
 
     /// Returns whether members of the class node must do without a setting. They are less trusted, so they get a
-    /// secret only after an administrator's command, and a repository only with its secrets.
+    /// secret only after an administrator's command. Until the record is complete, they may run a release without the
+    /// backup relay, and get a repository only with its secrets.
     fn is_withheld(&self, key: &str) -> bool {
         let is_secret = |key: &str| {
             let entry = self.entries.get(key).filter(|_| self.is_needed(key, Class::Node));
@@ -283,7 +288,13 @@ impl Record {
     /// Returns the part for a member's class, with its exceptions.
     pub(crate) fn for_member(&self, member: MemberId, class: Class) -> Self {
         let mut part = self.for_class(class);
+        let repositories = self.exceptions.get(keys::REPOSITORY);
+        let own = repositories.and_then(|members| members.get(&member)?.as_ref());
+        let has_own_repository = own.is_some() && own != self.value(keys::REPOSITORY);
         for (key, members) in &self.exceptions {
+            if class == Class::Node && keys::opens_backups(key) && !has_own_repository {
+                continue;
+            }
             if class == Class::Control && keys::guards_access(key) {
                 part.disputed.push(key.clone());
             }
@@ -386,6 +397,32 @@ pub(super) mod tests {
         edit(&mut record, Author::Command, keys::PASSPHRASE, Some(file("hunter2")));
         let part = record.for_class(Class::Node);
         assert!(part.entries.keys().eq([keys::PASSPHRASE, keys::REPOSITORY]));
+    }
+
+    #[test]
+    fn node_gets_the_secrets_of_no_repository_but_its_own() {
+        let mut record = Record {
+            complete: true,
+            ..Record::default()
+        };
+        for author in [Author::Founder, Author::Command] {
+            edit(&mut record, author, keys::REPOSITORY, Some(text("s3://shared")));
+            for key in [keys::PASSPHRASE, keys::S3_CREDENTIALS] {
+                edit(&mut record, author, key, Some(file("hunter2")));
+            }
+            let part = record.for_class(Class::Node);
+            assert!(part.entries.keys().eq([keys::REPOSITORY]));
+            assert!(!part.is_needed(keys::PASSPHRASE, Class::Node) && record.secrets_blocking_repository().is_empty());
+        }
+        let mut part_with = |key: &str, value| {
+            let exceptions = BTreeMap::from([(FOUNDER, Some(value))]);
+            record.exceptions.insert(key.to_owned(), exceptions);
+            record.for_member(FOUNDER, Class::Node)
+        };
+        assert_eq!(part_with(keys::PASSPHRASE, file("own")).value(keys::PASSPHRASE), None);
+        let part = part_with(keys::REPOSITORY, text("s3://own"));
+        assert_eq!(part.value(keys::PASSPHRASE), Some(&file("own")));
+        assert_eq!(part.value(keys::S3_CREDENTIALS), None);
     }
 
     #[test]

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use engenho_host::failure::Failure;
 use engenho_member::api::member_name;
 use futures_util::future::try_join_all;
+use revoada::calls::{CallError, Callers, Empty, Json};
+use revoada::mesh_call;
 use revoada_core::{Class, MemberId};
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +18,11 @@ use super::plan::{InUse, Values, is_same};
 use super::record::{Author, COMPLETE_LEVEL, Edits, Record, Stamp, Value};
 use super::{failed, keys};
 
-/// Mesh RPC that returns a member's [`Usage`].
-pub(crate) const METHOD_IN_USE: &str = "settings-in-use";
+/// Returns the values that a member uses.
+#[derive(Default)]
+pub(super) struct GetUsage;
+
+mesh_call!(GetUsage as Empty => Result<Usage, Failure> as Json, "settings-in-use", Callers::Control);
 
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);
@@ -61,6 +65,21 @@ fn pod_encryption(members: &[Source]) -> Option<&Value> {
     values.max_by_key(|value| value.values == ["on"])
 }
 
+/// Returns whether a node gives up its value of a key, because a control member reaches the repository for it. It keeps
+/// only its own flags for a repository of its own.
+fn is_relayed(record: &Record, members: &[Source], node: &Source, key: &str) -> bool {
+    if node.class != Class::Node {
+        return false;
+    }
+    let location = node.values.get(keys::REPOSITORY);
+    if location.is_none() || location == record.value(keys::REPOSITORY) {
+        return key == keys::REPOSITORY || key == keys::PASSPHRASE || key.starts_with("s3-");
+    }
+    let mut controls = members.iter().filter(|member| member.class == Class::Control);
+    let is_from_command = record.entries.get(key).is_some_and(|entry| entry.seeded_by.is_none());
+    keys::opens_backups(key) && (is_from_command || controls.any(|it| it.values.get(keys::REPOSITORY) == location))
+}
+
 /// Completes the record so that each member keeps its values. One that differs from the reference gets an exception, so
 /// a node's value never reaches another member.
 fn complete(record: &mut Record, members: &[Source], stamp: Stamp) {
@@ -77,11 +96,14 @@ fn complete(record: &mut Record, members: &[Source], stamp: Stamp) {
     }
     record.entries.retain(|_, entry| entry.value.is_some());
     record.edit(&edits, Author::Founder, reference.id, stamp);
+    record.complete = true;
     for member in members {
         let part = record.for_class(member.class);
         for key in keys::storable().map(|key| &key.name) {
             let value = member.values.get(key);
-            let follows_cluster = key == POD_ENCRYPTION || !keys::may_be_needed(key, member.class);
+            let follows_cluster = key == POD_ENCRYPTION
+                || !keys::may_be_needed(key, member.class)
+                || is_relayed(record, members, member, key);
             if !follows_cluster && !is_same(key, value, part.value(key)) {
                 let exceptions = record.exceptions.entry(key.clone()).or_default();
                 exceptions.insert(member.id, value.cloned());
@@ -89,7 +111,6 @@ fn complete(record: &mut Record, members: &[Source], stamp: Stamp) {
         }
     }
     record.revision += 1;
-    record.complete = true;
 }
 
 impl Settings {
@@ -165,10 +186,11 @@ impl Settings {
         let usage = if id == self.member.id() {
             self.usage().await
         } else {
-            let answer = self.member.call(id, METHOD_IN_USE, Bytes::new(), CALL_DEADLINE).await;
-            let answer = answer.map_err(|_| failed(format!("{name} does not answer: start it, or expel it")))?;
-            // serde's error could quote a value.
-            serde_json::from_slice(&answer).unwrap_or_else(|_| Err(failed("its answer is malformed")))
+            match self.member.request(id, &GetUsage, CALL_DEADLINE).await {
+                Ok(usage) => usage,
+                Err(CallError::MalformedReply(_)) => Err(failed("its answer is malformed")),
+                Err(_) => return Err(failed(format!("{name} does not answer: start it, or expel it"))),
+            }
         };
         let refuse = |reason: String| failed(format!("{name}: {reason}; correct that, or use `engenho config set`"));
         let Usage {
@@ -260,6 +282,24 @@ mod tests {
             assert_eq!(record.for_member(member.id, member.class).values(), member.values);
         }
         assert!(record.for_member(NEW, Class::Node).entries.is_empty());
+    }
+
+    #[test]
+    fn node_keeps_a_passphrase_only_for_a_repository_of_its_own() {
+        let flags = |location| [(keys::REPOSITORY, text(location)), (keys::PASSPHRASE, file("secret"))];
+        let members = [
+            source(1, Class::Control, &flags("/shared")),
+            source(2, Class::Node, &flags("/shared")),
+            source(3, Class::Node, &[]),
+            source(4, Class::Node, &flags("/own")),
+        ];
+        let record = completed(Record::default(), &members);
+        let values = |index: usize| record.for_member(members[index].id, Class::Node).values();
+        let relayed = Values::from([(keys::REPOSITORY.to_owned(), text("/shared"))]);
+        assert_eq!(
+            [1, 2, 3].map(values),
+            [relayed.clone(), relayed, members[3].values.clone()]
+        );
     }
 
     #[test]

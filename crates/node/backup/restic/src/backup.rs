@@ -16,7 +16,7 @@ use rustic_core::{BackupOptions, FileType, Id, ParentOptions, ReadSource, Rustic
 
 use crate::error::{Error, Result};
 use crate::index;
-use crate::lock::{Access, Lock};
+use crate::lock::{Access, Lease, Lock};
 use crate::metadata::pin_directory;
 use crate::reader::Reader;
 use crate::repository::{Repository, Snapshot};
@@ -47,17 +47,17 @@ pub struct Backup {
 }
 
 /// The repository at the start of a backup.
-struct Survey {
-    reader: Reader,
+pub(crate) struct Survey {
+    pub reader: Reader,
     /// The intact index files, without the lost packs. rustic_core stores again whatever they lack.
     index_files: BTreeMap<Id, Bytes>,
     /// The packs that are missing, truncated or known to be damaged.
-    lost: BTreeSet<Id>,
+    pub lost: BTreeSet<Id>,
 }
 
 impl Survey {
     /// Returns a warning if the repository is damaged.
-    fn damage(&self) -> Option<String> {
+    pub(crate) fn damage(&self) -> Option<String> {
         let packs = self.lost.iter().map(|id| file_name(FileType::Pack, id));
         let index_files = self.reader.index.damaged.iter();
         let mut names = packs.chain(index_files.map(|id| file_name(FileType::Index, id)));
@@ -254,7 +254,7 @@ impl<'a> Run<'a> {
     }
 
     /// Writes the snapshot file, which makes the draft a backup.
-    pub(crate) fn commit(self, draft: Draft) -> Result<Backup> {
+    pub(crate) fn commit(self, mut draft: Draft) -> Result<Backup> {
         if self.root.metadata().is_ok_and(|status| status.nlink() == 0) {
             return Err(Error::file(
                 "back up",
@@ -262,19 +262,15 @@ impl<'a> Run<'a> {
                 "the directory was removed meanwhile",
             ));
         }
-        let name = file_name(FileType::Snapshot, &draft.snapshot.id);
-        let storage = &self.repository.storage;
-        let lease = &self.lock()?.lease;
-        lease.check()?;
         if draft.report.has_ended() {
             return Err(Error::Cancelled);
         }
-        if let Err(error) = storage.write(&name, draft.content).and_then(|()| lease.check()) {
-            // Report the first error, not that of the removal.
-            let _ = storage.remove(&name);
-            return Err(error);
-        }
-        let mut warnings = Vec::from_iter(self.damage.clone());
+        let lease = &self.lock()?.lease;
+        let (id, damage) = self
+            .repository
+            .store_snapshot(lease, *draft.snapshot.id, draft.content)?;
+        draft.snapshot.id = id.into();
+        let mut warnings = Vec::from_iter(self.damage.clone().or(damage));
         warnings.append(&mut draft.report.warnings.lock());
         Ok(Backup {
             snapshot: Snapshot::new(draft.snapshot),
@@ -311,7 +307,22 @@ impl Repository {
         run.commit(draft)
     }
 
-    fn survey(&self) -> Result<Survey> {
+    /// Writes a snapshot file while the lock is held. Returns the result of [`Storage::write_snapshot`].
+    ///
+    /// [`Storage::write_snapshot`]: crate::storage::Storage::write_snapshot
+    pub(crate) fn store_snapshot(&self, lease: &Lease, id: Id, content: Bytes) -> Result<(Id, Option<String>)> {
+        lease.check()?;
+        let written = self.storage.write_snapshot(id, content);
+        let stored_id = written.as_ref().map_or(id, |stored| stored.0);
+        written
+            .and_then(|stored| lease.check().map(|()| stored))
+            .inspect_err(|_| {
+                // Report the first error, not that of the removal.
+                let _ = self.storage.remove(&file_name(FileType::Snapshot, &stored_id));
+            })
+    }
+
+    pub(crate) fn survey(&self) -> Result<Survey> {
         let mut reader = Reader::new(&self.storage, &self.key);
         // Other backups write their packs before the index, so the packs are listed last.
         let mut index_files = reader.index.update(&*self.storage, &self.key)?;

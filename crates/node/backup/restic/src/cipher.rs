@@ -45,6 +45,15 @@ pub(crate) fn open(key: &MasterKey, sealed: &[u8]) -> Option<Vec<u8>> {
     cipher(key).decrypt(&Nonce::from(*nonce), sealed).ok()
 }
 
+/// Returns the same data under the key `to`, or `None` if it is damaged. It keeps its nonce, so that parts of several
+/// conversions fit together. That nonce must not come from whoever is to be kept from `to`.
+pub(crate) fn convert(from: &MasterKey, to: &MasterKey, sealed: &[u8]) -> Option<Bytes> {
+    let nonce = sealed.first_chunk::<NONCE_BYTES>()?;
+    let plain = open(from, sealed)?;
+    let converted = cipher(to).encrypt(&Nonce::from(*nonce), plain.as_slice()).ok()?;
+    Some([nonce.as_slice(), converted.as_slice()].concat().into())
+}
+
 pub(crate) fn encrypt(key: &MasterKey, document: &impl Serialize) -> Result<Bytes> {
     let plain = serde_json::to_vec(document).map_err(|error| Error::system("encrypt a file", error))?;
     seal(key, &plain)
@@ -52,11 +61,16 @@ pub(crate) fn encrypt(key: &MasterKey, document: &impl Serialize) -> Result<Byte
 
 /// Returns `None` for a damaged file.
 pub(crate) fn decrypt<T: DeserializeOwned>(key: &MasterKey, file: &[u8]) -> Option<T> {
+    decrypt_within(key, file, PLAIN_BYTES_MAX)
+}
+
+/// As [`decrypt`], for a file that must not decompress to more than `bytes_max`.
+pub(crate) fn decrypt_within<T: DeserializeOwned>(key: &MasterKey, file: &[u8], bytes_max: usize) -> Option<T> {
     let mut plain = open(key, file)?;
     if let Some((&COMPRESSED, compressed)) = plain.split_first() {
         let mut document = Vec::new();
         let decoder = zstd::Decoder::with_buffer(compressed).ok()?;
-        decoder.take(PLAIN_BYTES_MAX as u64).read_to_end(&mut document).ok()?;
+        decoder.take(bytes_max as u64).read_to_end(&mut document).ok()?;
         plain = document;
     }
     serde_json::from_slice(&plain).ok()

@@ -50,6 +50,9 @@ pub enum Error {
     /// The repository's directory or bucket cannot be read or written.
     #[error("{0}")]
     Storage(String),
+    /// A relay has refused a request, or failed at it.
+    #[error("{0}")]
+    Relay(String),
     /// A file of the volume cannot be read or written.
     #[error("failed to {verb} {path:?}: {cause}")]
     File {

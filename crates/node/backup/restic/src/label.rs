@@ -12,10 +12,10 @@ use rustic_core::{FileType, Id};
 use crate::error::{Error, Result};
 use crate::lock::Access;
 use crate::repository::{Repository, Snapshot};
-use crate::storage::{file_name, hash, hex};
+use crate::storage::{file_name, hex};
 use crate::{cipher, parallel};
 
-const FOLDER: &str = "engenho-labels";
+pub(crate) const FOLDER: &str = "engenho-labels";
 
 /// A snapshot that [`Repository::list`] leaves out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum Unreadable {
     Missing(Snapshot),
 }
 
-fn label_name(id: &Id) -> String {
+pub(crate) fn label_name(id: &Id) -> String {
     format!("{FOLDER}/{}", hex(id))
 }
 
@@ -83,7 +83,7 @@ impl Repository {
 
     fn intact_label(&self, id: Id) -> Result<Option<Bytes>> {
         let content = self.storage.read_verified(&label_name(&id), &id)?;
-        Ok(content.filter(|content| hash(content) == id))
+        Ok(content.filter(|content| self.storage.has_id(content, &id)))
     }
 
     fn read_label(&self, id: Id) -> Result<Option<Snapshot>> {

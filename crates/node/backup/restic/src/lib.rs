@@ -21,6 +21,7 @@ mod pack;
 mod parallel;
 mod prune;
 mod reader;
+pub mod relay;
 mod repair;
 mod repository;
 mod restore;

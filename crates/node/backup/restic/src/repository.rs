@@ -107,17 +107,21 @@ impl Repository {
         Self::unlock(storage, passphrase)
     }
 
+    pub(crate) fn new(storage: Arc<dyn Storage>, key: MasterKey, id: String) -> Self {
+        Self {
+            storage,
+            key,
+            id,
+            lock_wait: LOCK_WAIT,
+            suspects: Arc::default(),
+        }
+    }
+
     fn unlock(storage: Arc<dyn Storage>, passphrase: &str) -> Result<Self> {
         let location = storage.location();
         let backend = Backend::new(&storage, None, Windows::new(&storage));
         match backend.repository()?.open(&Credentials::password(passphrase)) {
-            Ok(opened) => Ok(Self {
-                storage,
-                key: opened.key(),
-                id: hex(&opened.config().id),
-                lock_wait: LOCK_WAIT,
-                suspects: Arc::default(),
-            }),
+            Ok(opened) => Ok(Self::new(storage, opened.key(), hex(&opened.config().id))),
             Err(error) if backend.failure.get().is_some() => backend.outcome(Err(error.into())),
             Err(_) if !storage.exists(CONFIG)? || storage.list(FileType::Key.dirname())?.is_empty() => {
                 Err(Error::NoRepository { location })
@@ -221,7 +225,7 @@ impl Repository {
             .read_verified(&name, &id)?
             .ok_or_else(|| Error::NoSnapshot { id: hex(&id) })?;
         let mut file = cipher::decrypt::<SnapshotFile>(&self.key, &content)
-            .filter(|_| hash(&content) == id)
+            .filter(|_| self.storage.has_id(&content, &id))
             .ok_or_else(|| Error::Format(format!("{name} is damaged")))?;
         file.id = id.into();
         Ok(file)

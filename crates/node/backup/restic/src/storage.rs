@@ -27,6 +27,17 @@ pub(crate) trait Storage: Send + Sync {
     /// Removes a file, if it exists. Fails with `Error::DeletionRefused` if the storage protects it.
     fn remove(&self, name: &str) -> Result<()>;
 
+    /// Writes a snapshot file. Returns the ID under which it is stored, and a warning of damage to the repository.
+    fn write_snapshot(&self, id: Id, content: Bytes) -> Result<(Id, Option<String>)> {
+        self.write(&file_name(FileType::Snapshot, &id), content)?;
+        Ok((id, None))
+    }
+
+    /// Returns whether a file that was read whole is the one with this ID.
+    fn has_id(&self, content: &[u8], id: &Id) -> bool {
+        hash(content) == *id
+    }
+
     /// As `remove`, but stops retrying after `timeout`.
     fn remove_within(&self, name: &str, _timeout: Duration) -> Result<()> {
         self.remove(name)
@@ -60,7 +71,7 @@ pub(crate) trait Storage: Send + Sync {
     /// Reads a file whose hash should be `id`. If it is not, reads it again, in case the transfer was at fault.
     fn read_verified(&self, name: &str, id: &Id) -> Result<Option<Bytes>> {
         match self.read(name, None)? {
-            Some(content) if hash(&content) != *id => self.read(name, None),
+            Some(content) if !self.has_id(&content, id) => self.read(name, None),
             content => Ok(content),
         }
     }

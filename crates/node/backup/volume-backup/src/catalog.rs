@@ -179,15 +179,16 @@ fn caveat(snapshot: &Snapshot) -> Option<&'static str> {
 
 /// Returns the UID of the namespace of each backup that has recorded it, by the backup's ID. Blocks.
 pub(crate) fn namespace_uids(repository: &Repository) -> Result<BTreeMap<String, String>> {
-    let tagged = |snapshot: Snapshot| {
-        let uid = snapshot.tags.iter().find_map(|tag| tag.strip_prefix(NAMESPACE_UID))?;
-        Some((snapshot.id.clone(), uid.to_owned()))
-    };
+    let tagged = |snapshot: Snapshot| Some((snapshot.id.clone(), namespace_uid(&snapshot)?.to_owned()));
     Ok(repository
         .list_reporting(drop)?
         .into_iter()
         .filter_map(tagged)
         .collect())
+}
+
+pub(crate) fn namespace_uid(snapshot: &Snapshot) -> Option<&str> {
+    snapshot.tags.iter().find_map(|tag| tag.strip_prefix(NAMESPACE_UID))
 }
 
 pub(crate) fn schedule_of(snapshot: &Snapshot) -> Option<&str> {

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_restic::{Error, Repository};
-use foundation::file;
 use foundation::helper::Helper;
 use foundation::task::Thread;
 use parking_lot::Mutex;
+use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -20,7 +22,7 @@ use tokio::time::timeout;
 
 use crate::config::LOCK_WAIT;
 use crate::holder::Writer;
-use crate::task::{Outcome, Step};
+use crate::task::{Access, Outcome, Step};
 use crate::transfer::{self, Mandate, Transfer};
 use crate::verify::{self, ReadBack};
 use crate::{ClaimName, Keep, RepositoryConfig, retention};
@@ -28,8 +30,6 @@ use crate::{ClaimName, Keep, RepositoryConfig, retention};
 /// The hidden subcommand.
 pub const COMMAND: &str = "volume-backup-job";
 
-/// The file in the data directory with the CA certificates of the running task's S3 server.
-const CA_BUNDLE: &str = "volume-backup-ca.pem";
 const WARNING: &str = "warning: ";
 /// Time for a child to end after its result. It cannot while one of its threads hangs in the kernel.
 const EXIT_DEADLINE: Duration = Duration::from_secs(5);
@@ -57,6 +57,8 @@ pub(crate) enum Job {
     Check(RepositoryConfig, String, ReadBack),
     /// Runs the [`Step`] in the first line of standard input, because it has credentials.
     Task,
+    /// Serves a session of the relay. It has no [`Conclusion`].
+    Relay,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -91,24 +93,31 @@ pub(crate) struct Runner {
     hung: Mutex<BTreeMap<String, Child>>,
 }
 
-impl Runner {
-    /// Runs a job of the member's schedule. Its child inherits the S3 credentials in the environment.
-    pub(crate) async fn run(
-        &self,
-        job: &Job,
-        writer: &Writer,
-        repository: &RepositoryConfig,
-        limit: Duration,
-    ) -> Result<Report> {
+/// The command of a child that has yet to start.
+pub(crate) struct Launch {
+    pub command: Command,
+    /// The location of its repository.
+    pub location: String,
+    /// The CA certificates of a task's S3 server, which the child reads through `/proc`.
+    _ca_bundle: Option<File>,
+}
+
+impl Launch {
+    /// The child inherits the S3 credentials in the environment.
+    pub(crate) fn for_schedule(job: &Job, repository: &RepositoryConfig) -> Result<Self> {
         let mut command = job.command()?;
         command.envs(engenho_s3::variables::for_child());
-        let input = crate::protocol::encode(writer)?;
-        Box::pin(self.run_command(command, &repository.location, &input, limit)).await
+        let location = repository.location.clone();
+        Ok(Self {
+            command,
+            location,
+            _ca_bundle: None,
+        })
     }
 
-    /// Runs a step of a task. Its child has only that task's S3 settings.
-    pub(crate) async fn run_step(&self, step: &Step, limit: Duration) -> Result<Outcome> {
-        let mut command = Job::Task.command()?;
+    /// The child has only a task's S3 settings.
+    pub(crate) fn for_task(job: &Job, access: &Access) -> Result<Self> {
+        let mut command = job.command()?;
         for (name, _) in std::env::vars_os() {
             if ["AWS_", "ENGENHO_S3_"]
                 .iter()
@@ -119,16 +128,62 @@ impl Runner {
         }
         // The host's AWS profile may name another server.
         command.env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true");
-        command.envs(&step.access.environment);
-        if let Some(pem) = step.access.ca_bundle.clone() {
-            let path = step.data_dir.join(CA_BUNDLE);
-            command.env("AWS_CA_BUNDLE", &path);
-            tokio::task::spawn_blocking(move || file::replace_volatile(&path, pem, file::PRIVATE)).await??;
+        command.envs(&access.environment);
+        let mut ca_bundle = None;
+        if let Some(pem) = &access.ca_bundle {
+            let mut file = File::from(memfd_create("ca-bundle", MemfdFlags::CLOEXEC)?);
+            file.write_all(pem.as_bytes())?;
+            command.env(
+                "AWS_CA_BUNDLE",
+                format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()),
+            );
+            ca_bundle = Some(file);
         }
+        let location = access.location.clone();
+        Ok(Self {
+            command,
+            location,
+            _ca_bundle: ca_bundle,
+        })
+    }
+}
+
+impl Runner {
+    /// Runs a job of the member's schedule.
+    pub(crate) async fn run(
+        &self,
+        job: &Job,
+        writer: &Writer,
+        repository: &RepositoryConfig,
+        limit: Duration,
+    ) -> Result<Report> {
+        let launch = Launch::for_schedule(job, repository)?;
+        let input = crate::protocol::encode(writer)?;
+        Box::pin(self.run_command(launch, &input, limit)).await
+    }
+
+    /// Runs a step of a task.
+    pub(crate) async fn run_step(&self, step: &Step, limit: Duration) -> Result<Outcome> {
+        let launch = Launch::for_task(&Job::Task, &step.access)?;
         let input = crate::protocol::encode(step)?;
-        match Box::pin(self.run_command(command, &step.access.location, &input, limit)).await {
+        match Box::pin(self.run_command(launch, &input, limit)).await {
             Err(error) if error.is::<StillHung>() => Ok(Outcome::unavailable(error.to_string())),
             report => Ok(report?.outcome),
+        }
+    }
+
+    /// Starts a child with pipes for its input and output. Dropping it kills it.
+    pub(crate) fn spawn(&self, launch: &mut Launch) -> Result<Child> {
+        self.require_none_hung(&launch.location)?;
+        let command = launch.command.kill_on_drop(true);
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        child.context("failed to start the backup process")
+    }
+
+    /// Kills a child, and remembers it if it does not end.
+    pub(crate) async fn kill(&self, mut child: Child, location: &str) {
+        if timeout(EXIT_DEADLINE, child.kill()).await.is_err() {
+            self.hung.lock().insert(location.to_owned(), child);
         }
     }
 
@@ -142,14 +197,9 @@ impl Runner {
         Ok(())
     }
 
-    async fn run_command(&self, mut command: Command, location: &str, input: &[u8], limit: Duration) -> Result<Report> {
-        self.require_none_hung(location)?;
-        command
-            .kill_on_drop(true)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut child = command.spawn().context("failed to start the backup process")?;
+    async fn run_command(&self, mut launch: Launch, input: &[u8], limit: Duration) -> Result<Report> {
+        launch.command.stderr(Stdio::piped());
+        let mut child = self.spawn(&mut launch)?;
         // The child exits when this pipe closes.
         let mut stdin = child.stdin.take().context("the backup process has no input")?;
         let stdout = child.stdout.take().context("the backup process has no output")?;
@@ -177,8 +227,8 @@ impl Runner {
                 }
             }
         };
-        if status.is_none() && timeout(EXIT_DEADLINE, child.kill()).await.is_err() {
-            self.hung.lock().insert(location.to_owned(), child);
+        if status.is_none() {
+            self.kill(child, &launch.location).await;
         }
         let errors = String::from_utf8_lossy(&errors);
         let (warnings, reason) = split_warnings(&errors);
@@ -217,13 +267,12 @@ impl Job {
                 keep,
                 may_create,
             } => {
-                let transfer = Transfer::new(
-                    data_dir,
-                    repository,
-                    Mandate::Schedule {
-                        may_create: *may_create,
-                    },
-                )?;
+                let may_create = *may_create;
+                let transfer = if repository.is_relayed() {
+                    Transfer::relayed(data_dir, repository, claim, may_create)?
+                } else {
+                    Transfer::new(data_dir, repository, Mandate::Schedule { may_create })?
+                };
                 let done = transfer.back_up(claim, true)?;
                 let expired = retention::expired(&transfer, &done.backup, *keep, None)?;
                 let mut retention = None;
@@ -254,6 +303,7 @@ impl Job {
                 };
                 Ok(report)
             }
+            Self::Relay => crate::relay::child::serve(input).map(|()| Report::default()),
             Self::Task => {
                 let step: Step = serde_json::from_str(input).ok().context("failed to decode the task")?;
                 Ok(Report {
@@ -296,6 +346,9 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
         let _ = rustix::process::nice(10);
         let mut input = String::new();
         io::stdin().read_line(&mut input)?;
+        if matches!(job, Job::Relay) {
+            return job.run(&input).map(drop);
+        }
         Thread::isolated("member watch").spawn(exit_with_member)?;
         let conclusion = match job.run(&input) {
             Ok(report) => Conclusion::Done(Box::new(report)),
@@ -325,7 +378,12 @@ mod tests {
     }
 
     async fn failure(runner: &Runner, script: &str, location: &str) -> anyhow::Error {
-        let result = runner.run_command(shell(script), location, &[], Duration::MAX).await;
+        let launch = Launch {
+            command: shell(script),
+            location: location.to_owned(),
+            _ca_bundle: None,
+        };
+        let result = runner.run_command(launch, &[], Duration::MAX).await;
         result.err().unwrap()
     }
 

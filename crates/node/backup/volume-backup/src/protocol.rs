@@ -60,6 +60,8 @@ pub(crate) enum Request {
     IsBusy(String),
     /// Asks for the IDs of the backups that any member has found damaged.
     Damaged,
+    /// Opens a repository through a control member. The reply is the room of a backup, and frames of the relay follow.
+    Relay(Box<crate::relay::Purpose>),
 }
 
 /// The result of reading a repository back.

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use engenho_host::text::bytes;
 use engenho_restic::{Repository, Snapshot};
+use serde::{Deserialize, Serialize};
 
 use crate::catalog::Backup;
 use crate::holder::Writer;
@@ -11,7 +12,7 @@ use crate::holder::Writer;
 const HELD_PER_FREE: u64 = 9;
 
 /// The growth that a namespace is allowed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Room {
     Unlimited,
     /// It follows from the disk's free space.

@@ -12,7 +12,9 @@ use crate::catalog::{self, Backup};
 use crate::config::{LOCK_WAIT, require_mounted};
 use crate::holder::Writer;
 use crate::lineage::Catalog;
+use crate::relay::{self, Purpose};
 use crate::restore::populate::{self, Target};
+use crate::share::Room;
 use crate::transfer::{self, Transfer};
 use crate::verify::{self, Findings, ReadBack};
 use crate::{ClaimName, Keep, RepositoryConfig, retention};
@@ -74,6 +76,19 @@ pub(crate) struct Choice {
     pub namespace: Option<Incarnation>,
 }
 
+impl Choice {
+    /// Returns whether [`choose`] could return a backup of the source claim.
+    pub(crate) fn permits(&self, cluster: &str, backup: &Backup, recorded_uid: Option<&str>) -> bool {
+        let is_allowed = if backup.source.cluster == cluster {
+            let namespace = self.namespace.as_ref();
+            namespace.is_none_or(|namespace| namespace.owns(backup, recorded_uid))
+        } else {
+            self.allows_other_clusters
+        };
+        is_allowed && backup.id.starts_with(self.snapshot.as_deref().unwrap_or_default())
+    }
+}
+
 /// The identity of a namespace, which differs from that of earlier ones with its name.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -84,8 +99,8 @@ pub(crate) struct Incarnation {
 
 impl Incarnation {
     /// Returns whether a backup of this cluster is of this namespace. One that has recorded no UID goes by its time.
-    fn owns(&self, backup: &Backup, recorded_uid: Option<&String>) -> bool {
-        recorded_uid.map_or(backup.time_ms >= self.created_ms, |uid| *uid == self.uid)
+    fn owns(&self, backup: &Backup, recorded_uid: Option<&str>) -> bool {
+        recorded_uid.map_or(backup.time_ms >= self.created_ms, |uid| uid == self.uid)
     }
 }
 
@@ -104,8 +119,37 @@ pub(crate) struct Access {
     pub environment: BTreeMap<String, String>,
 }
 
+impl Access {
+    fn config(&self) -> RepositoryConfig {
+        RepositoryConfig {
+            location: self.location.clone(),
+            // It is never read: the passphrase reaches no disk.
+            passphrase_file: PathBuf::new(),
+            s3_endpoint: self.endpoint.clone(),
+            s3_region: self.region.clone(),
+        }
+    }
+
+    /// Opens the repository for a job. Blocks.
+    pub(crate) fn open(&self, may_create: bool) -> Result<Repository> {
+        let access = self.clone();
+        self.config()
+            .open_with_deadlines(move |config| open(config, &access, may_create))
+    }
+}
+
+/// Returns the tags of a Backup object's backup.
+pub(crate) fn object_tags(namespace_uid: &str, schedule: Option<&str>) -> Vec<String> {
+    let mut tags = vec![format!("{}{namespace_uid}", catalog::NAMESPACE_UID)];
+    tags.extend(schedule.map(|name| format!("{}{name}", catalog::SCHEDULE)));
+    tags
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Assignment {
+    /// The node that has the task.
+    #[serde(default)]
+    pub node: String,
     pub access: Access,
     pub work: Work,
 }
@@ -115,6 +159,8 @@ pub(crate) struct Assignment {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Reply {
     Assigned(Box<Assignment>),
+    /// For a member of the class node, which gets no credentials.
+    Relayed(Box<Work>),
     /// With the reason.
     Impossible(String),
 }
@@ -162,6 +208,8 @@ impl Outcome {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Step {
     pub access: Access,
+    /// The name of the task, if a relay opens the repository in place of `access`.
+    pub relayed: Option<String>,
     pub work: Work,
     pub writer: Writer,
     pub data_dir: PathBuf,
@@ -172,34 +220,33 @@ pub(crate) struct Step {
 impl Step {
     /// Blocks.
     pub(crate) fn run(&self) -> Outcome {
-        let config = RepositoryConfig {
-            location: self.access.location.clone(),
-            // It is never read: the passphrase reaches no disk.
-            passphrase_file: PathBuf::new(),
-            s3_endpoint: self.access.endpoint.clone(),
-            s3_region: self.access.region.clone(),
+        let may_create = self.access.id.is_empty() && matches!(self.work, Work::Check { .. });
+        let opened = match &self.relayed {
+            Some(name) => relay::client::open(&self.data_dir, Purpose::Task(name.clone()))
+                .map(|(repository, room)| (repository, Some(room))),
+            None => self.access.open(may_create).map(|repository| (repository, None)),
         };
-        let access = self.access.clone();
-        let may_create = access.id.is_empty() && matches!(self.work, Work::Check { .. });
-        let repository = match config.open_with_deadlines(move |config| open(config, &access, may_create)) {
-            Ok(repository) => repository,
+        let (repository, room) = match opened {
+            Ok(opened) => opened,
             Err(error) => return Outcome::unavailable(format!("{error:#}")),
         };
-        self.run_on(&config, repository).unwrap_or_else(|error| Outcome {
-            is_unavailable: matches!(
-                error.downcast_ref(),
-                Some(Error::Storage(_) | Error::NoRepository { .. })
-            ),
-            ..Outcome::failed(format!("{error:#}"))
-        })
+        self.run_on(&self.access.config(), repository, room)
+            .unwrap_or_else(|error| Outcome {
+                is_unavailable: matches!(
+                    error.downcast_ref(),
+                    Some(Error::Storage(_) | Error::NoRepository { .. })
+                ),
+                ..Outcome::failed(format!("{error:#}"))
+            })
     }
 
-    fn run_on(&self, config: &RepositoryConfig, repository: Repository) -> Result<Outcome> {
+    fn run_on(&self, config: &RepositoryConfig, repository: Repository, room: Option<Room>) -> Result<Outcome> {
         let mut outcome = Outcome {
             repository_id: repository.id().to_owned(),
             ..Outcome::default()
         };
-        if !matches!(self.work, Work::Restore { .. } | Work::Probe)
+        if self.relayed.is_none()
+            && !matches!(self.work, Work::Restore { .. } | Work::Probe)
             && let Err(error) = self.writer.hold(&repository)
         {
             if error.is::<Error>() {
@@ -219,9 +266,9 @@ impl Step {
                 },
                 _,
             ) => {
-                let mut tags = vec![format!("{}{namespace_uid}", catalog::NAMESPACE_UID)];
-                tags.extend(schedule.iter().map(|name| format!("{}{name}", catalog::SCHEDULE)));
-                let transfer = Transfer::for_object(&self.data_dir, config, repository, self.writer.clone(), tags);
+                let tags = object_tags(namespace_uid, schedule.as_deref());
+                let mut transfer = Transfer::for_object(&self.data_dir, config, repository, self.writer.clone(), tags);
+                transfer.relayed_room = room;
                 back_up(
                     &transfer,
                     claim,
@@ -382,7 +429,7 @@ fn choose(
             // A damaged backup has no readable UID, and must still keep an older one from passing for the newest.
             backup.source.cluster != cluster
                 || backup.is_damaged
-                || namespace.owns(backup, namespace_uids.get(&backup.id))
+                || namespace.owns(backup, namespace_uids.get(&backup.id).map(String::as_str))
         });
         // An older backup of another cluster must not take the place of those that are withheld.
         ensure!(
@@ -523,6 +570,7 @@ mod tests {
                     passphrase: "secret".into(),
                     ..Access::default()
                 },
+                relayed: None,
                 work: Work::Check {
                     scope: ReadBack::after(0, 7, Vec::new()),
                     version: String::new(),

@@ -26,6 +26,7 @@ use crate::protocol::{
     self, Answer, Data, Grant, LINE_BYTES_MAX, Outcome, Progress, Request, SNAPSHOT_LOST, SOCKET_NAME, Verdict,
     move_to_sized,
 };
+use crate::relay::{self, Errand, Purpose};
 use crate::share::{self, Room};
 use crate::{ClaimName, RepositoryConfig, now_ms};
 
@@ -65,6 +66,8 @@ pub struct Transfer<'a> {
     writer: Writer,
     /// For a Backup object, the tags that take the place of `scheduled=true`.
     object_tags: Option<Vec<String>>,
+    /// The room that a relay has measured. It also enforces it, and frees what a refused backup has left.
+    pub(crate) relayed_room: Option<Room>,
 }
 
 impl<'a> Transfer<'a> {
@@ -77,6 +80,34 @@ impl<'a> Transfer<'a> {
     /// Opens or creates the repository, and makes it the one that all schedules expect at its location.
     pub fn replace_repository(data_dir: &'a Path, config: &'a RepositoryConfig) -> Result<Self> {
         Self::new(data_dir, config, Mandate::Replace)
+    }
+
+    /// Opens the repository of the schedule through a relay, for one backup of `claim`.
+    pub fn relayed(
+        data_dir: &'a Path,
+        config: &'a RepositoryConfig,
+        claim: &ClaimName,
+        may_create: bool,
+    ) -> Result<Self> {
+        let location = config.address();
+        let expected: Expected = ask(data_dir, &Request::Expect(location.clone()))?;
+        let errand = Errand::Backup {
+            claim: claim.clone(),
+            expected: expected.clone(),
+            may_create,
+        };
+        let (repository, room) = relay::client::open(data_dir, Purpose::Schedule(config.location.clone(), errand))?;
+        let identity = expected.after_use(&location, repository.id(), now_ms());
+        ask::<bool>(data_dir, &Request::Use(identity))?;
+        Ok(Self {
+            data_dir,
+            config,
+            repository,
+            warning: None,
+            writer: ask(data_dir, &Request::Writer)?,
+            object_tags: None,
+            relayed_room: Some(room),
+        })
     }
 
     pub(crate) fn new(data_dir: &'a Path, config: &'a RepositoryConfig, mandate: Mandate) -> Result<Self> {
@@ -112,6 +143,7 @@ impl<'a> Transfer<'a> {
             warning,
             writer,
             object_tags: None,
+            relayed_room: None,
         })
     }
 
@@ -130,6 +162,7 @@ impl<'a> Transfer<'a> {
             warning: None,
             writer,
             object_tags: Some(tags),
+            relayed_room: None,
         }
     }
 
@@ -141,7 +174,10 @@ impl<'a> Transfer<'a> {
     /// Backs up one claim between its hooks.
     pub fn back_up(&self, claim: &ClaimName, is_scheduled: bool) -> Result<Completed> {
         let earlier = Catalog::read(&self.repository)?;
-        let room = Room::measure(&self.repository, &self.writer, &claim.namespace)?;
+        let room = match self.relayed_room {
+            Some(room) => room,
+            None => Room::measure(&self.repository, &self.writer, &claim.namespace)?,
+        };
         let mut member = connect(self.data_dir)?;
         let grant: Grant = exchange(
             &mut member,
@@ -160,7 +196,7 @@ impl<'a> Transfer<'a> {
             Err(error) => Err(format!("{error:#}")),
         };
         let verdict = session.finish(outcome);
-        if is_over_limit {
+        if is_over_limit && self.relayed_room.is_none() {
             share::reclaim(&self.repository);
         }
         let is_snapshot_lost = verdict
@@ -210,7 +246,7 @@ impl<'a> Transfer<'a> {
             tags: source.tags(is_scheduled && self.object_tags.is_none()),
             // In a snapshot, a file can have the times of a write whose data it lacks, so times prove nothing.
             parent: None,
-            added_bytes_max: room.bytes(),
+            added_bytes_max: room.bytes().filter(|_| self.relayed_room.is_none()),
             is_cancelled: Arc::clone(&session.has_ended),
         };
         let version = earlier.next_version(&source.claim, now_ms());
@@ -442,7 +478,7 @@ pub fn prune(repository: &Repository) -> Result<bool> {
     )
 }
 
-fn connect(data_dir: &Path) -> Result<BufReader<UnixStream>> {
+pub(crate) fn connect(data_dir: &Path) -> Result<BufReader<UnixStream>> {
     let stream = ShortPath::new(data_dir, SOCKET_NAME).and_then(|socket| UnixStream::connect(socket.path()));
     let stream = stream.with_context(|| {
         format!(
@@ -454,7 +490,7 @@ fn connect(data_dir: &Path) -> Result<BufReader<UnixStream>> {
     Ok(BufReader::new(stream))
 }
 
-fn exchange<T: DeserializeOwned>(member: &mut BufReader<UnixStream>, message: &impl Serialize) -> Result<T> {
+pub(crate) fn exchange<T: DeserializeOwned>(member: &mut BufReader<UnixStream>, message: &impl Serialize) -> Result<T> {
     send(member.get_ref(), message)?;
     receive(member)
 }

@@ -3,9 +3,11 @@
 use std::fs;
 use std::process::Command;
 
-use anyhow::ensure;
-use engenho_harness::{CliOutput, eventually};
+use anyhow::{Context, ensure};
+use engenho_harness::{CliOutput, MemberProcess, eventually};
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
 
 use super::SOON;
 use super::objects::{deployment, spec};
@@ -36,7 +38,9 @@ fn tenant_backs_up_and_restores_only_its_own_claims() {
     on_hosts(&HOSTS, Some(1), async |world: &mut World| {
         with_deadline(start(world, "directory", &["data"])).await?;
         with_deadline(refuse_foreign_hooks(world)).await?;
-        with_deadline(use_objects(world)).await
+        with_deadline(use_objects(world)).await?;
+        with_deadline(schedule_on_node(world)).await?;
+        with_deadline(command_on_node(world)).await
     });
 }
 
@@ -107,11 +111,26 @@ async fn use_objects(world: &World) -> anyhow::Result<()> {
     ensure!(as_tenant(repository.clone()).await.is_err());
     session.apply(&[repository]).await?;
     until_reason("backuprepository/x", "Checked").await?;
+    let hook = "until rm /data/go; do sleep 1; done; cp -p /data/file /data/dump";
+    let hook = format!("pre.hook.backup.velero.io/command={}", json!(["sh", "-c", hook]));
+    session
+        .ok_all(&["annotate", "pod", "-l", "app=db", "--overwrite", &hook])
+        .await?;
     let backup = object("Backup", "default", json!({"repositoryName": "x", "claimName": "data"}));
     eventually("the role edit has the kinds", SOON, async || {
         as_tenant(backup.clone()).await
     })
     .await?;
+    let task = eventually("the node has its task", SOON, async || {
+        let node = session.ok("get node/n2 -o json").await?.parse::<Value>()?;
+        let name = node["metadata"]["annotations"]["engenho.io/backup-task"].as_str();
+        let path = format!("/apis/backup.engenho.io/v1alpha1/tasks/{}", name.unwrap_or("none"));
+        let line = format!("get --as=system:node:n2 --as-group=system:nodes --raw {path}");
+        session.ok(&line).await
+    })
+    .await?;
+    ensure!(task.contains("default/data") && !task.contains("secret"), "{task}");
+    shell(world, "touch /data/go").await?;
     until_reason("backup/x", "Completed").await?;
 
     for namespace in ["other", "default"] {
@@ -137,6 +156,107 @@ async fn use_objects(world: &World) -> anyhow::Result<()> {
     session.ok_all(&["patch", "deploy/db", "-p", patch]).await?;
     scale(world, 1).await?;
     expect_restored(world).await
+}
+
+/// Returns whether a member holds the passphrase as it holds the files of the cluster's settings.
+fn has_passphrase(member: &MemberProcess) -> anyhow::Result<bool> {
+    let pid = member.pid().context("the member is not running")?;
+    let mut files = fs::read_dir(format!("/proc/{pid}/fd"))?
+        .flatten()
+        .map(|entry| entry.path());
+    Ok(files.any(|file| {
+        fs::read_link(&file).is_ok_and(|target| target.to_string_lossy().starts_with("/memfd:"))
+            && fs::read(&file).is_ok_and(|content| content.starts_with(b"correct horse"))
+    }))
+}
+
+/// The node backs up by the cluster's schedule, without its passphrase, and is refused for the claim of another.
+async fn schedule_on_node(world: &World) -> anyhow::Result<()> {
+    let [control, node] = [&world.cluster.members[0], &world.cluster.members[1]];
+    let location = path(world, "repository");
+    let schedule = [
+        format!("volume-backup-repository={location}"),
+        format!("volume-backup-passphrase-file={}", path(world, "passphrase")),
+        "volume-backup-interval=3s".to_owned(),
+        "volume-backup-keep=1".to_owned(),
+    ];
+    set_config(control, &schedule.each_ref().map(String::as_str)).await?;
+    let scheduled = async || {
+        let listed = volume(world, "n1", "backups default/copy -o json").await?.ok()?;
+        let backups = listed.parse::<Value>()?["backups"].take();
+        ensure!(
+            backups[0]["scheduled"] == true && backups[0]["node"] == "n2",
+            "{listed}"
+        );
+        anyhow::Ok(backups[0]["id"].clone())
+    };
+    let first = eventually("the node has made a scheduled backup", 3 * SOON, &scheduled).await?;
+    eventually("its retention has deleted that backup", 3 * SOON, async || {
+        ensure!(scheduled().await? != first);
+        Ok(())
+    })
+    .await?;
+    ensure!(has_passphrase(control)? && !has_passphrase(node)?);
+
+    let on_n1 = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": "rancher.io/local-path"});
+    let objects = [
+        json!({"apiVersion": "v1", "kind": "PersistentVolume",
+            "metadata": {"name": "foreign", "annotations": annotations},
+            "spec": {
+                "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "2Mi"},
+                "local": {"path": path(world, "volumes/foreign")},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_n1]}]}},
+            },
+        }),
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "foreign"}, "spec": {
+            "accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeName": "foreign",
+            "resources": {"requests": {"storage": "2Mi"}},
+        }}),
+    ];
+    let session = world.session();
+    session.apply(&objects).await?;
+    session
+        .ok("wait pvc/foreign --for=jsonpath={.status.phase}=Bound --timeout=50s")
+        .await?;
+    let backup = |claim: &str| json!({"Backup": {"claim": claim, "expected": {}, "may_create": false}});
+    for (errand, expected) in [
+        (backup("default/copy"), r#"{"Ok":"#),
+        (backup("default/foreign"), "not bound to a volume on node n2"),
+        (json!({"Restore": "x"}), "no administrator has allowed"),
+    ] {
+        let socket = engenho_admin::ShortPath::new(node.data_dir(), "volume-backup.sock")?;
+        let mut stream = BufReader::new(UnixStream::connect(socket.path()).await?);
+        let request = json!({"relay": {"Schedule": [location, errand]}});
+        stream.write_all(format!("{request}\n").as_bytes()).await?;
+        let mut reply = String::new();
+        stream.read_line(&mut reply).await?;
+        ensure!(reply.contains(expected), "{reply}");
+    }
+    Ok(())
+}
+
+/// The commands on a node use the schedule's repository through the control member.
+async fn command_on_node(world: &World) -> anyhow::Result<()> {
+    let node = &world.cluster.members[1];
+    let on_node = async |line: &str| {
+        let command = node.command(&Vec::from_iter(line.split(' ')));
+        engenho_harness::run(command, 3 * SOON).await?.ok()
+    };
+    let session = world.session();
+    session.ok("annotate pv --all engenho.io/backup=false").await?;
+    let saved = on_node("volume backup default/copy -o json").await?.parse::<Value>()?;
+    let id = saved["backups"][0]["id"].as_str().unwrap_or_default();
+    shell(world, "echo newer >/data/file").await?;
+    scale(world, 0).await?;
+    let kubeconfig = node.kubeconfig().display().to_string();
+    let line = format!("volume restore default/copy --yes --backup {id} --kubeconfig {kubeconfig}");
+    eventually("the claim is restored", SOON, async || on_node(&line).await).await?;
+    scale(world, 1).await?;
+    expect_restored(world).await?;
+    let secrets = session.ok("get secrets -n kube-system -o name").await?;
+    ensure!(!secrets.contains("volume-restore-"), "{secrets}");
+    volume(world, "n1", "check --read-data").await?.ok().map(drop)
 }
 
 fn scenario(class: &str, claims: &[&str]) {

@@ -51,6 +51,8 @@ impl Admitter for Admission {
             check(plural, spec, old).map_err(|(field, detail)| write.invalid(object, field, detail))?;
             if plural == REPOSITORIES {
                 authorize_repository(write, object).await?;
+            } else if plural == RESTORES {
+                engenho_apiserver::tenants::check_claim(write, object, text(&spec["claimName"])).await?;
             }
         }
         Ok(TxnExtras::default())

@@ -1,6 +1,7 @@
-//! The resource `tasks`, through which a node gets its task with the repository's credentials, and reports the outcome.
+//! The resource `tasks`, through which a member gets its task, and reports the outcome.
 //!
-//! It is the only way to those credentials, and is open only while an object's status names the node.
+//! It is open only while an object's status names the member. Only a control member gets the repository's credentials,
+//! for its own task or as the relay of another's.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +16,18 @@ use k8s_openapi::api::core::v1::Secret;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::GROUP;
 use super::objects::{self, BACKUPS, Backup, Phase, REPOSITORIES, Repository, Task};
+use super::{CONTROLLER, GROUP, GetsCredentials};
 use crate::task::{Access, Assignment, Outcome, Reply, S3_KEYS, Work};
 
 const TASKS: GroupResource<'static> = GroupResource {
     group: GROUP,
     resource: "tasks",
 };
-const CONTROLLER: (&str, &str) = ("system:engenho:control", "system:masters");
 const OUTCOME_BYTES_MAX: usize = 256 << 10;
 const PASSPHRASE: &str = "passphrase";
 
-pub(super) struct Dispatch;
+pub(super) struct Dispatch(pub GetsCredentials);
 
 #[async_trait]
 impl Handler for Dispatch {
@@ -44,7 +44,10 @@ impl Handler for Dispatch {
     ) -> Result<Response<Body>, Status> {
         let missing = || Status::not_found(TASKS, &info.name);
         let node = engenho_authz::node_name(user);
-        let node = node.ok_or_else(|| Status::forbidden(TASKS, &info.name, "only a node has tasks"))?;
+        let is_relay = user.user == CONTROLLER.0 && user.in_group(CONTROLLER.1) && info.verb == "get";
+        if node.is_none() && !is_relay {
+            return Err(Status::forbidden(TASKS, &info.name, "only a node has tasks"));
+        }
         let (plural, namespace, name, id) = objects::parse_task_name(&info.name).ok_or_else(missing)?;
         let storage = server.storage();
         storage.linearize().await.map_err(|error| storage.read_status(&error))?;
@@ -53,10 +56,15 @@ impl Handler for Dispatch {
             .ok_or_else(missing)?;
         let mut object: Value = serde_json::from_slice(&stored.bytes).map_err(Status::internal)?;
         let task = Task::deserialize(&object["status"]["task"]).ok();
-        let task = task.filter(|task| task.id == id && task.node == node && task.outcome.is_none());
+        let task = task
+            .filter(|task| task.id == id && (is_relay || node == Some(task.node.as_str())) && task.outcome.is_none());
         let task = task.ok_or_else(missing)?;
         let reply = match info.verb.as_str() {
-            "get" => json!(assignment(server, task)?),
+            "get" if is_relay || (self.0)(&task.node) => json!(assignment(server, task)?),
+            "get" => match assignment(server, task)? {
+                Reply::Assigned(assignment) => json!(Reply::Relayed(Box::new(assignment.work))),
+                other => json!(other),
+            },
             "update" => {
                 let sent = body::read(request.into_body(), OUTCOME_BYTES_MAX).await;
                 let sent = sent.map_err(|error| Status::bad_request(error.to_string()))?;
@@ -102,6 +110,7 @@ fn assignment(server: &Loopback, mut task: Task) -> Result<Reply, Status> {
     let secret = secret.transpose().map_err(Status::internal)?;
     Ok(match access(&repository, secret.as_ref()) {
         Ok(access) => Reply::Assigned(Box::new(Assignment {
+            node: task.node,
             access,
             work: task.work,
         })),

@@ -41,7 +41,7 @@
               type: object
               required: [key, operator]
               properties: {key: {type: string}, operator: {type: string}, values: {type: array, items: {type: string}}}
-      nodeSelector: {type: object, additionalProperties: {type: string}, description: The labels of the nodes that may get the credentials. Defaults to all.}
+      nodeSelector: {type: object, additionalProperties: {type: string}, description: The labels of the nodes whose claims may use the repository. Defaults to all.}
       allowOtherClusters: {type: boolean, description: Lets a namespace restore the backups of its namesake in another cluster.}
       allowRecreatedNamespaces:
         type: array

@@ -2,7 +2,7 @@
 //!
 //! | Module | Runs on | Purpose |
 //! |---|---|---|
-//! | `admission`, `hook_admission`, `dispatch` | Every API server | Validation; a node's access to its task and that task's credentials |
+//! | `admission`, `hook_admission`, `dispatch` | Every API server | Validation; a member's access to its task |
 //! | `controller`, `planner` | The leader | Statuses, tasks for the nodes, new Backups, each claim's [`Ledger`], and the `summary` |
 //! | `report` | Every replica | Alarms from the stored ledgers. They need neither a leader nor a quorum |
 
@@ -34,12 +34,22 @@ pub(crate) const TASK_ANNOTATION: &str = "engenho.io/backup-task";
 /// The path below which a node gets its task, and puts the outcome.
 pub(crate) const TASKS_PATH: &str = "/apis/backup.engenho.io/v1alpha1/tasks";
 
+/// The user and the group of the control plane.
+pub const CONTROLLER: (&str, &str) = ("system:engenho:control", "system:masters");
+
+/// Returns whether the member with a name gets the credentials of its tasks, and needs no relay.
+pub type GetsCredentials = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
 /// Adds the kinds to an API server. `format_level` returns the cluster's format level.
-pub fn install(extensions: &mut Extensions, format_level: Box<dyn Fn() -> u32 + Send + Sync>) {
+pub fn install(
+    extensions: &mut Extensions,
+    format_level: Box<dyn Fn() -> u32 + Send + Sync>,
+    gets_credentials: GetsCredentials,
+) {
     extensions.kinds.push(include_str!("kinds.yaml"));
     extensions.admitters.push(Arc::new(admission::Admission(format_level)));
     extensions.admitters.push(Arc::new(hook_admission::HookAdmission));
-    extensions.handlers.push(Arc::new(dispatch::Dispatch));
+    extensions.handlers.push(Arc::new(dispatch::Dispatch(gets_credentials)));
 }
 
 /// Adds the leader's controller.

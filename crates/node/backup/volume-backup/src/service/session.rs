@@ -37,7 +37,7 @@ pub(super) async fn receive<T: DeserializeOwned>(connection: &mut Connection) ->
     protocol::decode(&line)
 }
 
-fn reply(result: Result<impl serde::Serialize>) -> Result<Vec<u8>> {
+pub(super) fn reply(result: Result<impl serde::Serialize>) -> Result<Vec<u8>> {
     protocol::encode(&result.map_err(|error| format!("{error:#}")))
 }
 
@@ -108,6 +108,13 @@ impl Service {
             }
             Ok(Ok(Request::Damaged)) => reply(Box::pin(self.known_damage()).await),
             Ok(Ok(Request::IsBusy(namespace))) => reply(Ok(self.namespace_lock(&namespace).try_lock().is_err())),
+            Ok(Ok(Request::Relay(purpose))) => {
+                let forwarding = Box::pin(self.forward(&mut connection, *purpose));
+                if let Some(Err(error)) = self.stop.run_until_cancelled(forwarding).await {
+                    tracing::info!(error = %format!("{error:#}"), "failed to end a session of the backup relay");
+                }
+                return;
+            }
             Ok(Err(error)) => reply(Err::<(), _>(error)),
             Err(_) => return,
         };

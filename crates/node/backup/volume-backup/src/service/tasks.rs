@@ -17,8 +17,9 @@ use tokio::time::sleep;
 use super::Service;
 use super::state::Leftovers;
 use crate::cluster::{TASK_ANNOTATION, TASKS_PATH};
+use crate::relay::Purpose;
 use crate::restore::populate::{self, Target};
-use crate::task::{Assignment, Outcome, Reply, Step, Work};
+use crate::task::{Access, Outcome, Reply, Step, Work};
 use crate::{api, now_ms};
 
 /// Delay after a failed request. The leader ends the attempts, by taking the task back.
@@ -71,7 +72,14 @@ impl Service {
         let path = format!("{TASKS_PATH}/{}", engenho_controller_runtime::segment(name));
         let assignment = self.insist(Method::GET, &path, None).await;
         let outcome = match serde_json::from_slice(&assignment) {
-            Ok(Reply::Assigned(assignment)) => Box::pin(self.carry_out(*assignment)).await,
+            Ok(Reply::Assigned(assignment)) => Box::pin(self.carry_out(assignment.access, None, assignment.work)).await,
+            Ok(Reply::Relayed(work)) if matches!(*work, Work::Backup { .. } | Work::Restore { .. }) => {
+                Box::pin(self.carry_out(Access::default(), Some(name.to_owned()), *work)).await
+            }
+            Ok(Reply::Relayed(_)) => Ok(match self.delegate(Purpose::Task(name.to_owned())).await {
+                Ok(report) => report.outcome,
+                Err(error) => Outcome::unavailable(format!("{error:#}")),
+            }),
             Ok(Reply::Impossible(reason)) => Err(anyhow!(reason)),
             // The error could quote a credential.
             Err(_) => Err(anyhow!(
@@ -106,7 +114,7 @@ impl Service {
         }
     }
 
-    async fn carry_out(&self, Assignment { access, work }: Assignment) -> Result<Outcome> {
+    async fn carry_out(&self, access: Access, relayed: Option<String>, work: Work) -> Result<Outcome> {
         if let Some(refusal) = &self.backups.refusal {
             bail!("{refusal}");
         }
@@ -114,6 +122,7 @@ impl Service {
         let timeout = self.backups.config.timeout;
         let mut step = Step {
             access,
+            relayed,
             work,
             writer: self.as_writer().await?,
             data_dir: data_dir.clone(),

@@ -66,6 +66,31 @@ fn backup_node(volume: &Volume) -> Option<&str> {
     holders(volume).first().copied()
 }
 
+/// Describes a PersistentVolume on a node, if it is bound to the claim. The generation is left empty.
+pub(crate) fn source_of(cluster: &str, node: &str, volume: &PersistentVolume, claim: &ClaimName) -> Option<Source> {
+    let (spec, phase) = (volume.spec.as_ref()?, volume.status.as_ref()?.phase.as_deref()?);
+    let owner = spec.claim_ref.as_ref()?;
+    if phase != "Bound" || (owner.namespace.as_ref()?, owner.name.as_ref()?) != (&claim.namespace, &claim.name) {
+        return None;
+    }
+    let claim_uid = owner.uid.clone().unwrap_or_default();
+    Some(Source {
+        cluster: cluster.to_owned(),
+        claim: claim.clone(),
+        line: former_claims(volume)
+            .last()
+            .map_or_else(|| claim_uid.clone(), |first| (*first).to_owned()),
+        claim_uid,
+        volume: volume.name_any(),
+        generation: String::new(),
+        node: node.to_owned(),
+        storage_class: spec.storage_class_name.clone().unwrap_or_default(),
+        capacity: spec.capacity.as_ref()?.get("storage")?.0.clone(),
+        access_mode: spec.access_modes.as_ref()?.first()?.clone(),
+        block: spec.volume_mode.as_deref() == Some("Block"),
+    })
+}
+
 impl Service {
     /// Returns the local-path volumes on this node.
     pub(super) async fn directories_held(&self) -> Result<Vec<Held>> {
@@ -138,32 +163,8 @@ impl Service {
     /// Describes a PersistentVolume, wherever its data is, if it is bound to the claim.
     pub(super) fn bound_to(&self, volume: &PersistentVolume, claim: &ClaimName) -> Option<Bound> {
         Some(Bound {
-            source: self.source(volume, claim)?,
+            source: source_of(&self.node.cluster, &self.node.name, volume, claim)?,
             opts_out: opts_out(volume) || volume.annotations().contains_key(IMPORT_PENDING),
-        })
-    }
-
-    fn source(&self, volume: &PersistentVolume, claim: &ClaimName) -> Option<Source> {
-        let (spec, phase) = (volume.spec.as_ref()?, volume.status.as_ref()?.phase.as_deref()?);
-        let owner = spec.claim_ref.as_ref()?;
-        if phase != "Bound" || (owner.namespace.as_ref()?, owner.name.as_ref()?) != (&claim.namespace, &claim.name) {
-            return None;
-        }
-        let claim_uid = owner.uid.clone().unwrap_or_default();
-        Some(Source {
-            cluster: self.node.cluster.clone(),
-            claim: claim.clone(),
-            line: former_claims(volume)
-                .last()
-                .map_or_else(|| claim_uid.clone(), |first| (*first).to_owned()),
-            claim_uid,
-            volume: volume.name_any(),
-            generation: String::new(),
-            node: self.node.name.clone(),
-            storage_class: spec.storage_class_name.clone().unwrap_or_default(),
-            capacity: spec.capacity.as_ref()?.get("storage")?.0.clone(),
-            access_mode: spec.access_modes.as_ref()?.first()?.clone(),
-            block: spec.volume_mode.as_deref() == Some("Block"),
         })
     }
 

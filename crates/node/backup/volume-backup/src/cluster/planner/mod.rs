@@ -176,7 +176,6 @@ fn start_tasks(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTreeMap<
         if running.contains_key(&task.node) {
             continue;
         }
-        warn_of_credentials(view, &objects.repositories, &task, plan);
         let node = task.node.clone();
         let message = format!("node {node} is working on it");
         running.extend(match subject {
@@ -204,21 +203,6 @@ fn start_tasks(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTreeMap<
         });
     }
     running
-}
-
-/// Warns when a task gives a less trusted member the credentials of a repository whose author has not chosen its nodes.
-fn warn_of_credentials(view: &View, repositories: &[Repository], task: &Task, plan: &mut Plan) {
-    let repository = repositories.iter().find(|it| it.name() == task.repository);
-    if let Some(repository) = repository.filter(|it| it.spec.node_selector.is_empty())
-        && !view.control.contains(&task.node)
-    {
-        let message = format!(
-            "Member {} of the class node gets this repository's credentials, with which it can read and delete every \
-             backup in it; set spec.nodeSelector to the nodes that you trust with that",
-            task.node
-        );
-        plan.warn(repository.reference(), "CredentialsShared", message);
-    }
 }
 
 /// Takes a task that has ended, or will not, and returns it with its outcome.
@@ -266,7 +250,7 @@ fn usable<'a>(view: &View, all: &'a [Repository], name: &str, namespace: &str) -
     Ok(repository)
 }
 
-/// Returns whether a node is ready, and may get a repository's credentials.
+/// Returns whether a node is ready, and may use a repository.
 fn may_run(view: &View, repository: &Repository, node: &str) -> bool {
     let mut wanted = repository.spec.node_selector.iter();
     let labels = view.nodes.get(node).map(|node| node.labels());

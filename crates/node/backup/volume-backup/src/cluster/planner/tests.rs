@@ -23,8 +23,6 @@ struct World {
     stored: BTreeMap<String, Value>,
     /// The reasons of the Events, and the paths of other new objects.
     log: Vec<String>,
-    /// The messages of the Events `CredentialsShared`, which are not in `log`.
-    shared_credentials: Vec<String>,
 }
 
 fn typed<T: DeserializeOwned>(value: Value) -> Arc<T> {
@@ -77,7 +75,6 @@ impl World {
             view,
             stored: BTreeMap::new(),
             log: Vec::new(),
-            shared_credentials: Vec::new(),
         }
     }
 
@@ -134,7 +131,6 @@ impl World {
 
     fn apply(&mut self, write: Write) {
         match write {
-            Write::Event(_, _, "CredentialsShared", message) => self.shared_credentials.push(message),
             Write::Event(_, _, reason, _) => self.log.push(reason.to_owned()),
             Write::Delete(path, _) => drop(self.stored.remove(&path)),
             Write::Status(path, object) => drop(self.stored.entry(path).and_modify(|stored| *stored = object)),
@@ -744,28 +740,6 @@ fn restore_fills_only_an_unbound_claim_that_names_it() {
         json!({"repositoryName": "r", "claimName": "copy"}),
     );
     assert_eq!((world.reason("new"), world.task("n1")), ("AlreadyRestored", None));
-}
-
-#[test]
-fn task_for_a_member_of_the_class_node_warns_unless_the_repository_selects_its_nodes() {
-    let selected = json!({"nodeSelector": {"trusted": "yes"}});
-    for (spec, warnings) in [(json!({}), 1), (selected, 0)] {
-        let mut world = World::new();
-        for node in world.view.nodes.values_mut() {
-            Arc::make_mut(node).labels_mut().insert("trusted".into(), "yes".into());
-        }
-        world.add(REPOSITORIES, "", "r", spec);
-        world.check(Findings::default());
-        assert!(world.shared_credentials.is_empty(), "n1 is of the class control");
-        world.add(
-            BACKUPS,
-            "shop",
-            "b",
-            json!({"repositoryName": "r", "claimName": "data"}),
-        );
-        world.finish("n2", saved("1", &[]));
-        assert_eq!(world.shared_credentials.len(), warnings);
-    }
 }
 
 #[test]
