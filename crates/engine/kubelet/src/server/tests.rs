@@ -131,7 +131,7 @@ impl Fixture {
         };
         let stop = CancellationToken::new();
         let root = dir.path().join("kubelet");
-        let kubelet = Kubelet::start(crate::KubeletSetup {
+        let kubelet = Kubelet::start(crate::options::KubeletSetup {
             tuning: Tuning {
                 // Disable eviction, so that the test does not depend on the host's disk usage.
                 eviction: Thresholds {
@@ -141,7 +141,7 @@ impl Fixture {
                 },
                 ..Tuning::default()
             },
-            ..crate::KubeletSetup::new(client(&api, &reviews), Local::new(), settings, root, stop.clone())
+            ..crate::options::KubeletSetup::new(client(&api, &reviews), Local::new(), settings, root, stop.clone())
         });
         let options = ServerOptions {
             kubelet: kubelet.unwrap().handle(),
