@@ -23,7 +23,7 @@ pub use gossip::{Announcement, HeartbeatPayload, PeerState, PeerStates};
 pub use member::{
     AdminError, Alarm, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinParams, Joined,
     MEMBER_FILE, Member, MemberOptions, MemberTrust, RaftState, RaftStats, RecoverError, ReplicaPhase, RequestedName,
-    Start, StartError, Status, join, mark_copied,
+    Start, StartError, Status, calls, join, mark_copied,
 };
 pub use membership::{MembershipView, Version};
 pub use raft::inspect;

@@ -22,6 +22,7 @@ use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::serve_requests;
 use foundation::task;
 use parking_lot::Mutex;
+use revoada::calls::CallTable;
 use revoada::member::Arrival;
 use revoada::{
     Announcement, CallHandler, JoinParams, Member, MemberOptions, MemberTrust, MembershipView, RequestedName, Start,
@@ -269,27 +270,6 @@ impl Host {
     }
 }
 
-struct SimCallHandler {
-    member: std::sync::OnceLock<Member>,
-    key_store: Arc<KeyStore>,
-}
-
-#[async_trait]
-impl CallHandler for SimCallHandler {
-    async fn call(&self, peer: MemberId, method: &str, payload: bytes::Bytes) -> Result<bytes::Bytes, String> {
-        let member = self.member.get().ok_or("starting")?;
-        match method {
-            certificates::METHOD_SIGN => certificates::answer_sign(&self.key_store, member, peer, &payload),
-            _ => self.key_store.answer(member, peer, method),
-        }
-        .map(Into::into)
-    }
-
-    fn is_public(&self, method: &str) -> bool {
-        method == engenho_member::keys::METHOD_INFO
-    }
-}
-
 struct SimTokenAuthenticator;
 
 #[async_trait]
@@ -497,10 +477,10 @@ async fn run(
         revoada_mesh::Mesh::update_addresses(mesh.as_ref(), peer, addresses);
     }
     let stores = Arc::new(Stores::without_history());
-    let calls = Arc::new(SimCallHandler {
-        member: std::sync::OnceLock::new(),
-        key_store: Arc::clone(&key_store),
-    });
+    let mut calls = CallTable::default();
+    key_store.register_calls(&mut calls);
+    certificates::register_calls(&mut calls, &key_store);
+    let calls = Arc::new(calls);
     let hook = Arc::clone(&mesh);
     let options = MemberOptions {
         key,
@@ -536,8 +516,7 @@ async fn run(
     };
     let mesh_dyn = dishonest::mesh(attacker.as_ref(), &mesh);
     let member = Member::start(options, start, mesh_dyn, trust, boot).await?;
-    // This is the only call to `set`, so it cannot fail.
-    let _ = calls.member.set(member.clone());
+    calls.connect(&member);
     if host.lifecycle.is_separate() {
         match lifecycle::run_separate(host, &member).await {}
     }

@@ -1,8 +1,11 @@
-//! Admin API types for access control: member classes, join tickets and kubeconfigs.
+//! The calls of access control: member classes, join tickets and kubeconfigs.
 
-use revoada_core::Class;
+use engenho_host::failure::{Failure, FailureKind};
 use revoada_core::rotation::KeyKinds;
+use revoada_core::{Class, format};
 use serde::{Deserialize, Serialize};
+
+use crate::{Client, ClientError, Reach, Route, call};
 
 /// A request to change access to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +23,8 @@ pub enum AccessRequest {
     /// Revoke the kubeconfig with this ID prefix.
     RevokeKubeconfig(String),
 }
+
+call!(AccessRequest => AccessReply, Route::post("/v1/access", Reach::Cluster));
 
 /// Response to an [`AccessRequest`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -43,6 +48,48 @@ pub struct ExpelRequest {
     pub disk_is_safe: bool,
 }
 
+call!(ExpelRequest => ExpelReply, Route::post("/v1/expel", Reach::Cluster));
+
+/// An [`ExpelRequest`] as 0.4.0 accepts it. That release revokes no credentials.
+#[derive(Serialize, Deserialize)]
+struct ExpelWithoutRevocation {
+    member: String,
+    reason: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    force: bool,
+}
+
+call!(ExpelWithoutRevocation => (), ExpelRequest::ROUTE);
+
+impl Client {
+    /// Expels a member, also through a member of an older release, whose upgrade may be waiting for that.
+    pub async fn expel(&self, request: &ExpelRequest) -> Result<ExpelReply, ClientError> {
+        match self.call(request).await {
+            Err(error) if self.is_too_old(&error, format::CUSTODY).await => {}
+            reply => return reply,
+        }
+        if !request.disk_is_safe {
+            return Err(ClientError::Failed(Failure {
+                kind: FailureKind::Refused,
+                message: "the member that answers runs an older release, which leaves the credentials of an expelled \
+                          member valid: add --disk-is-safe; if the disk is not safe, then run `engenho ticket revoke` \
+                          for each ticket, and `engenho rotate all --now`"
+                    .to_owned(),
+            }));
+        }
+        let older = ExpelWithoutRevocation {
+            member: request.member.clone(),
+            reason: request.reason.clone(),
+            force: request.force,
+        };
+        self.call(&older).await?;
+        Ok(ExpelReply {
+            images_unchecked: !request.force,
+            ..ExpelReply::default()
+        })
+    }
+}
+
 /// Response to an [`ExpelRequest`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -56,6 +103,12 @@ pub struct ExpelReply {
     /// The keys that the leader is rotating.
     pub rotated: KeyKinds,
 }
+
+/// Lists tickets and kubeconfigs.
+#[derive(Serialize, Deserialize)]
+pub struct ListAccess;
+
+call!(ListAccess => AccessLists, Route::get("/v1/access", Reach::Cluster));
 
 /// The credentials that the cluster has issued.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -1,23 +1,27 @@
-//! The [`AdminApi`] trait, and its request and response types.
+//! The calls about the status, members, tickets, kubeconfigs, snapshots, upgrades and recovery.
 
 use std::path::PathBuf;
 
-use async_trait::async_trait;
 pub use engenho_host::failure::{Failure, FailureKind};
 pub use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use engenho_snapshot::{LastSnapshot, Manifest, Passphrase};
-use futures_util::stream::{BoxStream, StreamExt as _};
 use revoada::member::{HealthStatus, LinkStatus};
-use revoada_core::chain::{Build, Bundle};
+use revoada_core::chain::Build;
 use revoada_core::formation::Formation;
+use revoada_core::join_secret::Registration;
 use serde::{Deserialize, Serialize};
 
-use super::access::{AccessLists, AccessReply, AccessRequest};
-use super::keys::{KeysRequest, KeysStatus};
-use super::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
-use super::release::{ReleaseRequest, ReleaseStatus};
-use super::replicas::{Removal, VolumeRequest, VolumeRow};
-use super::volumes::VolumeBackup;
+use crate::kubernetes::KubernetesStatus;
+use crate::release::ReleaseStatus;
+use crate::replicas::VolumeRow;
+use crate::volumes::{BackupVerification, VolumeBackup};
+use crate::{Reach, Route, Timeout, call};
+
+/// Returns the status.
+#[derive(Serialize, Deserialize)]
+pub struct GetStatus;
+
+call!(GetStatus => FullStatus, Route::get("/v1/status", Reach::Cluster));
 
 /// The output of `engenho status -o json`: the state of the cluster and of this member. Scripts rely on its fields.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -53,37 +57,27 @@ pub struct FullStatus {
     /// State of pod traffic encryption; `None` if no member has it on.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub pod_encryption: Option<PodEncryption>,
-}
-
-/// The response to a status request: the fields of [`FullStatus`], `kubernetes`, `volumeBackups`, `volumes`, `links`
-/// and `unhealthy`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct StatusReply {
-    /// The state of the cluster and of this member.
-    #[serde(flatten)]
-    pub status: FullStatus,
-    /// `None` from older releases.
+    /// The cluster's Kubernetes version and settings.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub kubernetes: Option<KubernetesStatus>,
     /// The backup state of claims.
-    #[serde(rename = "volumeBackups", skip_serializing_if = "Vec::is_empty", default)]
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub volume_backups: Vec<VolumeBackup>,
     /// The latest verification of each claim's backups; empty on a member without a replica of the store.
-    #[serde(rename = "backupVerifications", skip_serializing_if = "Vec::is_empty", default)]
-    pub backup_verifications: Vec<crate::volumes::BackupVerification>,
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub backup_verifications: Vec<BackupVerification>,
     /// The sized and replicated volumes; empty on a member without a replica of the store.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub volumes: Vec<VolumeRow>,
-    /// This member's links to its connected peers; empty from older releases.
-    #[serde(default)]
-    pub links: Vec<LinkStatus>,
-    /// The findings about members that are unhealthy; empty from older releases.
-    #[serde(default)]
-    pub unhealthy: Vec<HealthStatus>,
     /// Release keys and verified signatures; `None` if the cluster has neither.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub release: Option<ReleaseStatus>,
+    /// This member's links to its connected peers.
+    #[serde(default)]
+    pub links: Vec<LinkStatus>,
+    /// The findings about members that are unhealthy.
+    #[serde(default)]
+    pub unhealthy: Vec<HealthStatus>,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.
@@ -94,6 +88,12 @@ pub struct PodEncryption {
     /// Members whose pod traffic is not encrypted.
     pub off: Vec<String>,
 }
+
+/// Returns the recent log and the metrics.
+#[derive(Serialize, Deserialize)]
+pub struct GetDiagnostics;
+
+call!(GetDiagnostics => Diagnostics, Route::get("/v1/diagnostics", Reach::Member));
 
 /// The part of a support bundle that only the running member has.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -114,6 +114,8 @@ pub struct SnapshotRequest {
     pub passphrase: Passphrase,
 }
 
+call!(SnapshotRequest => Manifest, Route::post("/v1/snapshots", Reach::Member).timeout(Timeout::File));
+
 /// A request to start, abort or finalize an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -127,6 +129,12 @@ pub enum UpgradeRequest {
     /// Raise the format level, and drain the members that are down and not known to support it.
     ForceFinalize,
 }
+
+call!(
+    UpgradeRequest => (),
+    Route::post("/v1/upgrade", Reach::Cluster).timeout(Timeout::File),
+    local_only: Self::Start(_)
+);
 
 /// The latest upgrade, for `status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -210,6 +218,22 @@ pub struct TicketRequest {
     pub node: bool,
 }
 
+call!(TicketRequest => TicketReply, Route::post("/v1/tickets", Reach::Cluster));
+
+/// Issues a join ticket, and dials the new machine until it has joined.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Invite {
+    /// The ticket to issue.
+    pub ticket: TicketRequest,
+    /// `HOST` or `HOST:PORT` of the new machine.
+    pub address: String,
+}
+
+call!(Invite => TicketReply, Route::post("/v1/invitations", Reach::Cluster));
+
+call!(Registration => (), Route::post("/v1/join-secrets", Reach::Cluster));
+
 /// A newly issued ticket.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -225,7 +249,34 @@ pub struct TicketReply {
     pub raised_level: bool,
 }
 
-/// A request to change a member's role.
+/// Returns the configured formation, with automatic values unresolved.
+#[derive(Serialize, Deserialize)]
+pub struct GetFormation;
+
+call!(GetFormation => Formation, Route::get("/v1/formation", Reach::Cluster));
+
+/// Sets the formation.
+#[derive(Serialize, Deserialize)]
+pub struct SetFormation(pub Formation);
+
+call!(SetFormation => (), Route::put("/v1/formation", Reach::Cluster));
+
+/// Changes a member's role.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeRole {
+    /// The member's name, ID or ID prefix.
+    pub member: String,
+    /// The requested change.
+    pub request: RoleRequest,
+    /// Skips the check for last copies of volumes. Older members reject the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+call!(ChangeRole => (), Route::post("/v1/role", Reach::Cluster));
+
+/// A change of a member's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleRequest {
@@ -237,6 +288,20 @@ pub enum RoleRequest {
     Drain,
     /// Cancel an earlier promote, demote or drain.
     Release,
+}
+
+/// Leaves the cluster. The member's process exits afterwards. No body means the default options.
+#[derive(Serialize, Deserialize)]
+pub struct Leave(pub Option<LeaveOptions>);
+
+call!(Leave => (), Route::post("/v1/leave", Reach::Member));
+
+/// Options of [`Leave`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LeaveOptions {
+    /// Skips the check for last copies of volumes and images.
+    pub force: bool,
 }
 
 /// A request to issue a kubeconfig.
@@ -251,6 +316,31 @@ pub struct KubeconfigRequest {
     pub groups: Vec<String>,
 }
 
+call!(KubeconfigRequest => KubeconfigReply, Route::post("/v1/kubeconfig", Reach::Cluster));
+
+/// A newly issued kubeconfig.
+#[derive(Serialize, Deserialize)]
+pub struct KubeconfigReply {
+    /// The kubeconfig as YAML.
+    pub kubeconfig: String,
+}
+
+/// Returns the effect that [`Recover`] would have, without changing anything.
+#[derive(Serialize, Deserialize)]
+pub struct PlanRecovery(pub Recover);
+
+call!(PlanRecovery => RecoverReply, Route::post("/v1/recovery/plan", Reach::Member));
+
+/// Recovers from quorum loss on this member.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Recover {
+    /// Recover even if this loses writes that only other members have.
+    pub force: bool,
+}
+
+call!(Recover => RecoverReply, Route::post("/v1/recovery", Reach::Member));
+
 /// The plan or the result of a recovery from quorum loss.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -261,189 +351,4 @@ pub struct RecoverReply {
     pub lost: Vec<String>,
     /// The new epoch; `None` in a plan.
     pub epoch: Option<u64>,
-}
-
-/// The operations that a running member offers to the CLI.
-#[async_trait]
-pub trait AdminApi: Send + Sync + 'static {
-    /// Returns the current status.
-    async fn status(&self) -> FullStatus;
-
-    /// Returns the recent log and the metrics.
-    fn diagnostics(&self) -> Diagnostics;
-
-    /// Returns the scheduler's verdict on each node for the Pod `namespace/name`, best node first.
-    async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure>;
-
-    /// Issues a join ticket.
-    async fn ticket(&self, request: TicketRequest) -> Result<TicketReply, Failure>;
-
-    /// Issues a join ticket, and dials the new machine at `HOST` or `HOST:PORT` until it has joined.
-    async fn invite(&self, _request: TicketRequest, _address: &str) -> Result<TicketReply, Failure> {
-        Err(Failure {
-            kind: FailureKind::Refused,
-            message: "this member cannot dial a new machine: omit --dial".to_owned(),
-        })
-    }
-
-    /// Records a join secret.
-    async fn add_join_secret(&self, _registration: revoada_core::join_secret::Registration) -> Result<(), Failure> {
-        Err(Failure {
-            kind: FailureKind::Refused,
-            message: "this member has no join secrets: use `engenho ticket`".to_owned(),
-        })
-    }
-
-    /// Returns this member's links to its connected peers.
-    fn links(&self) -> Vec<LinkStatus> {
-        Vec::new()
-    }
-
-    /// Returns the findings about members that are unhealthy.
-    fn unhealthy(&self) -> Vec<HealthStatus> {
-        Vec::new()
-    }
-
-    /// Lists tickets and kubeconfigs.
-    fn access(&self) -> AccessLists;
-    /// Changes a class, or revokes a ticket or a kubeconfig.
-    async fn change_access(&self, request: AccessRequest) -> Result<AccessReply, Failure>;
-
-    /// Returns the state of the cluster's keys.
-    async fn keys(&self) -> Result<KeysStatus, Failure>;
-
-    /// Starts or finishes a key rotation.
-    async fn change_keys(&self, request: KeysRequest) -> Result<AccessReply, Failure>;
-
-    /// Returns the passphrase of automatic snapshots that is derived from the encryption key.
-    fn snapshot_passphrase(&self) -> Result<String, Failure>;
-
-    /// Returns the passphrase of automatic snapshots, followed by the earlier ones.
-    fn snapshot_passphrases(&self) -> Result<Vec<String>, Failure> {
-        Ok(vec![self.snapshot_passphrase()?])
-    }
-
-    /// Returns the configured formation, with automatic values unresolved.
-    fn formation(&self) -> Formation;
-
-    /// Sets the formation.
-    async fn set_formation(&self, formation: Formation) -> Result<(), Failure>;
-
-    /// Changes a member's role. `member` is a name, an ID or an ID prefix.
-    async fn role(&self, member: &str, request: RoleRequest) -> Result<(), Failure>;
-
-    /// Lists the images on this host.
-    async fn images(&self) -> Result<Vec<ImageRow>, Failure>;
-
-    /// Lists the binaries that this member and the reachable members run.
-    async fn binaries(&self) -> Result<Vec<BinaryRow>, Failure>;
-
-    /// Returns the members that have an image.
-    async fn image_peers(&self, name: &str) -> Result<ImagePeers, Failure>;
-
-    /// Runs an image operation. Dropping the stream cancels it.
-    fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent>;
-
-    /// Like [`AdminApi::image_work`], with warnings before the last event.
-    fn image_work_with_warnings(&self, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
-        self.image_work(request).map(ImageUpdate::Event).boxed()
-    }
-
-    /// Leaves the cluster. The process exits afterwards.
-    async fn leave(&self) -> Result<(), Failure>;
-
-    /// Permanently removes a member, and revokes its key and the credentials on its disk.
-    async fn expel(&self, request: crate::access::ExpelRequest) -> Result<crate::access::ExpelReply, Failure>;
-
-    /// Returns the chain with its seals and a signed checkpoint.
-    fn chain(&self) -> Result<Bundle, Failure>;
-
-    /// Returns the evidence to attach to the chain, with the selected receipts.
-    async fn attachments(&self, receipts: Option<String>) -> Result<engenho_tameshi::Attachments, Failure>;
-
-    /// Runs a compliance scan.
-    async fn compliance(&self) -> Result<engenho_kensa::Report, Failure>;
-
-    /// Issues a kubeconfig and returns it as YAML.
-    async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<String, Failure>;
-
-    /// Waits for a bounded time until every member is known to be alive or dead, as a recovery needs to know.
-    async fn wait_for_failure_detector(&self) {}
-
-    /// Returns the effect that a recovery on this member would have, without changing anything.
-    fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure>;
-
-    /// Recovers from quorum loss on this member.
-    async fn recover(&self, force: bool) -> Result<RecoverReply, Failure>;
-
-    /// Saves a snapshot.
-    async fn snapshot(&self, request: SnapshotRequest) -> Result<Manifest, Failure>;
-
-    /// Starts or stops an upgrade, or raises the format level.
-    async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure>;
-
-    /// Returns the release keys and the verified signatures, if the cluster has any.
-    fn release_status(&self) -> Option<ReleaseStatus> {
-        None
-    }
-
-    /// Changes the release keys, or starts an upgrade under them.
-    async fn release(&self, _request: ReleaseRequest) -> Result<(), Failure> {
-        Err(Failure {
-            kind: FailureKind::Refused,
-            message: "this member has no release keys".to_owned(),
-        })
-    }
-
-    /// Returns the volumes in the local replica of the store. They may be stale.
-    fn stored_volumes(&self) -> Vec<VolumeRow> {
-        Vec::new()
-    }
-
-    /// Returns the volumes, by a linearizable read.
-    async fn volumes(&self) -> Result<Vec<VolumeRow>, Failure> {
-        Ok(Vec::new())
-    }
-
-    /// Records an operator's request, and returns the volumes that it changed.
-    async fn change_volumes(&self, _request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {
-        Err(Failure {
-            kind: FailureKind::Refused,
-            message: "this member cannot change volumes".to_owned(),
-        })
-    }
-
-    /// Fails if the operation would remove the last good copy of a volume or an image. It precedes each that is not
-    /// forced.
-    async fn check_removal(&self, _removal: Removal<'_>) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    /// Fails if this member has the last copy of an image that a workload names.
-    async fn check_image_removal(&self, _name: &str) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    /// Returns the backup state of claims.
-    fn volume_backups(&self) -> Vec<VolumeBackup> {
-        Vec::new()
-    }
-
-    /// Returns the latest verification of each claim's backups.
-    fn backup_verifications(&self) -> Vec<crate::volumes::BackupVerification> {
-        Vec::new()
-    }
-
-    /// Returns the cluster's Kubernetes version and settings.
-    fn kubernetes(&self) -> Option<KubernetesStatus> {
-        None
-    }
-
-    /// Raises the cluster's Kubernetes version, or lists the changes that this would make.
-    async fn upgrade_kubernetes(&self, _request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure> {
-        Err(Failure {
-            kind: FailureKind::Refused,
-            message: "this member cannot upgrade Kubernetes".to_owned(),
-        })
-    }
 }

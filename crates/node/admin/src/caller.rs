@@ -14,7 +14,7 @@ tokio::task_local! {
 }
 
 /// Returns the user of the request that this task is handling, such as `root` or `alice (sudo as root)`.
-pub(crate) fn caller() -> String {
+pub fn caller() -> String {
     CALLER
         .try_with(String::clone)
         .unwrap_or_else(|_| "an operator".to_owned())

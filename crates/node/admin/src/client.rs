@@ -5,37 +5,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_snapshot::Manifest;
 use futures_util::future::LocalBoxFuture;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
-use revoada_core::chain::Bundle;
-use revoada_core::formation::Formation;
-use revoada_core::join_secret::Registration;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
-use super::access::{AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest};
-use super::api::{
-    BinaryRow, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate,
-    KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StatusReply, TicketReply, TicketRequest,
-    UpgradeRequest,
-};
-use super::caller;
-use super::keys::{KeysRequest, KeysStatus};
-use super::kubernetes::{KubernetesRequest, KubernetesUpgrade};
-use super::release::ReleaseRequest;
-use super::remote::{self, KubeContext};
-use super::replicas::{VolumeRequest, VolumeRow};
-use super::socket::{SOCKET_NAME, ShortPath};
-use super::wire::{self, ExplainBody, KubeconfigBody, LeaveBody, RESPONSE_BYTES_MAX, RecoverBody, RoleBody};
+use crate::api::{Failure, FailureKind, GetStatus, ImageEvent, ImageRequest, ImageUpdate};
+use crate::call::RESPONSE_BYTES_MAX;
+use crate::remote::{self, KubeContext};
+use crate::socket::{SOCKET_NAME, ShortPath};
+use crate::{Call, Route, caller, images, router};
 
-/// Timeout of read-only requests.
-const READ_DEADLINE: Duration = Duration::from_secs(10);
-/// Timeout of requests that change the cluster. The server's own timeout is shorter.
-const CHANGE_DEADLINE: Duration = Duration::from_secs(130);
+/// Timeout for connecting to the socket.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Error of an admin API call.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +55,13 @@ pub enum ClientError {
     /// The member responded with an error.
     #[error(transparent)]
     Failed(#[from] Failure),
+}
+
+impl ClientError {
+    /// Returns true if the member rejected the request as invalid, as it does with one that it does not know.
+    pub fn is_usage(&self) -> bool {
+        matches!(self, Self::Failed(failure) if failure.kind == FailureKind::Usage)
+    }
 }
 
 /// The receiver of a command.
@@ -136,10 +126,10 @@ impl Client {
 
     async fn stream(&self) -> Result<UnixStream, ClientError> {
         let Transport::Socket(data_dir) = self.0.clone() else {
-            return Err(remote::local_only().into());
+            return Err(router::local_only().into());
         };
         let connected = async { UnixStream::connect(ShortPath::new(&data_dir, SOCKET_NAME)?.path()).await };
-        let error = match tokio::time::timeout(READ_DEADLINE, connected).await {
+        let error = match tokio::time::timeout(CONNECT_DEADLINE, connected).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => error,
             Err(_) => return Err(self.broken("timed out connecting to the admin socket".into())),
@@ -197,197 +187,51 @@ impl Client {
         exchange.await.map_err(|error| self.broken(error.to_string()))
     }
 
-    async fn call(&self, method: Method, path: &str, body: Bytes, deadline: Duration) -> Result<Bytes, ClientError> {
-        let answer = tokio::time::timeout(deadline, self.exchange(method, path, body)).await;
-        let (status, body) =
-            answer.map_err(|_| self.broken(format!("no answer within {} s", deadline.as_secs())))??;
-        if status == StatusCode::OK {
-            return Ok(body);
-        }
-        match serde_json::from_slice::<Failure>(&body) {
-            Ok(failure) => Err(failure.into()),
-            Err(_) => Err(self.broken(format!("unexpected response status {status}"))),
-        }
+    /// Sends a request and returns its reply.
+    pub async fn call<C: Call>(&self, request: &C) -> Result<C::Reply, ClientError> {
+        let body = self.send(C::ROUTE, request.encode()).await?;
+        C::decode_reply(&body).map_err(|error| self.undecodable(&error))
     }
 
-    fn encode<T: Serialize>(&self, value: &T) -> Result<Bytes, ClientError> {
-        serde_json::to_vec(value)
-            .map(Bytes::from)
-            .map_err(|error| self.broken(error.to_string()))
-    }
-
-    fn decode<T: DeserializeOwned>(&self, body: &Bytes) -> Result<T, ClientError> {
-        let reason = |error| format!("invalid response ({error}); the member may run another version of engenho");
-        serde_json::from_slice(body).map_err(|error| self.broken(reason(error)))
-    }
-
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        let body = self.call(Method::GET, path, Bytes::new(), READ_DEADLINE).await?;
-        self.decode(&body)
-    }
-
-    async fn post<B: Serialize, T: DeserializeOwned>(&self, path: &str, body: &B) -> Result<T, ClientError> {
-        let body = self
-            .call(Method::POST, path, self.encode(body)?, CHANGE_DEADLINE)
-            .await?;
-        self.decode(&body)
-    }
-
-    /// See [`super::api::AdminApi::status`].
-    pub fn status(&self) -> LocalBoxFuture<'_, Result<FullStatus, ClientError>> {
-        Box::pin(async move { self.get(wire::STATUS).await })
-    }
-
-    /// Like [`Self::status`], with the cluster's Kubernetes version.
-    pub fn status_reply(&self) -> LocalBoxFuture<'_, Result<StatusReply, ClientError>> {
-        Box::pin(async move { self.get(wire::STATUS).await })
-    }
-
-    /// See [`super::api::AdminApi::explain`].
-    pub fn explain<'a>(&'a self, pod: &'a str) -> LocalBoxFuture<'a, Result<serde_json::Value, ClientError>> {
+    fn send(&self, route: Route, body: serde_json::Result<Vec<u8>>) -> LocalBoxFuture<'_, Result<Bytes, ClientError>> {
         Box::pin(async move {
-            let pod = pod.to_owned();
-            self.post(wire::EXPLAIN, &ExplainBody { pod }).await
+            let body = match route.method == Method::GET {
+                true => Bytes::new(),
+                false => body.map_err(|error| self.broken(error.to_string()))?.into(),
+            };
+            let deadline = route.timeout.client();
+            let answer = tokio::time::timeout(deadline, self.exchange(route.method.clone(), route.path, body)).await;
+            let (status, body) =
+                answer.map_err(|_| self.broken(format!("no answer within {} s", deadline.as_secs())))??;
+            if status == StatusCode::OK {
+                return Ok(body);
+            }
+            match serde_json::from_slice::<Failure>(&body) {
+                Ok(failure) => Err(failure.into()),
+                Err(_) => Err(self.broken(format!("unexpected response status {status}"))),
+            }
         })
     }
 
-    /// See [`super::api::AdminApi::ticket`].
-    pub fn ticket<'a>(&'a self, request: &'a TicketRequest) -> LocalBoxFuture<'a, Result<TicketReply, ClientError>> {
-        Box::pin(async move { self.post(wire::TICKETS, request).await })
+    fn undecodable(&self, error: &serde_json::Error) -> ClientError {
+        self.broken(format!(
+            "invalid response ({error}); the member may run another version of engenho"
+        ))
     }
 
-    /// See [`super::api::AdminApi::invite`].
-    pub fn invite(&self, ticket: TicketRequest, address: &str) -> LocalBoxFuture<'_, Result<TicketReply, ClientError>> {
-        let address = address.to_owned();
-        Box::pin(async move {
-            self.post(wire::INVITATIONS, &wire::InvitationBody { ticket, address })
-                .await
-        })
+    /// Returns true if `error` is a rejection by a member whose binary is older than the format `level`, with which the
+    /// request was introduced.
+    pub async fn is_too_old(&self, error: &ClientError, level: u32) -> bool {
+        error.is_usage()
+            && self.call(&GetStatus).await.is_ok_and(|status| {
+                let mut members = status.cluster.members.iter();
+                members.any(|member| member.is_self && member.format_levels.max < level)
+            })
     }
 
-    /// See [`super::api::AdminApi::add_join_secret`].
-    pub fn add_join_secret<'a>(
-        &'a self,
-        registration: &'a Registration,
-    ) -> LocalBoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move { self.post(wire::JOIN_SECRETS, registration).await })
-    }
-
-    /// See [`super::api::AdminApi::access`].
-    pub fn access(&self) -> LocalBoxFuture<'_, Result<AccessLists, ClientError>> {
-        Box::pin(async move { self.get(wire::ACCESS).await })
-    }
-
-    /// See [`super::api::AdminApi::keys`].
-    pub fn keys(&self) -> LocalBoxFuture<'_, Result<KeysStatus, ClientError>> {
-        Box::pin(async move { self.get(wire::KEYS).await })
-    }
-
-    /// See [`super::api::AdminApi::change_keys`].
-    pub fn change_keys<'a>(&'a self, request: &'a KeysRequest) -> LocalBoxFuture<'a, Result<AccessReply, ClientError>> {
-        Box::pin(async move { self.post(wire::KEYS, request).await })
-    }
-
-    /// See [`super::api::AdminApi::snapshot_passphrase`].
-    pub fn snapshot_passphrase(&self) -> LocalBoxFuture<'_, Result<String, ClientError>> {
-        Box::pin(async move { self.get(wire::PASSPHRASE).await })
-    }
-
-    /// See [`super::api::AdminApi::snapshot_passphrases`].
-    pub fn snapshot_passphrases(&self) -> LocalBoxFuture<'_, Result<Vec<String>, ClientError>> {
-        Box::pin(async move { self.get(wire::PASSPHRASES).await })
-    }
-
-    /// See [`super::api::AdminApi::change_access`].
-    pub fn change_access<'a>(
-        &'a self,
-        request: &'a AccessRequest,
-    ) -> LocalBoxFuture<'a, Result<AccessReply, ClientError>> {
-        Box::pin(async move { self.post(wire::ACCESS, request).await })
-    }
-
-    /// See [`super::settings::SettingsApi::view`].
-    pub async fn settings<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
-        self.get(super::settings::PATH).await
-    }
-
-    /// See [`super::settings::SettingsApi::request`].
-    pub async fn request_settings<T: DeserializeOwned>(&self, request: &impl Serialize) -> Result<T, ClientError> {
-        self.post(super::settings::PATH, request).await
-    }
-
-    /// See [`super::api::AdminApi::formation`].
-    pub fn formation(&self) -> LocalBoxFuture<'_, Result<Formation, ClientError>> {
-        Box::pin(async move { self.get(wire::FORMATION).await })
-    }
-
-    /// See [`super::api::AdminApi::set_formation`].
-    pub fn set_formation<'a>(&'a self, formation: &'a Formation) -> LocalBoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let body = self.encode(formation)?;
-            let answer = self.call(Method::PUT, wire::FORMATION, body, CHANGE_DEADLINE).await?;
-            self.decode(&answer)
-        })
-    }
-
-    /// See [`super::api::AdminApi::role`].
-    pub fn role<'a>(&'a self, member: &'a str, request: RoleRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
-        self.role_with(member, request, false)
-    }
-
-    /// Like [`Self::role`]. `force` skips the check for last copies of volumes.
-    pub fn role_with<'a>(
-        &'a self,
-        member: &'a str,
-        request: RoleRequest,
-        force: bool,
-    ) -> LocalBoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let member = member.to_owned();
-            self.post(wire::ROLE, &RoleBody { member, request, force }).await
-        })
-    }
-
-    /// See [`super::api::AdminApi::images`].
-    pub fn images(&self) -> LocalBoxFuture<'_, Result<Vec<ImageRow>, ClientError>> {
-        Box::pin(async move { self.get(wire::IMAGES).await })
-    }
-
-    /// See [`super::api::AdminApi::diagnostics`].
-    pub fn diagnostics(&self) -> LocalBoxFuture<'_, Result<super::api::Diagnostics, ClientError>> {
-        Box::pin(async move { self.get(wire::DIAGNOSTICS).await })
-    }
-
-    /// See [`super::api::AdminApi::binaries`].
-    pub fn binaries(&self) -> LocalBoxFuture<'_, Result<Vec<BinaryRow>, ClientError>> {
-        Box::pin(async move { self.get(wire::BINARIES).await })
-    }
-
-    /// See [`super::api::AdminApi::image_peers`].
-    pub fn image_peers<'a>(&'a self, name: &'a str) -> LocalBoxFuture<'a, Result<ImagePeers, ClientError>> {
-        Box::pin(async move { self.post(wire::IMAGE_PEERS, &name).await })
-    }
-
-    /// See [`super::api::AdminApi::check_image_removal`].
-    pub fn check_image_removal<'a>(&'a self, name: &'a str) -> LocalBoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move { self.post(wire::IMAGE_REMOVAL, &name).await })
-    }
-
-    /// See [`super::api::AdminApi::image_work`]. Calls `on_progress` with the total and the transferred bytes, and
-    /// returns the affected images.
+    /// Runs an image operation, and returns the affected images. Calls `on_progress` with the total and the transferred
+    /// bytes, and adds the member's warnings to `warnings`. Dropping the future cancels the operation.
     pub fn image_work<'a>(
-        &'a self,
-        request: &'a ImageRequest,
-        on_progress: &'a mut dyn FnMut(u64, u64),
-    ) -> LocalBoxFuture<'a, Result<Vec<String>, ClientError>> {
-        Box::pin(async move {
-            self.image_work_with_warnings(request, on_progress, &mut Vec::new())
-                .await
-        })
-    }
-
-    /// Like [`Client::image_work`], and adds the member's warnings to `warnings`.
-    pub fn image_work_with_warnings<'a>(
         &'a self,
         request: &'a ImageRequest,
         on_progress: &'a mut dyn FnMut(u64, u64),
@@ -399,9 +243,10 @@ impl Client {
             let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
             let (mut sender, connection) = handshake.map_err(|error| broken(&error))?;
             let talk = async {
-                let request = Request::post(wire::IMAGES)
+                let json = serde_json::to_vec(request).map_err(|error| broken(&error))?;
+                let request = Request::post(images::WORK.path)
                     .header(http::header::HOST, "engenho")
-                    .body(Full::new(self.encode(request)?))
+                    .body(Full::new(Bytes::from(json)))
                     .map_err(|error| broken(&error))?;
                 let mut body = sender
                     .send_request(request)
@@ -414,7 +259,8 @@ impl Client {
                     lines.extend_from_slice(&frame.into_data().unwrap_or_default());
                     while let Some(end) = lines.iter().position(|byte| *byte == b'\n') {
                         let line: Vec<u8> = lines.drain(..=end).collect();
-                        let update: ImageUpdate = self.decode(&line.into())?;
+                        let update: ImageUpdate =
+                            serde_json::from_slice(&line).map_err(|error| self.undecodable(&error))?;
                         if let ImageUpdate::Warning { progress } = &update {
                             warnings.push(progress.warning.clone());
                         }
@@ -444,153 +290,5 @@ impl Client {
                 _ = connection => talk.await,
             }
         })
-    }
-
-    /// See [`super::api::AdminApi::leave`].
-    pub fn leave(&self) -> LocalBoxFuture<'_, Result<(), ClientError>> {
-        self.leave_with(false)
-    }
-
-    /// Like [`Self::leave`]. `force` skips the check for last copies of volumes and images.
-    pub fn leave_with(&self, force: bool) -> LocalBoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move { self.post(wire::LEAVE, &LeaveBody { force }).await })
-    }
-
-    /// See [`super::api::AdminApi::volumes`].
-    pub fn volumes(&self) -> LocalBoxFuture<'_, Result<Vec<VolumeRow>, ClientError>> {
-        Box::pin(async move { self.get(wire::VOLUMES).await })
-    }
-
-    /// See [`super::api::AdminApi::change_volumes`].
-    pub fn change_volumes<'a>(
-        &'a self,
-        request: &'a VolumeRequest,
-    ) -> LocalBoxFuture<'a, Result<Vec<VolumeRow>, ClientError>> {
-        Box::pin(async move { self.post(wire::VOLUMES, request).await })
-    }
-
-    /// See [`super::api::AdminApi::expel`].
-    pub fn expel<'a>(&'a self, request: &'a ExpelRequest) -> LocalBoxFuture<'a, Result<ExpelReply, ClientError>> {
-        Box::pin(async move {
-            match self.post(wire::EXPEL, request).await {
-                Err(error) if error.to_string().contains("unknown field `diskIsSafe`") => {}
-                reply => return reply,
-            }
-            // The member runs an older release, whose upgrade may be waiting for this expulsion.
-            if !request.disk_is_safe {
-                return Err(ClientError::Failed(Failure {
-                    kind: FailureKind::Refused,
-                    message: "the member that answers runs an older release, which leaves the credentials of an expelled \
-                              member valid: add --disk-is-safe; if the disk is not safe, then run `engenho ticket revoke` \
-                              for each ticket, and `engenho rotate all --now`"
-                        .to_owned(),
-                }));
-            }
-            let mut body = serde_json::json!({"member": request.member, "reason": request.reason});
-            if request.force {
-                body["force"] = true.into();
-            }
-            self.post(wire::EXPEL, &body).await.map(|()| ExpelReply {
-                images_unchecked: !request.force,
-                ..ExpelReply::default()
-            })
-        })
-    }
-
-    /// See [`super::api::AdminApi::chain`].
-    pub fn chain(&self) -> LocalBoxFuture<'_, Result<Bundle, ClientError>> {
-        Box::pin(async move {
-            let body = self.call(Method::GET, wire::CHAIN, Bytes::new(), READ_DEADLINE).await?;
-            Bundle::from_json(&body).map_err(|error| self.broken(format!("failed to decode the chain: {error}")))
-        })
-    }
-
-    /// See [`super::api::AdminApi::attachments`].
-    pub fn attachments(
-        &self,
-        receipts: Option<String>,
-    ) -> LocalBoxFuture<'_, Result<engenho_tameshi::Attachments, ClientError>> {
-        Box::pin(async move {
-            match receipts {
-                Some(wanted) => self.post(wire::RECEIPTS, &wanted).await,
-                None => match self.get(wire::ATTACHMENTS).await {
-                    // An older member has no such route, and no attachments.
-                    Err(ClientError::Failed(failure)) if failure.kind == super::api::FailureKind::Usage => {
-                        Ok(Default::default())
-                    }
-                    answer => answer,
-                },
-            }
-        })
-    }
-
-    /// See [`super::api::AdminApi::compliance`].
-    pub fn compliance(&self) -> LocalBoxFuture<'_, Result<engenho_kensa::Report, ClientError>> {
-        Box::pin(async move {
-            self.decode(
-                &self
-                    .call(Method::GET, wire::COMPLIANCE, Bytes::new(), CHANGE_DEADLINE)
-                    .await?,
-            )
-        })
-    }
-
-    /// See [`super::api::AdminApi::kubeconfig`].
-    pub fn kubeconfig<'a>(&'a self, request: &'a KubeconfigRequest) -> LocalBoxFuture<'a, Result<String, ClientError>> {
-        Box::pin(async move {
-            let KubeconfigBody { kubeconfig } = self.post(wire::KUBECONFIG, request).await?;
-            Ok(kubeconfig)
-        })
-    }
-
-    /// See [`super::api::AdminApi::snapshot`].
-    pub fn snapshot<'a>(&'a self, request: &'a SnapshotRequest) -> LocalBoxFuture<'a, Result<Manifest, ClientError>> {
-        Box::pin(async move {
-            let answer = self.call(
-                Method::POST,
-                wire::SNAPSHOTS,
-                self.encode(request)?,
-                wire::FILE_DEADLINE,
-            );
-            self.decode(&answer.await?)
-        })
-    }
-
-    /// See [`super::api::AdminApi::upgrade`].
-    pub fn upgrade<'a>(&'a self, request: &'a UpgradeRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let answer = self.call(Method::POST, wire::UPGRADE, self.encode(request)?, wire::FILE_DEADLINE);
-            self.decode(&answer.await?)
-        })
-    }
-
-    /// See [`super::api::AdminApi::release`].
-    pub fn release<'a>(&'a self, request: &'a ReleaseRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let answer = self.call(Method::POST, wire::RELEASE, self.encode(request)?, wire::FILE_DEADLINE);
-            self.decode(&answer.await?)
-        })
-    }
-
-    /// See [`super::api::AdminApi::upgrade_kubernetes`].
-    pub fn upgrade_kubernetes<'a>(
-        &'a self,
-        request: &'a KubernetesRequest,
-    ) -> LocalBoxFuture<'a, Result<KubernetesUpgrade, ClientError>> {
-        Box::pin(async move {
-            let body = self.encode(request)?;
-            let answer = self.call(Method::POST, wire::UPGRADE_KUBERNETES, body, wire::FILE_DEADLINE);
-            self.decode(&answer.await?)
-        })
-    }
-
-    /// See [`super::api::AdminApi::recovery_plan`].
-    pub fn recovery_plan(&self, force: bool) -> LocalBoxFuture<'_, Result<RecoverReply, ClientError>> {
-        Box::pin(async move { self.post(wire::RECOVERY_PLAN, &RecoverBody { force }).await })
-    }
-
-    /// See [`super::api::AdminApi::recover`].
-    pub fn recover(&self, force: bool) -> LocalBoxFuture<'_, Result<RecoverReply, ClientError>> {
-        Box::pin(async move { self.post(wire::RECOVERY, &RecoverBody { force }).await })
     }
 }

@@ -1,7 +1,10 @@
-//! Admin API types for key status and key rotation.
+//! The calls for key status and key rotation.
 
 use revoada_core::rotation::{KeyKinds, Phase};
 use serde::{Deserialize, Serialize};
+
+use crate::access::AccessReply;
+use crate::{Reach, Route, call};
 
 /// A request to start or finish a key rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +20,26 @@ pub enum KeysRequest {
     /// End the grace periods of the rotation in progress, if there is one.
     Finish,
 }
+
+call!(KeysRequest => AccessReply, Route::post("/v1/keys", Reach::Cluster));
+
+/// Returns the passphrase of automatic snapshots that is derived from the encryption key.
+#[derive(Serialize, Deserialize)]
+pub struct GetPassphrase;
+
+call!(GetPassphrase => String, Route::get("/v1/keys/passphrase", Reach::Member));
+
+/// Returns the passphrase of automatic snapshots, followed by the earlier ones.
+#[derive(Serialize, Deserialize)]
+pub struct ListPassphrases;
+
+call!(ListPassphrases => Vec<String>, Route::get("/v1/keys/passphrases", Reach::Member));
+
+/// Returns the state of the cluster's keys.
+#[derive(Serialize, Deserialize)]
+pub struct GetKeys;
+
+call!(GetKeys => KeysStatus, Route::get("/v1/keys", Reach::Cluster));
 
 /// Status of the cluster's keys, as seen by one member.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

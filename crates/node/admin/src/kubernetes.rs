@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::{Reach, Route, Timeout, call};
+
 /// The cluster's Kubernetes version and settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -29,6 +31,11 @@ pub struct KubernetesRequest {
     /// Only check the members and list the changes.
     pub dry_run: bool,
 }
+
+call!(
+    KubernetesRequest => KubernetesUpgrade,
+    Route::post("/v1/upgrade/kubernetes", Reach::Cluster).timeout(Timeout::File)
+);
 
 /// The output of `engenho upgrade kubernetes -o json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

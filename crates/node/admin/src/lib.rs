@@ -2,24 +2,31 @@
 //!
 //! The protocol is HTTP/1.1 with JSON over the Unix socket `DATA_DIR/engenho.sock` (mode 0600, in a directory of mode
 //! 0700). Only root and the user that runs the member may connect. [`remote`] offers most of it under RBAC.
+//!
+//! Each call is one request type that implements [`Call`]. [`Client::call`] sends any of them, and a [`Router`] holds
+//! the handlers.
 
 pub mod access;
 pub mod api;
+mod call;
 mod caller;
+pub mod chain;
 mod client;
+pub mod images;
 pub mod keys;
 mod kubeconfig;
 pub mod kubernetes;
 pub mod release;
 pub mod remote;
 pub mod replicas;
+mod router;
 mod server;
-pub mod settings;
 mod socket;
 pub mod volumes;
-mod wire;
 
+pub use call::{Call, REQUEST_BYTES_MAX, Reach, Route, Timeout};
 pub use caller::caller;
 pub use client::{Client, ClientError, Target};
-pub use server::{ServeError, Services, open as open_socket, serve, serve_waiting};
+pub use router::{Handler, Handlers, Router};
+pub use server::{ServeError, open as open_socket, serve, serve_waiting};
 pub use socket::{SOCKET_NAME, ShortPath, is_answered};

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use revoada_core::Hash32;
 use serde::{Deserialize, Serialize};
 
-/// A request about signed releases. It is served only on a member's own machine.
+use crate::{Reach, Route, Timeout, call};
+
+/// A request about signed releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum ReleaseRequest {
     /// Roll out binaries with a manifest that need not be beside them.
     Start {
@@ -25,10 +26,11 @@ pub enum ReleaseRequest {
     RemoveKey(String),
 }
 
+call!(ReleaseRequest => (), Route::post("/v1/upgrade/release", Reach::Member).timeout(Timeout::File));
+
 /// The release keys, and the signatures that members have verified. Keys appear as their fingerprints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct ReleaseStatus {
     /// The current keys.
     pub keys: Vec<String>,
@@ -44,7 +46,6 @@ pub struct ReleaseStatus {
 
 /// A binary that a member has verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct VerifiedBinary {
     /// Name of the member.
     pub member: String,

@@ -4,13 +4,15 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use bytes::Bytes;
-use http::{Method, Request, StatusCode, header};
+use engenho_host::failure::{Failure, FailureKind};
+use futures_util::future::BoxFuture;
+use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use kube::config::KubeConfigOptions;
 
-use crate::api::{AdminApi, Failure, FailureKind, UpgradeRequest};
-pub use crate::wire::REQUEST_BYTES_MAX;
-use crate::{caller, kubeconfig, server, wire};
+use crate::call::RESPONSE_BYTES_MAX;
+use crate::router::{Origin, local_only, usage};
+use crate::{Reach, Router, caller, kubeconfig, server};
 
 /// The start of every route's URL path.
 pub const PREFIX: &str = "/engenho";
@@ -57,7 +59,7 @@ pub(crate) async fn exchange(
         .uri(format!("{PREFIX}{path}"))
         .header(header::CONTENT_TYPE, "application/json");
     let (head, body) = client.send(request.body(body.into())?).await?.into_parts();
-    let body = Limited::new(body, wire::RESPONSE_BYTES_MAX)
+    let body = Limited::new(body, RESPONSE_BYTES_MAX)
         .collect()
         .await
         .map_err(anyhow::Error::from_boxed)?
@@ -86,37 +88,47 @@ pub(crate) async fn exchange(
     Ok((head.status, serde_json::to_vec(&Failure { kind, message })?.into()))
 }
 
-/// Returns whether a request concerns the whole cluster. The others use one machine's files or process, and any replica
-/// may get a remote request.
-fn is_cluster_wide(path: &str, body: &[u8]) -> bool {
-    use wire::*;
-    match path {
-        STATUS | EXPLAIN | TICKETS | INVITATIONS | ACCESS | KEYS | FORMATION | ROLE | EXPEL | IMAGE_PEERS
-        | BINARIES | CHAIN | ATTACHMENTS | RECEIPTS | COMPLIANCE | KUBECONFIG | UPGRADE_KUBERNETES | VOLUMES => true,
-        JOIN_SECRETS => true,
-        UPGRADE => matches!(
-            serde_json::from_slice(body),
-            Ok(UpgradeRequest::Abort | UpgradeRequest::Finalize | UpgradeRequest::ForceFinalize)
-        ),
-        _ => false,
-    }
+/// A user whom the API server has authorized for the request's URL.
+pub struct ApiUser<'a> {
+    /// The user's name.
+    pub name: &'a str,
+    /// Resolves to true if the user has every verb on every resource. It is polled only for [`Reach::ClusterAdmin`].
+    pub is_cluster_admin: BoxFuture<'a, bool>,
 }
 
-pub(crate) fn local_only() -> Failure {
-    Failure {
-        kind: FailureKind::Usage,
-        message: "this command works only on a member's own machine: run it there, without --kubeconfig".to_owned(),
-    }
-}
+/// Reads a request's body, up to a size.
+pub type BodyReader<'a> = Box<dyn FnOnce(usize) -> BoxFuture<'a, Result<Bytes, String>> + Send + 'a>;
 
-/// Serves a request that the API server has authorized for `user`. `path` follows the prefix.
-pub async fn answer(api: &dyn AdminApi, user: &str, method: &Method, path: &str, body: &[u8]) -> (StatusCode, Bytes) {
-    let result = match is_cluster_wide(path, body) {
-        true => caller::scope_of_api_user(user, Box::pin(server::route(method, path, body, api))).await,
-        false => Err(local_only()),
+/// Serves a request of the Kubernetes API, if the user is within the call's [`Reach`]. `path` follows the prefix.
+pub fn answer<'a>(
+    router: &'a Router,
+    user: ApiUser<'a>,
+    method: &'a Method,
+    path: &'a str,
+    read_body: BodyReader<'a>,
+) -> BoxFuture<'a, Response<Bytes>> {
+    let responding = async move {
+        let endpoint = router.find(method, path)?;
+        let is_allowed = match endpoint.route.reach {
+            Reach::Member => return Err(local_only()),
+            Reach::Cluster => true,
+            Reach::ClusterAdmin => user.is_cluster_admin.await,
+        };
+        if !is_allowed {
+            return Err(Failure {
+                kind: FailureKind::Refused,
+                message: format!(
+                    "{:?} may not use {PREFIX}{path}: ask for the ClusterRole cluster-admin",
+                    user.name
+                ),
+            });
+        }
+        let body = read_body(endpoint.route.request_bytes_max).await.map_err(usage)?;
+        caller::scope_of_api_user(user.name, endpoint.respond(body, Origin::Api)).await
     };
-    result.map_or_else(
-        |failure| server::encode_failure(&failure),
-        |body| (StatusCode::OK, body),
-    )
+    Box::pin(async move {
+        let (head, body) = server::response(responding.await).into_parts();
+        let Ok(body) = body.collect().await;
+        Response::from_parts(head, body.to_bytes())
+    })
 }

@@ -4,6 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::{Reach, Route, call};
+
+/// Lists the volumes, by a linearizable read.
+#[derive(Serialize, Deserialize)]
+pub struct ListVolumes;
+
+call!(ListVolumes => Vec<VolumeRow>, Route::get("/v1/volumes", Reach::Cluster));
+
 /// The state of one volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -77,10 +85,9 @@ pub struct CopyRow {
     pub repaired_regions: u64,
 }
 
-/// A request about replicas. `volume` is a Volume's name.
+/// A request about replicas. `volume` is a Volume's name. The reply has the volumes that it changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
 pub enum VolumeRequest {
     /// Verify all copies.
     Scrub { volume: String },
@@ -89,6 +96,8 @@ pub enum VolumeRequest {
     /// Move the replicas away from a member, or stop doing so.
     Evacuate { member: String, cancel: bool },
 }
+
+call!(VolumeRequest => Vec<VolumeRow>, Route::post("/v1/volumes", Reach::Cluster));
 
 /// An operation that takes a member's copies out of service. The text is a member's name, ID or ID prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,34 +8,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_host::failure::{Failure, FailureKind};
 use foundation::task;
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use http::{Method, Request, Response, StatusCode};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, Limited, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::api::{AdminApi, Failure, FailureKind, ImageRequest, RoleRequest, StatusReply};
-use super::caller;
-use super::replicas::Removal;
-use super::settings::{self, SettingsApi};
-use super::socket::{SOCKET_NAME, ShortPath};
-use super::wire::{self, ExplainBody, KubeconfigBody, LeaveBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
+use crate::router::{Origin, ResponseBody, full_body, usage};
+use crate::socket::{SOCKET_NAME, ShortPath};
+use crate::{REQUEST_BYTES_MAX, Router, caller};
 
 /// Maximum number of concurrent connections. Further ones wait in the backlog.
 const CONNECTIONS_MAX: usize = 64;
 /// Timeout for a client to send its request.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
-/// Timeout for handling a request. A recovery waits up to 30 s for an election, and as long again for its block.
-const REQUEST_DEADLINE: Duration = Duration::from_secs(120);
 /// Time that in-flight requests get to finish after the member stops. The response to `leave` is sent in this time.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -59,38 +51,14 @@ pub enum ServeError {
     },
 }
 
-/// The services behind the admin socket.
-#[derive(Clone)]
-pub struct Services {
-    api: Arc<dyn AdminApi>,
-    settings: Option<Arc<dyn SettingsApi>>,
-}
-
-impl Services {
-    /// Combines the admin API with the service of the cluster's settings.
-    pub fn new(api: Arc<dyn AdminApi>, settings: Arc<dyn SettingsApi>) -> Self {
-        let settings = Some(settings);
-        Self { api, settings }
-    }
-
-    /// Like [`serve`], for all services.
-    pub fn serve(
-        self,
-        data_dir: &Path,
-        stop: CancellationToken,
-    ) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
-        listen(data_dir, Backend::Member(self), stop)
-    }
-}
-
 /// Opens the admin socket in `data_dir`, replacing a stale one. The returned future serves requests until `stop`,
 /// drains in-flight ones, and removes the socket.
 pub fn serve(
     data_dir: &Path,
-    api: Arc<dyn AdminApi>,
+    router: Arc<Router>,
     stop: CancellationToken,
 ) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
-    listen(data_dir, Backend::Member(Services { api, settings: None }), stop)
+    listen(data_dir, Backend::Member(router), stop)
 }
 
 /// Like [`serve`], for a machine that is not a member yet. Every request fails with the current `reason`.
@@ -104,7 +72,7 @@ pub fn serve_waiting(
 
 #[derive(Clone)]
 enum Backend {
-    Member(Services),
+    Member(Arc<Router>),
     Waiting(watch::Receiver<String>),
 }
 
@@ -210,7 +178,7 @@ async fn serve_connection(stream: UnixStream, api: Backend, stop: CancellationTo
     };
     let service = hyper::service::service_fn(move |request| {
         let api = api.clone();
-        async move { Ok::<_, Infallible>(respond(request, uid, api).await) }
+        async move { Ok::<_, Infallible>(response(respond(request, uid, api).await)) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -230,201 +198,59 @@ async fn serve_connection(stream: UnixStream, api: Backend, stop: CancellationTo
     }
 }
 
-/// The body of a response.
-type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
-
-async fn respond(request: Request<Incoming>, uid: u32, backend: Backend) -> Response<ResponseBody> {
-    let services = match backend {
-        Backend::Member(services) => services,
-        Backend::Waiting(reason) => {
-            let (kind, message) = (FailureKind::Failed, reason.borrow().clone());
-            let (status, body) = encode_failure(&Failure { kind, message });
-            return reply(status, full_body(body));
-        }
+async fn respond(request: Request<Incoming>, uid: u32, backend: Backend) -> Result<ResponseBody, Failure> {
+    let router = match backend {
+        Backend::Member(router) => router,
+        Backend::Waiting(reason) => return Err(failed(reason.borrow().clone())),
     };
     let (head, body) = request.into_parts();
-    let api = services.api;
-    let settings = services.settings.filter(|_| head.uri.path() == settings::PATH);
-    let bytes_max = settings
+    let endpoint = router.find(&head.method, head.uri.path());
+    // The body of an unknown request is read too, so that its client can finish sending and read the error.
+    let bytes_max = endpoint
         .as_ref()
-        .map_or(REQUEST_BYTES_MAX, |_| settings::REQUEST_BYTES_MAX);
-    let answer = async {
-        let body = Limited::new(body, bytes_max);
-        let body = match tokio::time::timeout(READ_DEADLINE, body.collect()).await {
-            Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(_)) => {
-                return Err(usage(format!(
-                    "the request body is incomplete or larger than {bytes_max} bytes"
-                )));
-            }
-            Err(_) => return Err(usage("timed out reading the request".into())),
-        };
-        let path = head.uri.path();
-        if head.method == Method::POST && path == wire::IMAGES {
-            return read(&body).map(|request| stream_events(api.as_ref(), request));
-        }
-        let deadline = match path {
-            wire::SNAPSHOTS | wire::UPGRADE | wire::UPGRADE_KUBERNETES | wire::RELEASE => wire::FILE_DEADLINE,
-            _ => REQUEST_DEADLINE,
-        };
-        let routed = async {
-            match &settings {
-                Some(service) => settings::route(service.as_ref(), &head.method, &body, true).await,
-                None => route(&head.method, path, &body, api.as_ref()).await,
-            }
-        };
-        tokio::time::timeout(deadline, caller::scope(uid, &head.headers, routed))
-            .await
-            .unwrap_or_else(|_| {
-                Err(Failure {
-                    kind: FailureKind::Failed,
-                    message: "the request timed out and may still have taken effect: check `engenho status`".into(),
-                })
-            })
-            .map(full_body)
-    };
-    match answer.await {
-        Ok(body) => reply(StatusCode::OK, body),
-        Err(failure) => {
-            let (status, body) = encode_failure(&failure);
-            reply(status, full_body(body))
-        }
+        .map_or(REQUEST_BYTES_MAX, |it| it.route.request_bytes_max);
+    let body = read_body(body, bytes_max).await?;
+    let endpoint = endpoint?;
+    let responding = caller::scope(uid, &head.headers, endpoint.respond(body, Origin::Socket));
+    tokio::time::timeout(endpoint.route.timeout.server(), responding)
+        .await
+        .map_err(|_| failed("the request timed out and may still have taken effect: check `engenho status`".into()))?
+}
+
+async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, Failure> {
+    match tokio::time::timeout(READ_DEADLINE, Limited::new(body, bytes_max).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(_)) => Err(usage(format!(
+            "the request body is incomplete or larger than {bytes_max} bytes"
+        ))),
+        Err(_) => Err(usage("timed out reading the request".into())),
     }
 }
 
-pub(crate) fn encode_failure(failure: &Failure) -> (StatusCode, Bytes) {
-    let status = match failure.kind {
-        FailureKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
-        FailureKind::Usage => StatusCode::BAD_REQUEST,
-        FailureKind::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
-        FailureKind::Refused => StatusCode::FORBIDDEN,
+fn failed(message: String) -> Failure {
+    Failure {
+        kind: FailureKind::Failed,
+        message,
+    }
+}
+
+/// Returns the HTTP response with a handler's result.
+pub(crate) fn response(result: Result<ResponseBody, Failure>) -> Response<ResponseBody> {
+    let (status, body) = match result {
+        Ok(body) => (StatusCode::OK, body),
+        Err(failure) => {
+            let status = match failure.kind {
+                FailureKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
+                FailureKind::Usage => StatusCode::BAD_REQUEST,
+                FailureKind::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
+                FailureKind::Refused => StatusCode::FORBIDDEN,
+            };
+            (status, full_body(serde_json::to_vec(&failure).unwrap_or_default()))
+        }
     };
-    (status, serde_json::to_vec(failure).unwrap_or_default().into())
-}
-
-fn full_body(body: Bytes) -> ResponseBody {
-    Full::new(body).boxed_unsync()
-}
-
-/// Streams an image operation's events as one JSON line each. The operation is cancelled when the client disconnects.
-fn stream_events(api: &dyn AdminApi, request: ImageRequest) -> ResponseBody {
-    let lines = api.image_work_with_warnings(request).map(|event| {
-        let mut line = serde_json::to_vec(&event).unwrap_or_default();
-        line.push(b'\n');
-        Ok(Frame::data(Bytes::from(line)))
-    });
-    StreamBody::new(lines).boxed_unsync()
-}
-
-fn reply(status: StatusCode, body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let json = http::HeaderValue::from_static("application/json");
     response.headers_mut().insert(http::header::CONTENT_TYPE, json);
     response
-}
-
-fn usage(message: String) -> Failure {
-    Failure {
-        kind: FailureKind::Usage,
-        message,
-    }
-}
-
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(body).map_err(|error| {
-        usage(format!(
-            "failed to decode the request ({error}): use the same version of engenho as the member"
-        ))
-    })
-}
-
-fn write<T: Serialize>(value: &T) -> Result<Bytes, Failure> {
-    serde_json::to_vec(value).map(Bytes::from).map_err(|error| Failure {
-        kind: FailureKind::Failed,
-        message: format!("failed to encode the response: {error}"),
-    })
-}
-
-pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> Result<Bytes, Failure> {
-    match (method.as_str(), path) {
-        ("GET", wire::STATUS) => write(&StatusReply {
-            status: api.status().await,
-            kubernetes: api.kubernetes(),
-            volume_backups: api.volume_backups(),
-            backup_verifications: api.backup_verifications(),
-            volumes: api.stored_volumes(),
-            links: api.links(),
-            unhealthy: api.unhealthy(),
-            release: api.release_status(),
-        }),
-        ("GET", wire::VOLUMES) => write(&api.volumes().await?),
-        ("POST", wire::VOLUMES) => write(&api.change_volumes(read(body)?).await?),
-        ("POST", wire::EXPLAIN) => {
-            let ExplainBody { pod } = read(body)?;
-            write(&api.explain(&pod).await?)
-        }
-        ("POST", wire::TICKETS) => write(&api.ticket(read(body)?).await?),
-        ("POST", wire::INVITATIONS) => {
-            let wire::InvitationBody { ticket, address } = read(body)?;
-            write(&api.invite(ticket, &address).await?)
-        }
-        ("POST", wire::JOIN_SECRETS) => write(&api.add_join_secret(read(body)?).await?),
-        ("GET", wire::KEYS) => write(&api.keys().await?),
-        ("POST", wire::KEYS) => write(&api.change_keys(read(body)?).await?),
-        ("GET", wire::PASSPHRASE) => write(&api.snapshot_passphrase()?),
-        ("GET", wire::PASSPHRASES) => write(&api.snapshot_passphrases()?),
-        ("GET", wire::ACCESS) => write(&api.access()),
-        ("POST", wire::ACCESS) => write(&api.change_access(read(body)?).await?),
-        ("GET", wire::FORMATION) => write(&api.formation()),
-        ("PUT", wire::FORMATION) => write(&api.set_formation(read(body)?).await?),
-        ("POST", wire::ROLE) => {
-            let RoleBody { member, request, force } = read(body)?;
-            if request == RoleRequest::Drain && !force {
-                api.check_removal(Removal::Drain(&member)).await?;
-            }
-            write(&api.role(&member, request).await?)
-        }
-        ("GET", wire::IMAGES) => write(&api.images().await?),
-        ("GET", wire::DIAGNOSTICS) => write(&api.diagnostics()),
-        ("GET", wire::BINARIES) => write(&api.binaries().await?),
-        ("POST", wire::IMAGE_PEERS) => write(&api.image_peers(&read::<String>(body)?).await?),
-        ("POST", wire::IMAGE_REMOVAL) => write(&api.check_image_removal(&read::<String>(body)?).await?),
-        ("POST", wire::LEAVE) => {
-            if !matches!(read(body), Ok(LeaveBody { force: true })) {
-                api.check_removal(Removal::Leave).await?;
-            }
-            write(&api.leave().await?)
-        }
-        ("POST", wire::EXPEL) => write(&api.expel(read(body)?).await?),
-        ("GET", wire::CHAIN) => api.chain()?.to_json().map(Bytes::from).map_err(|error| Failure {
-            kind: FailureKind::Failed,
-            message: error.to_string(),
-        }),
-        ("GET", wire::ATTACHMENTS) => write(&api.attachments(None).await?),
-        ("POST", wire::RECEIPTS) => write(&api.attachments(Some(read(body)?)).await?),
-        ("GET", wire::COMPLIANCE) => write(&api.compliance().await?),
-        ("POST", wire::KUBECONFIG) => {
-            let kubeconfig = api.kubeconfig(read(body)?).await?;
-            write(&KubeconfigBody { kubeconfig })
-        }
-        ("POST", wire::RECOVERY_PLAN) => {
-            let RecoverBody { force } = read(body)?;
-            api.wait_for_failure_detector().await;
-            write(&api.recovery_plan(force)?)
-        }
-        ("POST", wire::RECOVERY) => {
-            let RecoverBody { force } = read(body)?;
-            api.wait_for_failure_detector().await;
-            write(&api.recover(force).await?)
-        }
-        ("POST", wire::SNAPSHOTS) => write(&api.snapshot(read(body)?).await?),
-        ("POST", wire::UPGRADE) => write(&api.upgrade(read(body)?).await?),
-        ("POST", wire::RELEASE) => write(&api.release(read(body)?).await?),
-        ("POST", wire::UPGRADE_KUBERNETES) => write(&api.upgrade_kubernetes(read(body)?).await?),
-        _ => Err(usage(format!(
-            "this member does not support {method} {path}: use engenho {}, the version that the member runs",
-            env!("CARGO_PKG_VERSION")
-        ))),
-    }
 }

@@ -49,7 +49,6 @@ pub const STATE_ANNOTATION: &str = "engenho.io/volume-backup-state";
 /// The last time that all data of a claim's backup was read back and found intact.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct BackupVerification {
     /// The claim, as `NAMESPACE/NAME`.
     pub claim: String,

@@ -12,7 +12,7 @@ mod receipts;
 mod service;
 mod witnesses;
 
-pub use service::{Attestation, METHOD};
+pub use service::Attestation;
 
 /// The API group of members, blocks and outside witnesses.
 const GROUP: &str = "revoada.engenho.io";

@@ -13,7 +13,8 @@ use engenho_member::api::{LocalApi, member_name};
 use engenho_sekiban::ImageAccess;
 use engenho_tameshi::{Attachments, ReceiptProof};
 use futures_util::future::BoxFuture;
-use revoada::{Alarm, Member};
+use revoada::calls::{CallTable, Callers, Deferred, Json, Raw};
+use revoada::{Alarm, Member, mesh_call};
 use revoada_core::MemberId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,9 +22,6 @@ use tokio::sync::watch;
 
 use crate::receipts::{self, Batches};
 use crate::{members, witnesses};
-
-/// The mesh call with which control members put a question.
-pub const METHOD: &str = "attest";
 
 const SHORT: Duration = Duration::from_secs(3);
 const LONG: Duration = Duration::from_secs(45);
@@ -35,6 +33,9 @@ enum Question {
     Cosigned,
     Receipts(String),
 }
+
+// The answer is JSON, whose type depends on the question.
+mesh_call!(Question as Json => Vec<u8> as Raw, "attest", Callers::Control);
 
 /// The attestation service of one member.
 pub struct Attestation {
@@ -158,18 +159,23 @@ impl Attestation {
     }
 
     async fn ask<T: DeserializeOwned>(&self, member: MemberId, question: Question, deadline: Duration) -> Result<T> {
-        let question = serde_json::to_vec(&question)?;
         let answer = match member == self.member.id() {
-            true => self.answer(&question).await?.into(),
-            false => self.member.call(member, METHOD, question.into(), deadline).await?,
+            true => self.answer(question).await?,
+            false => self.member.request(member, &question, deadline).await?,
         };
         Ok(serde_json::from_slice(&answer)?)
     }
 
-    /// Handles [`METHOD`].
-    pub fn answer<'a>(&'a self, question: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>>> {
-        Box::pin(async {
-            Ok(match serde_json::from_slice(question)? {
+    /// Adds the handler of other members' questions.
+    pub fn register_calls(table: &mut CallTable, service: &Deferred<Self>) {
+        table.add_deferred(service, |service, _, question: Question| async move {
+            service.answer(question).await.map_err(|error| format!("{error:#}"))
+        });
+    }
+
+    fn answer(&self, question: Question) -> BoxFuture<'_, Result<Vec<u8>>> {
+        Box::pin(async move {
+            Ok(match question {
                 Question::Facts => serde_json::to_vec(&self.own_facts.get().context("the member is still starting")?()),
                 Question::Scan => {
                     let name = |id: MemberId| member_name(&self.member, &id);

@@ -145,14 +145,7 @@ pub fn list(content: &ImageService) -> BoxFuture<'_, Result<Vec<ImageRow>, Failu
 }
 
 /// Runs an image operation and streams its progress. Dropping the stream cancels the operation.
-pub fn work(content: Arc<ImageService>, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
-    work_with_warnings(content, request)
-        .map(ImageUpdate::into_event)
-        .boxed()
-}
-
-/// Like [`work`], with warnings before the last event.
-pub fn work_with_warnings(content: Arc<ImageService>, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
+pub fn work(content: Arc<ImageService>, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
     let (tell, progress) = watch::channel(Progress::default());
     let working = async move {
         let mut warnings = Vec::new();

@@ -44,7 +44,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::components::ClusterLiveness;
-pub use self::components::METHOD_CONTROLLERS;
+pub use self::components::ListControllerNames;
 pub use self::forwarded::{NodeServices, ResponseEncoder, serve_forwarded};
 pub use self::heartbeats::GossipHeartbeats;
 use self::lanes::{Client, LANES};

@@ -14,7 +14,8 @@ use engenho_pki::{
 };
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use revoada::Member;
+use revoada::calls::{CallTable, Callers, Json, Raw};
+use revoada::{Member, mesh_call};
 use revoada_core::env::Clock;
 use revoada_core::{Class, MemberId};
 use serde::{Deserialize, Serialize};
@@ -24,9 +25,6 @@ use super::announce::OwnAddresses;
 use super::keys::{KeyStore, replicas};
 use super::os::OsClock;
 use super::settings::ClusterSettings;
-
-/// Mesh RPC with which a member that lacks the CA key has a replica sign its certificate signing request (CSR).
-pub const METHOD_SIGN: &str = "sign";
 
 /// Maximum lifetime that a replica grants, regardless of the request.
 const LIFETIME_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
@@ -43,15 +41,24 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of failed requests for the first certificate after which the failure is logged as a warning.
 const QUIET_ATTEMPTS: u32 = 100;
 
-/// Payload of [`METHOD_SIGN`].
+/// Has a replica sign a certificate signing request (CSR), for a member without the CA key. The reply is DER.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct SignRequest {
+pub struct SignRequest {
     der: Vec<u8>,
     serving: bool,
     user: String,
     groups: Vec<String>,
     lifetime_s: u64,
+}
+
+mesh_call!(SignRequest as Json => Vec<u8> as Raw, "sign", Callers::Control);
+
+/// Adds the handler of [`SignRequest`].
+pub fn register_calls(table: &mut CallTable, key_store: &Arc<KeyStore>) {
+    table.add(key_store, |key_store, incoming, request: SignRequest| async move {
+        answer_sign(&key_store, &incoming.member, incoming.peer, request)
+    });
 }
 
 /// Issues and renews this member's certificates, with the local CA key or through a replica.
@@ -174,11 +181,10 @@ impl Certificates {
             groups: subject.groups.clone(),
             lifetime_s: lifetime.as_secs(),
         };
-        let body = bytes::Bytes::from(serde_json::to_vec(&body)?);
         let mut last = anyhow!("no replica is known");
         for peer in replicas(member) {
-            match member.call(peer, METHOD_SIGN, body.clone(), CALL_DEADLINE).await {
-                Ok(der) => return Ok(request.complete(der.to_vec().into())?),
+            match member.request(peer, &body, CALL_DEADLINE).await {
+                Ok(der) => return Ok(request.complete(der.into())?),
                 Err(error) => last = error.into(),
             }
         }
@@ -436,11 +442,9 @@ fn is_node(member: &Member) -> bool {
     member.class() == Some(Class::Node)
 }
 
-/// Handles [`METHOD_SIGN`]. A serving certificate is restricted to the peer's known names and addresses.
-pub fn answer_sign(key_store: &KeyStore, member: &Member, peer: MemberId, payload: &[u8]) -> Result<Vec<u8>, String> {
+/// Signs a request. A serving certificate is restricted to the peer's known names and addresses.
+fn answer_sign(key_store: &KeyStore, member: &Member, peer: MemberId, request: SignRequest) -> Result<Vec<u8>, String> {
     let opened = key_store.keys().ok_or("this member does not have the CA key")?;
-    let request: SignRequest =
-        serde_json::from_slice(payload).map_err(|error| format!("malformed certificate signing request: {error}"))?;
     let view = member.membership_view();
     let admitted = view
         .chain()

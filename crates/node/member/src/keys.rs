@@ -14,6 +14,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow};
 use engenho_authn::TokenKeys;
 use engenho_pki::{ClusterCa, EncryptionKey, EncryptionKeys, TrustBundle};
+use revoada::calls::{Callers, Empty, Json};
+use revoada::mesh_call;
 use revoada_core::env::{Clock, Entropy};
 use revoada_core::rotation::KeyVersion;
 use rustls::pki_types::PrivatePkcs8KeyDer;
@@ -27,11 +29,17 @@ pub use self::key_store::{KeyStore, replicas};
 pub use self::rotate::{NewKeys, RotationInfo};
 use super::os::{OsClock, OsEntropy};
 
-/// Mesh RPC with which a replica fetches the [`ClusterKeys`].
-pub const METHOD_MATERIAL: &str = "material";
+/// Fetches the keys from a replica.
+#[derive(Default)]
+pub struct FetchKeys;
 
-/// Mesh RPC with which any member fetches the [`ClusterInfo`].
-pub const METHOD_INFO: &str = "cluster-info";
+mesh_call!(FetchKeys as Empty => ClusterKeys as Json, "material", Callers::Control);
+
+/// Fetches the public part of the keys.
+#[derive(Default)]
+pub(crate) struct FetchClusterInfo;
+
+mesh_call!(FetchClusterInfo as Empty => ClusterInfo as Json, "cluster-info", Callers::All);
 
 /// File with the passphrase of automatic snapshots. Snapshots contain the keys, so the file is deleted with the keys.
 pub const SNAPSHOT_PASSPHRASE_FILE: &str = "snapshot.passphrase";

@@ -66,7 +66,7 @@ pub use self::dialer::EgressDialer;
 pub use self::encryption::EncryptionSetting;
 use self::external::ExternalComponents;
 pub use self::local_volumes::{guard_uninstallers, protected_paths, volume_inventory};
-pub use self::no_quorum::{METHOD_READINESS, answer_readiness, observe_readiness};
+pub use self::no_quorum::{observe_readiness, register_calls};
 pub use self::node_settings::huge_pages;
 pub use self::node_shutdown::{container_shutdown, graceful_node_shutdown};
 pub use self::paths::probe_paths;

@@ -2,7 +2,9 @@
 
 use std::io::Write;
 
-use engenho_admin::access::{AccessRequest, KubeconfigRow, TicketRow};
+use engenho_admin::access::{AccessRequest, KubeconfigRow, ListAccess, TicketRow};
+use engenho_admin::api::GetStatus;
+use engenho_admin::chain::GetChain;
 use engenho_admin::{Client, Target};
 use revoada_core::Class;
 use revoada_core::join_secret;
@@ -30,7 +32,7 @@ pub(crate) fn note_level(was_raised: bool) {
 /// Repeats the status's warning about the API's virtual IP, for a command that hands out that address.
 pub(crate) async fn note_api_vip(client: &Client) {
     const WAIT: std::time::Duration = std::time::Duration::from_secs(2);
-    let Ok(Ok(status)) = tokio::time::timeout(WAIT, client.status()).await else {
+    let Ok(Ok(status)) = tokio::time::timeout(WAIT, client.call(&GetStatus)).await else {
         return;
     };
     let mut warnings = status.warnings.iter();
@@ -51,7 +53,7 @@ pub(crate) async fn class(args: ClassArgs, target: &Target) -> Result<(), Comman
     let mut words = format!("{} {words}", clean(&args.member));
     if class == Class::Node {
         let client = Client::open(target).await?;
-        words += KeyExposure::of(&client.chain().await?, &args.member).warning();
+        words += KeyExposure::of(&client.call(&GetChain).await?, &args.member).warning();
         let secrets = super::join_secret::valid(&client).await;
         words += &super::join_secret::warnings(&secrets?);
     }
@@ -75,7 +77,7 @@ pub(crate) async fn tickets(command: CredentialCommand, target: &Target) -> Resu
             return revoke(target, AccessRequest::RevokeTicket, id, output.output).await;
         }
     };
-    let tickets = Client::open(target).await?.access().await?.tickets;
+    let tickets = Client::open(target).await?.call(&ListAccess).await?.tickets;
     let row = |ticket: &TicketRow| {
         let issuer = ticket.issuer.clone().unwrap_or_else(|| "-".to_owned());
         let [uses, expires, issuer] = match ticket.expires_ms {
@@ -108,7 +110,7 @@ pub(crate) async fn kubeconfigs(command: CredentialCommand, target: &Target) -> 
             return revoke(target, AccessRequest::RevokeKubeconfig, id, output.output).await;
         }
     };
-    let lists = Client::open(target).await?.access().await?;
+    let lists = Client::open(target).await?.call(&ListAccess).await?;
     if !lists.recorded {
         let _ = writeln!(
             std::io::stderr(),
@@ -146,7 +148,7 @@ async fn revoke(
 }
 
 async fn change(target: &Target, request: AccessRequest) -> Result<(), CommandError> {
-    note_level(Client::open(target).await?.change_access(&request).await?.raised_level);
+    note_level(Client::open(target).await?.call(&request).await?.raised_level);
     Ok(())
 }
 

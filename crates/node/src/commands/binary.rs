@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use engenho_admin::api::{BinaryRow, ImageRequest};
+use engenho_admin::api::{BinaryRow, GetStatus, ImageRequest};
+use engenho_admin::images::ListBinaries;
 use engenho_admin::{Client, Target};
 use serde_json::{Value, json};
 
@@ -18,10 +19,10 @@ pub(crate) async fn binary(command: BinaryCommand, target: &Target) -> Result<()
     let client = Client::open(target).await?;
     match command {
         BinaryCommand::List(output) => {
-            let all = client.binaries().await?;
+            let all = client.call(&ListBinaries).await?;
             // A remote user may be allowed to list binaries, and not to read the status.
-            let reply = client.status_reply().await.ok();
-            let members = reply.iter().flat_map(|reply| &reply.status.cluster.members);
+            let reply = client.call(&GetStatus).await.ok();
+            let members = reply.iter().flat_map(|reply| &reply.cluster.members);
             let silent = members.filter(|member| all.iter().all(|one| one.member != member.name));
             let silent = Vec::from_iter(silent.map(|member| clean(&member.name))).join(", ");
             if !silent.is_empty() {

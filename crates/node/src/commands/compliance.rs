@@ -1,5 +1,6 @@
 //! `engenho compliance scan`.
 
+use engenho_admin::chain::ScanCompliance;
 use engenho_admin::{Client, Target};
 use engenho_kensa::{Outcome, Report};
 use serde_json::json;
@@ -13,7 +14,7 @@ pub(crate) async fn compliance(
     ComplianceCommand::Scan { output, strict }: ComplianceCommand,
     target: &Target,
 ) -> Result<(), CommandError> {
-    let report = Client::open(target).await?.compliance().await?;
+    let report = Client::open(target).await?.call(&ScanCompliance).await?;
     match output {
         ReportFormat::Json => print_json(&json!(report))?,
         ReportFormat::Oscal => print_json(&report.to_oscal())?,

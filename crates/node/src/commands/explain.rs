@@ -1,6 +1,7 @@
 //! `engenho explain pod`: the scheduler's filter and score results for each node.
 
 use engenho_admin::{Client, Target};
+use engenho_admin_service::controllers::ExplainPod;
 use serde_json::Value;
 
 use super::print_json;
@@ -15,7 +16,7 @@ pub(crate) async fn explain(command: ExplainCommand, target: &Target) -> Result<
     } else {
         format!("default/{pod}")
     };
-    let nodes = Client::open(target).await?.explain(&pod).await?;
+    let nodes = Client::open(target).await?.call(&ExplainPod { pod }).await?;
     match output.output {
         Output::Json => print_json(&nodes),
         form => print(&verdicts(&nodes, form == Output::Wide)),

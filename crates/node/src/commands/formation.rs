@@ -1,5 +1,6 @@
 //! `engenho formation`: the desired number of voters and standbys.
 
+use engenho_admin::api::{GetFormation, GetStatus, SetFormation};
 use engenho_admin::{Client, Target};
 use revoada_core::formation::{Formation, Spread};
 use serde_json::json;
@@ -13,7 +14,7 @@ pub(crate) async fn formation(command: FormationCommand, target: &Target) -> Res
     match command {
         FormationCommand::Get(flag) => {
             let client = Client::open(target).await?;
-            let formation = client.formation().await?;
+            let formation = client.call(&GetFormation).await?;
             show(&client, &formation, flag.output).await
         }
         FormationCommand::Set(args) => {
@@ -24,8 +25,8 @@ pub(crate) async fn formation(command: FormationCommand, target: &Target) -> Res
                 ));
             }
             let client = Client::open(target).await?;
-            let formation = changed(client.formation().await?, &args);
-            client.set_formation(&formation).await?;
+            let formation = changed(client.call(&GetFormation).await?, &args);
+            client.call(&SetFormation(formation)).await?;
             show(&client, &formation, args.output.output).await
         }
     }
@@ -47,7 +48,7 @@ fn changed(mut formation: Formation, args: &FormationSetArgs) -> Formation {
 }
 
 async fn show(client: &Client, formation: &Formation, output: Output) -> Result<(), CommandError> {
-    let resolved = client.status().await?.cluster.formation;
+    let resolved = client.call(&GetStatus).await?.cluster.formation;
     if output == Output::Json {
         return print_json(&json!({
             "voters": formation.voters,

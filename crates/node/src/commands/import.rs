@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use engenho_admin::api::GetStatus;
 use engenho_admin::remote::KubeContext;
 use engenho_admin::{Client, Target};
 use engenho_host::paths::Paths;
@@ -92,7 +93,7 @@ async fn local_member(data_dir: &Path) -> Result<Option<LocalMember>, CommandErr
     let Ok(client) = Client::connect(data_dir).await else {
         return Ok(None);
     };
-    let status = client.status().await?.cluster;
+    let status = client.call(&GetStatus).await?.cluster;
     let own = status.members.iter().find(|member| member.is_self);
     Ok(own.map(|member| LocalMember {
         cluster: status.cluster_id.to_string(),

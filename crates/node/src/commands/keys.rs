@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use engenho_admin::keys::{KeysRequest, KeysStatus};
+use engenho_admin::keys::{GetKeys, GetPassphrase, KeysRequest, KeysStatus, ListPassphrases};
 use engenho_admin::{Client, Target, is_answered};
 use engenho_backup::offline;
 use engenho_member::keys::{KeyStore, WRAPPED_PASSPHRASES_FILE};
@@ -41,10 +41,10 @@ pub(crate) async fn keys(command: KeysCommand, target: &Target) -> Result<(), Co
     }
     let client = Client::open(target).await?;
     match command {
-        KeysCommand::Status(output) => show(&client.keys().await?, output.output, &[]),
+        KeysCommand::Status(output) => show(&client.call(&GetKeys).await?, output.output, &[]),
         KeysCommand::Finish(output) => show(&finish(&client).await?, output.output, &[]),
-        KeysCommand::Passphrase { all: false } => print(&client.snapshot_passphrase().await?),
-        KeysCommand::Passphrase { all: true } => print(&client.snapshot_passphrases().await?.join("\n")),
+        KeysCommand::Passphrase { all: false } => print(&client.call(&GetPassphrase).await?),
+        KeysCommand::Passphrase { all: true } => print(&client.call(&ListPassphrases).await?.join("\n")),
     }
 }
 
@@ -73,17 +73,17 @@ pub(crate) async fn rotate(args: RotateArgs, target: &Target) -> Result<(), Comm
         let question = format!("This rotates {}. The old keys are retired {when}.", key_names(keys));
         confirm("key rotation", &question, "type `yes` to rotate")?;
     }
-    let before = client.keys().await?;
+    let before = client.call(&GetKeys).await?;
     // The new keys of a rotation in progress may have been stolen too.
     if args.now && before.is_rotating() {
         finish(client).await?;
     }
-    let reply = client.change_keys(&KeysRequest::Rotate { keys, grace_s }).await?;
+    let reply = client.call(&KeysRequest::Rotate { keys, grace_s }).await?;
     super::access::note_level(reply.raised_level);
     let status = if grace_s == 0 {
         until_ended(client).await?
     } else {
-        client.keys().await?
+        client.call(&GetKeys).await?
     };
     let advice = [
         (
@@ -108,7 +108,7 @@ pub(crate) async fn rotate(args: RotateArgs, target: &Target) -> Result<(), Comm
 }
 
 async fn finish(client: &Client) -> Result<KeysStatus, CommandError> {
-    client.change_keys(&KeysRequest::Finish).await?;
+    client.call(&KeysRequest::Finish).await?;
     until_ended(client).await
 }
 
@@ -116,7 +116,7 @@ async fn finish(client: &Client) -> Result<KeysStatus, CommandError> {
 pub(super) async fn until_ended(client: &Client) -> Result<KeysStatus, CommandError> {
     let started = Instant::now();
     loop {
-        let status = client.keys().await?;
+        let status = client.call(&GetKeys).await?;
         if !status.is_rotating() && !status.exposed && status.waiting_for.is_empty() {
             return Ok(status);
         }

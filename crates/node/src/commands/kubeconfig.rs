@@ -3,7 +3,7 @@
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use engenho_admin::api::KubeconfigRequest;
+use engenho_admin::api::{GetStatus, KubeconfigRequest};
 use engenho_admin::{Client, Target};
 use engenho_pki::{Kubeconfig, write_private};
 use serde_json::json;
@@ -29,7 +29,7 @@ pub(crate) async fn kubeconfig(args: KubeconfigArgs, target: &Target) -> Result<
         user: args.user,
         groups: crate::cli::values::join_escaped(&args.group),
     };
-    let mut yaml = client.kubeconfig(&request).await?;
+    let mut yaml = client.call(&request).await?.kubeconfig;
     if request.server.is_none() {
         super::access::note_api_vip(&client).await;
     }
@@ -117,7 +117,7 @@ fn unreadable(reason: impl std::fmt::Display) -> CommandError {
 
 /// Returns a context for each control member, named after the main context. `engenho forward` finds the members by them.
 async fn member_contexts(client: &Client, main: &Kubeconfig) -> Result<Vec<Kubeconfig>, CommandError> {
-    let members = client.status().await?.cluster.members.into_iter();
+    let members = client.call(&GetStatus).await?.cluster.members.into_iter();
     let serving = members.filter(|member| member.class == revoada_core::Class::Control && !member.api.is_empty());
     let context = |(name, server): (String, String)| Kubeconfig {
         cluster: format!("{}/{name}", main.cluster),

@@ -1,6 +1,6 @@
 //! `engenho status --ready`: a health check of one member, for container engines and scripts.
 
-use engenho_admin::api::StatusReply;
+use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, Target};
 use engenho_host::failure::FailureKind;
 use revoada_core::Class;
@@ -12,7 +12,7 @@ use crate::output::{CommandError, print};
 
 /// Succeeds if the member is ready. Every failure has exit code 1, because Docker reserves the others.
 pub(crate) async fn ready(args: &StatusArgs, target: &Target) -> Result<(), CommandError> {
-    let asking = async { Ok::<_, CommandError>(Client::open(target).await?.status_reply().await?) };
+    let asking = async { Ok::<_, CommandError>(Client::open(target).await?.call(&GetStatus).await?) };
     let reply = asking.await.map_err(|error| error.with_kind(FailureKind::Failed))?;
     if let Some(problem) = problem(&reply) {
         let message = format!("the member is not ready: {problem}");
@@ -24,8 +24,7 @@ pub(crate) async fn ready(args: &StatusArgs, target: &Target) -> Result<(), Comm
     }
 }
 
-fn problem(reply: &StatusReply) -> Option<String> {
-    let status = &reply.status;
+fn problem(status: &FullStatus) -> Option<String> {
     if let Some(reason) = &status.halted {
         return Some(format!("it has halted: {reason}"));
     }
@@ -36,7 +35,7 @@ fn problem(reply: &StatusReply) -> Option<String> {
     let Some(own) = own.filter(|own| own.api_ready || own.class == Class::Witness) else {
         return Some("it does not serve the API".to_owned());
     };
-    if reply.unhealthy.iter().any(|it| it.member == own.id) {
+    if status.unhealthy.iter().any(|it| it.member == own.id) {
         return Some("it is unhealthy".to_owned());
     }
     let reason = status.pods_not_ready.as_ref()?;

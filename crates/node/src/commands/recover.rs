@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use engenho_admin::Client;
-use engenho_admin::api::RecoverReply;
+use engenho_admin::api::{PlanRecovery, Recover, RecoverReply};
 use serde_json::json;
 
 use super::{confirm, print_json};
@@ -16,7 +16,7 @@ const MAY_BE_VALID: &str = "Revocations, expulsions, class changes and key rotat
 /// Shows which members would be fenced, prompts for confirmation, and recovers the cluster.
 pub(crate) async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
-    let plan = client.recovery_plan(args.force).await?;
+    let plan = client.call(&PlanRecovery(Recover { force: args.force })).await?;
     if args.yes {
         if !plan.lost.is_empty() {
             super::snapshot::note(&format!("warning: {}", fencing_warning(&plan)));
@@ -28,7 +28,7 @@ pub(crate) async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), Co
             "type `yes` to recover, or start the lost members again",
         )?;
     }
-    let done = client.recover(args.force).await?;
+    let done = client.call(&Recover { force: args.force }).await?;
     if args.output.output == Output::Json {
         super::snapshot::note(MAY_BE_VALID);
         return print_json(&json!({ "epoch": done.epoch, "keep": done.keep, "lost": done.lost }));

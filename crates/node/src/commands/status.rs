@@ -3,15 +3,15 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use engenho_admin::api::{FullStatus, StatusReply};
+use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, Target};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{now_ms, print_json, unencodable};
 use crate::cli::{Output, StatusArgs};
 use crate::output::{
     CommandError, LAST_KNOWN, NO_QUORUM, changes, link_changes, print, print_screen, quorum_warning, rfc3339,
-    status_json, status_table_with,
+    status_json, status_table,
 };
 
 /// Polling interval of `--watch`.
@@ -21,7 +21,7 @@ const PERIOD: Duration = Duration::from_millis(500);
 pub(crate) async fn status(args: StatusArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let form = args.output.output;
-    let first = client.status_reply().await?;
+    let first = client.call(&GetStatus).await?;
     if !args.watch {
         return match form {
             Output::Json => print_json(&as_json(&first)?),
@@ -36,7 +36,7 @@ pub(crate) async fn status(args: StatusArgs, target: &Target) -> Result<(), Comm
 }
 
 /// Prints one JSON document per line whenever the status changes in more than a round trip.
-async fn watch_json(client: &Client, mut status: StatusReply) -> Result<(), CommandError> {
+async fn watch_json(client: &Client, mut status: FullStatus) -> Result<(), CommandError> {
     let mut last = Value::Null;
     loop {
         let line = as_json(&status)?.to_string();
@@ -51,12 +51,12 @@ async fn watch_json(client: &Client, mut status: StatusReply) -> Result<(), Comm
 }
 
 /// Prints the table, then one line per change.
-async fn watch_lines(client: &Client, mut status: StatusReply, wide: bool) -> Result<(), CommandError> {
+async fn watch_lines(client: &Client, mut status: FullStatus, wide: bool) -> Result<(), CommandError> {
     print(&as_table(&status, wide))?;
     loop {
         let after = next(client).await?;
-        let links = link_changes(&after.status.cluster, &status.links, &after.links);
-        for line in changes(&status.status, &after.status).into_iter().chain(links) {
+        let links = link_changes(&after.cluster, &status.links, &after.links);
+        for line in changes(&status, &after).into_iter().chain(links) {
             print(&format!("{} {line}", rfc3339(now_ms())))?;
         }
         status = after;
@@ -64,21 +64,21 @@ async fn watch_lines(client: &Client, mut status: StatusReply, wide: bool) -> Re
 }
 
 /// Redraws the table on the terminal at each poll.
-async fn watch_screen(client: &Client, mut status: StatusReply, wide: bool) -> Result<(), CommandError> {
+async fn watch_screen(client: &Client, mut status: FullStatus, wide: bool) -> Result<(), CommandError> {
     loop {
         print_screen(&as_table(&status, wide))?;
         status = next(client).await?;
     }
 }
 
-async fn next(client: &Client) -> Result<StatusReply, CommandError> {
+async fn next(client: &Client) -> Result<FullStatus, CommandError> {
     tokio::time::sleep(PERIOD).await;
-    Ok(client.status_reply().await?)
+    Ok(client.call(&GetStatus).await?)
 }
 
 /// Returns the status with the state `unhealthy` for the live members that have findings.
-fn with_health(reply: &StatusReply) -> FullStatus {
-    let mut status = reply.status.clone();
+fn with_health(reply: &FullStatus) -> FullStatus {
+    let mut status = reply.clone();
     for member in status.cluster.members.iter_mut().filter(|it| it.state == "alive") {
         if reply.unhealthy.iter().any(|it| it.member == member.id) {
             "unhealthy".clone_into(&mut member.state);
@@ -87,9 +87,9 @@ fn with_health(reply: &StatusReply) -> FullStatus {
     status
 }
 
-fn as_table(reply: &StatusReply, wide: bool) -> String {
+fn as_table(reply: &FullStatus, wide: bool) -> String {
     let status = with_health(reply);
-    let text = status_table_with(&status, reply.kubernetes.as_ref(), &reply.links, wide, now_ms());
+    let text = status_table(&status, reply.kubernetes.as_ref(), &reply.links, wide, now_ms());
     match reply.volume_backups.as_slice() {
         [] => text,
         records => {
@@ -99,37 +99,21 @@ fn as_table(reply: &StatusReply, wide: bool) -> String {
     }
 }
 
-fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
-    let mut value = status_json(&reply.status).map_err(|error| unencodable(&error))?;
+fn as_json(reply: &FullStatus) -> Result<Value, CommandError> {
+    let mut value = status_json(reply).map_err(|error| unencodable(&error))?;
     if let Some(warnings) = value["warnings"].as_array_mut() {
         warnings.extend(quorum_warning(&with_health(reply).cluster).map(Value::from));
-        if !reply.status.cluster.quorum {
+        if !reply.cluster.quorum {
             warnings.extend([NO_QUORUM, LAST_KNOWN].map(Value::from));
         }
     }
-    if let Some(kubernetes) = &reply.kubernetes {
-        value["kubernetes"] = json!(kubernetes);
-    }
-    if !reply.volume_backups.is_empty() {
-        value["volumeBackups"] = json!(reply.volume_backups);
-    }
-    if !reply.backup_verifications.is_empty() {
-        value["backupVerifications"] = json!(reply.backup_verifications);
-    }
-    if !reply.volumes.is_empty() {
-        value["volumes"] = json!(reply.volumes);
-    }
-    if let Some(release) = &reply.release {
-        value["release"] = json!(release);
-    }
-    value["links"] = json!(reply.links);
-    value["unhealthy"] = json!(reply.unhealthy);
     Ok(value)
 }
 
 #[cfg(test)]
 mod tests {
     use revoada_core::Role;
+    use serde_json::json;
 
     use super::*;
     use crate::output::example_status;
@@ -144,8 +128,7 @@ mod tests {
             status.cluster.members[2].state = state.to_owned();
             status.cluster.quorum = has_quorum;
             status.warnings = vec!["other".to_owned()];
-            let reply: StatusReply = serde_json::from_str(&json!(status).to_string()).unwrap();
-            as_json(&reply).unwrap()["warnings"].take()
+            as_json(&status).unwrap()["warnings"].take()
         };
         assert_eq!(warnings("alive", true), json!(["other"]));
         assert_eq!(warnings("alive", false), json!(["other", NO_QUORUM, LAST_KNOWN]));

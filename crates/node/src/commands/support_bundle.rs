@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_admin::Client;
+use engenho_admin::api::GetDiagnostics;
 use flate2::write::GzEncoder;
 use regex::Regex;
 use tokio::io::AsyncReadExt;
@@ -93,7 +94,7 @@ pub(crate) async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConf
         command.args(words);
         parts.push((name, output(command).await));
     }
-    match Client::new(data_dir).diagnostics().await {
+    match Client::new(data_dir).call(&GetDiagnostics).await {
         Ok(found) => parts.extend([("member.log", Ok(found.log)), ("metrics.txt", Ok(found.metrics))]),
         Err(error) => parts.push(("member.log", Err(error.into()))),
     }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use engenho_admin::Client;
+use engenho_admin::api::GetStatus;
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesUpgrade, ObjectChange};
 use engenho_host::failure::FailureKind;
 use engenho_upgrade::kubernetes::{is_unreported, stops_pods};
@@ -33,11 +34,11 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<(), CommandError> {
     let mut request = KubernetesRequest { version, dry_run: true };
-    let mut report = client.upgrade_kubernetes(&request).await?;
+    let mut report = client.call(&request).await?;
     let deadline = Instant::now() + REPORT_DEADLINE;
     while !dry_run && !force && report.objects.iter().any(is_unreported) && Instant::now() < deadline {
         tokio::time::sleep(REPORT_POLL).await;
-        report = client.upgrade_kubernetes(&request).await?;
+        report = client.call(&request).await?;
     }
     if output != Output::Json {
         print(&changes(&report))?;
@@ -54,7 +55,7 @@ pub(crate) async fn run(
             confirm("upgrading Kubernetes", question, "type `yes` to upgrade")?;
         }
         request.dry_run = false;
-        report = client.upgrade_kubernetes(&request).await?;
+        report = client.call(&request).await?;
         if output != Output::Json
             && let (Some(path), Some(member)) = (&report.snapshot, &report.snapshot_member)
         {
@@ -108,7 +109,7 @@ fn changes(report: &KubernetesUpgrade) -> String {
 async fn wait_for_members(client: &Client, version: &str) -> Result<(), CommandError> {
     let deadline = Instant::now() + SWITCH_DEADLINE;
     loop {
-        let status = client.status_reply().await.ok().and_then(|reply| reply.kubernetes);
+        let status = client.call(&GetStatus).await.ok().and_then(|reply| reply.kubernetes);
         let pending = match status.filter(|status| status.version == version) {
             Some(status) if status.pending.is_empty() => return Ok(()),
             Some(status) => status.pending.join(", "),

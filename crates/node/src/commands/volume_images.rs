@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context;
-use engenho_admin::replicas::{VolumeRow, describe_last_copies};
+use engenho_admin::api::GetStatus;
+use engenho_admin::replicas::{ListVolumes, VolumeRow, describe_last_copies};
 use engenho_admin::{Client, Target};
 use engenho_host::failure::FailureKind;
 use engenho_host::paths::Paths;
@@ -79,7 +80,10 @@ fn ask_cluster(data_dir: &Path) -> Option<(String, Vec<VolumeRow>)> {
     let mut answer = None;
     let asked = block_on(async {
         let client = Client::open(&Target::Member(data_dir.to_owned())).await?;
-        let (members, rows) = (client.status().await?.cluster.members, client.volumes().await?);
+        let (members, rows) = (
+            client.call(&GetStatus).await?.cluster.members,
+            client.call(&ListVolumes).await?,
+        );
         answer = members
             .into_iter()
             .find(|member| member.is_self)

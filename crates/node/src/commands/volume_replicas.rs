@@ -1,6 +1,7 @@
 //! `engenho volume status`, `scrub`, `evacuate` and `recover`.
 
-use engenho_admin::replicas::{CopyRow, VolumeRequest, VolumeRow};
+use engenho_admin::api::GetStatus;
+use engenho_admin::replicas::{CopyRow, ListVolumes, VolumeRequest, VolumeRow};
 use engenho_admin::{Client, Target};
 use serde_json::json;
 
@@ -15,7 +16,7 @@ const KEPT: &str = "Kept";
 /// Runs the command.
 pub(crate) async fn run(command: ReplicaCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
-    let rows = client.volumes().await?;
+    let rows = client.call(&ListVolumes).await?;
     let (output, words, rows) = match command {
         ReplicaCommand::Status { volume: None, output } => (output, overview(&rows), rows),
         ReplicaCommand::Status {
@@ -32,17 +33,11 @@ pub(crate) async fn run(command: ReplicaCommand, target: &Target) -> Result<(), 
                 "requested a scrub; `engenho volume status {}` shows its result",
                 clean(&volume)
             );
-            (
-                output,
-                words,
-                client.change_volumes(&VolumeRequest::Scrub { volume }).await?,
-            )
+            (output, words, client.call(&VolumeRequest::Scrub { volume }).await?)
         }
         ReplicaCommand::Evacuate { member, cancel, output } => {
             let node = member_name(&client, &member).await;
-            let changed = client
-                .change_volumes(&VolumeRequest::Evacuate { member, cancel })
-                .await?;
+            let changed = client.call(&VolumeRequest::Evacuate { member, cancel }).await?;
             let count = plural(changed.len(), "replica");
             if !cancel {
                 let staying = staying(&rows, &node);
@@ -82,7 +77,7 @@ pub(crate) async fn run(command: ReplicaCommand, target: &Target) -> Result<(), 
                 node: from,
                 epoch: row.epoch,
             };
-            (output, words, client.change_volumes(&request).await?)
+            (output, words, client.call(&request).await?)
         }
     };
     print_result(output.output, &json!({ "volumes": rows }), &words)
@@ -91,7 +86,7 @@ pub(crate) async fn run(command: ReplicaCommand, target: &Target) -> Result<(), 
 /// Resolves a member's ID or ID prefix to its name. The member itself reports one that is unknown or ambiguous.
 async fn member_name(client: &Client, wanted: &str) -> String {
     // A remote user may have the right to evacuate, and not to read the status.
-    let Ok(status) = client.status().await else {
+    let Ok(status) = client.call(&GetStatus).await else {
         return wanted.to_owned();
     };
     let members = status.cluster.members;

@@ -7,139 +7,69 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest};
+use bytes::Bytes;
+use engenho_admin::access::{ExpelReply, ExpelRequest};
 use engenho_admin::api::{
-    AdminApi, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
-    RecoverReply, RoleRequest, TicketReply, TicketRequest,
+    ChangeRole, Failure, FailureKind, FullStatus, GetFormation, GetStatus, ImageEvent, ImageRequest, ImageUpdate,
+    Leave, LeaveOptions, PlanRecovery, Recover, RoleRequest, SetFormation, UpgradeRequest,
 };
-use engenho_admin::keys::{KeysRequest, KeysStatus};
-use engenho_admin::{Client, ClientError};
-use engenho_admin::{SOCKET_NAME, is_answered, serve};
+use engenho_admin::chain::GetChain;
+use engenho_admin::remote::{self, ApiUser, BodyReader};
+use engenho_admin::{Call, Client, ClientError, Handlers, Router, SOCKET_NAME, call, images, is_answered, serve};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use http::Method;
 use parking_lot::Mutex;
 use revoada_core::chain::Bundle;
 use revoada_core::formation::Formation;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::output::{CommandError, example_bundle, example_status};
+use crate::settings::wire::{GetSettings, Reply, Request, View};
 
 #[derive(Default)]
 struct Fake {
     asked: Mutex<Vec<String>>,
     formation: Mutex<Formation>,
+    level_max: Mutex<u32>,
 }
 
 impl Fake {
     fn note(&self, text: String) {
         self.asked.lock().push(text);
     }
-}
 
-#[async_trait]
-impl AdminApi for Fake {
-    async fn attachments(&self, _: Option<String>) -> Result<engenho_tameshi::Attachments, Failure> {
-        Ok(Default::default())
+    async fn status(&self, _: GetStatus) -> Result<FullStatus, Failure> {
+        let mut status = example_status();
+        status.cluster.members[0].format_levels.max = *self.level_max.lock();
+        Ok(status)
     }
 
-    async fn compliance(&self) -> Result<engenho_kensa::Report, Failure> {
-        Ok(engenho_kensa::Report::new(
-            &Default::default(),
-            String::new(),
-            String::new(),
-        ))
+    async fn formation(&self, _: GetFormation) -> Result<Formation, Failure> {
+        Ok(*self.formation.lock())
     }
 
-    async fn status(&self) -> FullStatus {
-        example_status()
-    }
-
-    async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure> {
-        self.note(format!("explain {pod}"));
-        Ok(serde_json::json!([]))
-    }
-
-    async fn ticket(&self, request: TicketRequest) -> Result<TicketReply, Failure> {
-        let TicketRequest {
-            expires_s,
-            uses,
-            witness,
-            ..
-        } = request;
-        self.note(format!("ticket {expires_s} {uses} {witness}"));
-        Ok(TicketReply {
-            ticket: "engenho1x".into(),
-            expires_ms: expires_s * 1_000,
-            uses,
-            raised_level: false,
-        })
-    }
-
-    async fn keys(&self) -> Result<KeysStatus, Failure> {
-        Ok(KeysStatus::default())
-    }
-
-    async fn change_keys(&self, _: KeysRequest) -> Result<AccessReply, Failure> {
-        Ok(AccessReply::default())
-    }
-
-    fn snapshot_passphrase(&self) -> Result<String, Failure> {
-        Ok(String::new())
-    }
-
-    fn access(&self) -> AccessLists {
-        AccessLists::default()
-    }
-
-    async fn change_access(&self, _: AccessRequest) -> Result<AccessReply, Failure> {
-        Ok(AccessReply::default())
-    }
-
-    fn formation(&self) -> Formation {
-        *self.formation.lock()
-    }
-
-    async fn set_formation(&self, formation: Formation) -> Result<(), Failure> {
+    async fn set_formation(&self, SetFormation(formation): SetFormation) -> Result<(), Failure> {
         *self.formation.lock() = formation;
         Ok(())
     }
 
-    async fn role(&self, member: &str, request: RoleRequest) -> Result<(), Failure> {
+    async fn role(&self, ChangeRole { member, request, .. }: ChangeRole) -> Result<(), Failure> {
         self.note(format!("{request:?} {member}"));
-        match member {
-            "nobody" => Err(Failure {
-                kind: FailureKind::Usage,
-                message: "no member is called nobody: see `engenho status`".into(),
-            }),
-            "slow" => Err(Failure {
-                kind: FailureKind::NoQuorum,
-                message: "the cluster has no quorum".into(),
-            }),
-            _ => Ok(()),
-        }
+        let kind = match member.as_str() {
+            "nobody" => FailureKind::Usage,
+            "slow" => FailureKind::NoQuorum,
+            "last" => FailureKind::Refused,
+            _ => return Ok(()),
+        };
+        Err(Failure { kind, message: member })
     }
 
-    async fn images(&self) -> Result<Vec<ImageRow>, Failure> {
-        Ok(Vec::new())
-    }
-
-    fn diagnostics(&self) -> engenho_admin::api::Diagnostics {
-        Default::default()
-    }
-
-    async fn binaries(&self) -> Result<Vec<engenho_admin::api::BinaryRow>, Failure> {
-        Ok(Vec::new())
-    }
-
-    async fn image_peers(&self, _: &str) -> Result<ImagePeers, Failure> {
-        Ok(ImagePeers::default())
-    }
-
-    fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
+    fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
         let last = match request {
             ImageRequest::Pull(name) => ImageEvent::Done(vec![name]),
             _ => ImageEvent::Failed(Failure {
@@ -148,58 +78,64 @@ impl AdminApi for Fake {
             }),
         };
         let progress = |bytes_done| ImageEvent::Progress { bytes: 9, bytes_done };
-        stream::iter([progress(3), progress(9), last]).boxed()
+        stream::iter([progress(3), progress(9), last].map(ImageUpdate::Event)).boxed()
     }
 
-    async fn leave(&self) -> Result<(), Failure> {
-        self.note("leave".into());
+    async fn leave(&self, Leave(options): Leave) -> Result<(), Failure> {
+        self.note(format!("leave {}", options.unwrap_or_default().force));
         Ok(())
     }
 
-    async fn expel(&self, request: ExpelRequest) -> Result<ExpelReply, Failure> {
+    async fn expel(&self, request: OlderExpel) -> Result<(), Failure> {
         self.note(format!("expel {} {}", request.member, request.reason));
-        Err(Failure {
-            kind: FailureKind::Refused,
-            message: "it is the last voter".into(),
-        })
+        Ok(())
     }
 
-    fn chain(&self) -> Result<Bundle, Failure> {
+    async fn chain(&self, _: GetChain) -> Result<Bundle, Failure> {
         Ok(example_bundle())
     }
 
-    async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<String, Failure> {
-        Ok(format!("user: {:?} {:?}\n", request.user, request.groups))
-    }
-
-    async fn snapshot(
-        &self,
-        request: engenho_admin::api::SnapshotRequest,
-    ) -> Result<engenho_backup::Manifest, Failure> {
-        Err(Failure {
-            kind: FailureKind::Refused,
-            message: format!("no replica for {}", request.path.display()),
-        })
-    }
-
-    async fn upgrade(&self, request: engenho_admin::api::UpgradeRequest) -> Result<(), Failure> {
-        self.note(format!("upgrade {request:?}"));
+    async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure> {
+        self.note(format!("{request:?} by {}", engenho_admin::caller()));
         Ok(())
     }
 
-    fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure> {
-        Ok(RecoverReply {
-            keep: vec!["n1".into()],
-            lost: vec![format!("{force}")],
-            epoch: None,
-        })
+    async fn settings(&self, _: GetSettings) -> Result<View, Failure> {
+        Ok(View::default())
     }
 
-    async fn recover(&self, force: bool) -> Result<RecoverReply, Failure> {
-        self.recovery_plan(force)
-            .map(|plan| RecoverReply { epoch: Some(2), ..plan })
+    async fn change_settings(&self, _: Request) -> Result<Reply, Failure> {
+        Ok(Reply::Text(None))
+    }
+
+    fn router(self: &Arc<Self>) -> Arc<Router> {
+        let mut handlers = Handlers::<Self>::default();
+        handlers.add(Self::status);
+        handlers.add(Self::formation);
+        handlers.add(Self::set_formation);
+        handlers.add(Self::role);
+        handlers.add(Self::leave);
+        handlers.add(Self::expel);
+        handlers.add(Self::chain);
+        handlers.add(Self::upgrade);
+        handlers.add(Self::settings);
+        handlers.add(Self::change_settings);
+        handlers.add_stream(images::WORK, Self::image_work);
+        let mut router = Router::default();
+        router.add(Arc::clone(self), handlers);
+        Arc::new(router)
     }
 }
+
+/// The request that 0.4.0 accepts.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OlderExpel {
+    member: String,
+    reason: String,
+}
+
+call!(OlderExpel => (), ExpelRequest::ROUTE);
 
 struct Served {
     fake: Arc<Fake>,
@@ -209,8 +145,7 @@ struct Served {
 
 async fn start(data_dir: &Path) -> Served {
     let (fake, stop) = (Arc::new(Fake::default()), CancellationToken::new());
-    let api = Arc::clone(&fake) as Arc<dyn AdminApi>;
-    let task = tokio::spawn(serve(data_dir, api, stop.clone()).await.unwrap());
+    let task = tokio::spawn(serve(data_dir, fake.router(), stop.clone()).await.unwrap());
     Served { fake, stop, task }
 }
 
@@ -232,85 +167,123 @@ async fn image_requests_report_progress() {
     let mut progress = Vec::new();
     let pull = ImageRequest::Pull("a".into());
     let pulled = client
-        .image_work(&pull, &mut |bytes, done| progress.push((bytes, done)))
+        .image_work(&pull, &mut |bytes, done| progress.push((bytes, done)), &mut Vec::new())
         .await;
     assert_eq!(
         (pulled.unwrap(), progress),
         (vec!["a".to_owned()], vec![(9, 3), (9, 9)])
     );
     let refused = client
-        .image_work(&ImageRequest::Import("/x".into()), &mut |_, _| {})
+        .image_work(&ImageRequest::Import("/x".into()), &mut |_, _| {}, &mut Vec::new())
         .await;
     assert!(matches!(refused, Err(ClientError::Failed(_))), "{refused:?}");
     served.end().await;
 }
 
 #[tokio::test]
-async fn every_request_round_trips() {
+async fn replies_and_failure_kinds_round_trip() {
     let dir = tempfile::tempdir().unwrap();
     let served = start(dir.path()).await;
     let client = Client::connect(dir.path()).await.unwrap();
 
-    let status = client.status().await.unwrap();
+    let status = client.call(&GetStatus).await.unwrap();
     assert_eq!(
         serde_json::to_value(&status).unwrap(),
-        serde_json::to_value(example_status()).unwrap()
+        serde_json::to_value(served.fake.status(GetStatus).await.unwrap()).unwrap()
     );
-    let request = TicketRequest {
-        expires_s: 60,
-        uses: 2,
-        witness: true,
-        node: false,
-    };
-    assert_eq!(client.ticket(&request).await.unwrap().expires_ms, 60_000);
     let wanted = Formation {
         voters: Some(3),
         ..Formation::default()
     };
-    client.set_formation(&wanted).await.unwrap();
-    assert_eq!(client.formation().await.unwrap(), wanted);
-    client.role("n2", RoleRequest::Drain).await.unwrap();
-    client.leave().await.unwrap();
-    assert_eq!(client.chain().await.unwrap(), example_bundle());
-    let request = KubeconfigRequest {
-        user: Some("ana".into()),
-        groups: vec!["dev".into()],
-        server: None,
-    };
-    assert_eq!(
-        client.kubeconfig(&request).await.unwrap(),
-        "user: Some(\"ana\") [\"dev\"]\n"
-    );
-    assert_eq!(client.recovery_plan(true).await.unwrap().lost, ["true"]);
-    assert_eq!(client.recover(false).await.unwrap().epoch, Some(2));
+    client.call(&SetFormation(wanted)).await.unwrap();
+    assert_eq!(client.call(&GetFormation).await.unwrap(), wanted);
+    assert_eq!(client.call(&GetChain).await.unwrap(), example_bundle());
+    client.call(&Leave(None)).await.unwrap();
+    client.call(&Leave(Some(LeaveOptions { force: true }))).await.unwrap();
+    assert_eq!(*served.fake.asked.lock(), ["leave false", "leave true"]);
 
-    let code = |error: ClientError| CommandError::from(error).exit_code();
-    assert_eq!(code(client.role("nobody", RoleRequest::Promote).await.unwrap_err()), 2);
-    assert_eq!(code(client.role("slow", RoleRequest::Demote).await.unwrap_err()), 3);
-    let request = ExpelRequest {
-        member: "n1".into(),
-        reason: "because \"é\"".into(),
-        force: false,
-        disk_is_safe: false,
-    };
-    let refused = CommandError::from(client.expel(&request).await.unwrap_err());
-    assert_eq!(
-        (refused.exit_code(), refused.message.as_str()),
-        (4, "it is the last voter")
-    );
-    let asked = served.fake.asked.lock().clone();
-    assert_eq!(
-        asked,
-        [
-            "ticket 60 2 true",
-            "Drain n2",
-            "leave",
-            "Promote nobody",
-            "Demote slow",
-            "expel n1 because \"é\""
-        ]
-    );
+    for (member, exit_code) in [("nobody", 2), ("slow", 3), ("last", 4)] {
+        let request = ChangeRole {
+            member: member.into(),
+            request: RoleRequest::Drain,
+            force: false,
+        };
+        let error = CommandError::from(client.call(&request).await.unwrap_err());
+        assert_eq!((error.exit_code(), error.message.as_str()), (exit_code, member));
+    }
     served.end().await;
+}
+
+#[test]
+fn wrappers_leave_the_json_of_requests_as_released() {
+    fn json(request: &impl Call) -> String {
+        String::from_utf8(request.encode().unwrap()).unwrap()
+    }
+    assert_eq!(json(&Leave(Some(LeaveOptions { force: true }))), r#"{"force":true}"#);
+    assert_eq!(json(&PlanRecovery(Recover { force: false })), r#"{"force":false}"#);
+    assert_eq!(json(&images::FindImagePeers("a".into())), r#""a""#);
+    assert_eq!(json(&Request::TakeTurn), r#""takeTurn""#);
+    assert!(matches!(Request::decode_reply(b"null"), Ok(Reply::Text(None))));
+    assert!(matches!(Request::decode_reply(br#"{"revision":2}"#), Ok(Reply::Written(it)) if it.revision == 2));
+}
+
+#[tokio::test]
+async fn expel_falls_back_only_for_an_older_member_and_a_safe_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let served = start(dir.path()).await;
+    let client = Client::connect(dir.path()).await.unwrap();
+    let expel = async |level_max: u32, disk_is_safe: bool| -> Result<ExpelReply, ClientError> {
+        *served.fake.level_max.lock() = level_max;
+        let request = ExpelRequest {
+            member: "n2".into(),
+            reason: "lost".into(),
+            force: false,
+            disk_is_safe,
+        };
+        client.expel(&request).await
+    };
+    assert!(expel(7, true).await.unwrap_err().is_usage());
+    assert_eq!(CommandError::from(expel(6, false).await.unwrap_err()).exit_code(), 4);
+    assert!(served.fake.asked.lock().is_empty());
+    assert!(expel(6, true).await.unwrap().images_unchecked);
+    assert_eq!(*served.fake.asked.lock(), ["expel n2 lost"]);
+    served.end().await;
+}
+
+#[tokio::test]
+async fn api_users_get_only_the_calls_within_their_reach() {
+    let fake = Arc::new(Fake::default());
+    let router = fake.router();
+    for (method, path, body, is_cluster_admin, status) in [
+        (Method::GET, "/v1/status", "", false, 200),
+        (Method::POST, "/v1/leave", "null", true, 400),
+        (Method::POST, "/v1/images", r#"{"pull":"a"}"#, true, 400),
+        (Method::POST, "/v1/upgrade", r#"{"start":["/x"]}"#, true, 400),
+        (Method::POST, "/v1/upgrade", r#""abort""#, false, 200),
+        (Method::GET, "/v1/settings", "", false, 403),
+        (Method::GET, "/v1/settings", "", true, 200),
+        (Method::POST, "/v1/settings", r#"{"raw":{"key":"a"}}"#, false, 403),
+        (Method::POST, "/v1/settings", r#"{"raw":{"key":"a"}}"#, true, 200),
+        (Method::POST, "/v1/settings", r#""takeTurn""#, true, 400),
+        (
+            Method::POST,
+            "/v1/settings",
+            r#"{"adopt":{"keys":[],"dryRun":true}}"#,
+            true,
+            400,
+        ),
+    ] {
+        let user = ApiUser {
+            name: "ana",
+            is_cluster_admin: Box::pin(std::future::ready(is_cluster_admin)),
+        };
+        let read_body: BodyReader<'_> = Box::new(move |_| Box::pin(std::future::ready(Ok(Bytes::from(body)))));
+        let response = remote::answer(&router, user, &method, path, read_body).await;
+        assert_eq!(response.status().as_u16(), status, "{method} {path} {body}");
+        let text = String::from_utf8_lossy(response.body());
+        assert_eq!(text.contains("own machine"), status == 400, "{text}");
+    }
+    assert_eq!(*fake.asked.lock(), ["Abort by API user \"ana\""]);
 }
 
 #[tokio::test]
@@ -332,7 +305,7 @@ async fn stale_socket_is_replaced_and_a_live_one_is_not() {
     // Dropping a listener leaves its file, as a killed process does.
     drop(std::os::unix::net::UnixListener::bind(dir.path().join(SOCKET_NAME)).unwrap());
     let served = start(dir.path()).await;
-    let error = serve(dir.path(), Arc::new(Fake::default()), CancellationToken::new())
+    let error = serve(dir.path(), Arc::default(), CancellationToken::new())
         .await
         .err()
         .unwrap();
@@ -352,7 +325,7 @@ async fn socket_path_may_exceed_the_sun_path_limit() {
         Client::connect(&deep)
             .await
             .unwrap()
-            .status()
+            .call(&GetStatus)
             .await
             .unwrap()
             .cluster

@@ -28,10 +28,7 @@ pub(crate) use self::check::check_flags;
 pub(crate) use self::follower::Settings;
 pub(crate) use self::local::ALARM;
 pub(crate) use self::merge::machine_config;
-pub(crate) use self::replica::{METHOD_ADMIN, METHOD_FOLLOW};
-pub(crate) use self::service::{METHOD_CHECK, METHOD_REPORT, RemoteSettings};
 pub(crate) use self::start::Started;
-pub(crate) use self::upgrade::METHOD_IN_USE;
 
 fn failure(kind: FailureKind, message: impl Into<String>) -> Failure {
     let message = message.into();

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::storage::Storage;
 use engenho_apiserver::{EncryptionError, EncryptionPolicy, Encryptor, object};
@@ -17,7 +16,8 @@ use engenho_member::os::OsEntropy;
 use engenho_pki::SecretEncryptor;
 use engenho_store::{Compare, KeyRange, Op, StoreClient, Txn, WriteError};
 use futures_util::future::{BoxFuture, select_ok};
-use revoada::{Member, ReplicaPhase};
+use revoada::calls::{Callers, Json};
+use revoada::{Member, ReplicaPhase, mesh_call};
 use revoada_core::consensus::{ProposeError, ReadError};
 use revoada_core::env::Entropy;
 use revoada_core::{MemberId, format};
@@ -30,10 +30,17 @@ use super::record::{Author, Edits, Record, Stamp};
 use super::wire::Written;
 use super::{failed, failure, keys, restart};
 
-/// Mesh RPC with which any member follows the settings.
-pub(crate) const METHOD_FOLLOW: &str = "settings-follow";
-/// Mesh RPC with which a control member reads and writes them all.
-pub(crate) const METHOD_ADMIN: &str = "settings-admin";
+/// The calls with which any member follows the settings.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FollowCall(Call);
+
+mesh_call!(FollowCall as Json => Result<serde_json::Value, Failure> as Json, "settings-follow", Callers::All);
+
+/// The calls with which a control member reads and writes them all.
+#[derive(Serialize, Deserialize)]
+pub(super) struct AdminCall(Call);
+
+mesh_call!(AdminCall as Json => Result<serde_json::Value, Failure> as Json, "settings-admin", Callers::Control);
 
 /// Keys below the store's root. They have no further slash, so that no CRD can make them objects of the API.
 const RECORD_KEY: &str = "config.engenho.io/settings";
@@ -49,7 +56,7 @@ const ATTEMPTS_MAX: usize = 5;
 /// Time after which the turn of a member that has not come back may pass to the next, in milliseconds.
 const TURN_MS_MAX: u64 = 120_000;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 enum Call {
     /// Returns the caller's part of the record. With a digest, it waits for another one, or returns null.
     Fetch {
@@ -69,10 +76,10 @@ enum Call {
 }
 
 impl Call {
-    fn method(&self) -> &'static str {
+    fn is_admin(&self) -> bool {
         match self {
-            Self::Fetch { .. } | Self::TakeTurn | Self::EndTurn => METHOD_FOLLOW,
-            Self::Read | Self::Write { .. } => METHOD_ADMIN,
+            Self::Fetch { .. } | Self::TakeTurn | Self::EndTurn => false,
+            Self::Read | Self::Write { .. } => true,
         }
     }
 
@@ -254,20 +261,46 @@ impl Replicas {
             if target == self.member.id() {
                 return self.serve(target, call).await;
             }
-            let payload = Bytes::from(serde_json::to_vec(call).map_err(failed)?);
-            let answer = self.member.call(target, call.method(), payload, call.deadline()).await;
-            serde_json::from_slice::<Result<_, Failure>>(&answer.map_err(failed)?).map_err(failed)?
+            let answer = match call.is_admin() {
+                true => {
+                    self.member
+                        .request(target, &AdminCall(call.clone()), call.deadline())
+                        .await
+                }
+                false => {
+                    self.member
+                        .request(target, &FollowCall(call.clone()), call.deadline())
+                        .await
+                }
+            };
+            answer.map_err(failed)?
         })
     }
 }
 
 /// The server.
 impl Replicas {
-    /// Handles [`METHOD_FOLLOW`] and [`METHOD_ADMIN`]. The mesh admits only control members to the latter.
-    pub(crate) async fn answer(&self, peer: MemberId, method: &str, payload: &[u8]) -> Result<Vec<u8>, String> {
-        let call = serde_json::from_slice::<Call>(payload).ok();
-        let call = call.filter(|call| call.method() == method).ok_or("malformed request")?;
-        serde_json::to_vec(&self.serve(peer, &call).await).map_err(|error| error.to_string())
+    /// Serves a member of any class, which must not get the calls of control members in this way.
+    pub(super) async fn serve_follower(
+        &self,
+        peer: MemberId,
+        FollowCall(call): FollowCall,
+    ) -> Result<serde_json::Value, Failure> {
+        if call.is_admin() {
+            return Err(failure(
+                FailureKind::Refused,
+                "only a control member reads or writes all settings",
+            ));
+        }
+        self.serve(peer, &call).await
+    }
+
+    pub(super) async fn serve_admin(
+        &self,
+        peer: MemberId,
+        AdminCall(call): AdminCall,
+    ) -> Result<serde_json::Value, Failure> {
+        self.serve(peer, &call).await
     }
 
     async fn serve(&self, peer: MemberId, call: &Call) -> Result<serde_json::Value, Failure> {

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use bytes::Bytes;
 use engenho_member::api::{Stores, member_name};
 use futures_util::future::join_all;
 use revoada::Member;
 use revoada_core::{Class, MemberId};
 
-use super::METHOD_REPORT;
+use super::service::GetReport;
 
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 const RUNNING: &str = "/proc/self/exe";
@@ -60,11 +59,7 @@ pub(super) async fn obstacle(member: &Member, stores: &Stores, id: MemberId) -> 
 }
 
 async fn answers(member: &Member, id: MemberId) -> bool {
-    id == member.id()
-        || member
-            .call(id, METHOD_REPORT, Bytes::new(), PROBE_DEADLINE)
-            .await
-            .is_ok()
+    id == member.id() || member.request(id, &GetReport(None), PROBE_DEADLINE).await.is_ok()
 }
 
 /// With one or two voters, every restart interrupts the quorum, so waiting would not help.

@@ -4,37 +4,38 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use engenho_admin::remote::PREFIX;
-use engenho_admin::settings::{PATH, REQUEST_BYTES_MAX, SettingsApi, answer};
-use engenho_apiserver::extension::{Handler, Loopback, RequestInfo};
-use engenho_apiserver::{Body, Identity, Status, body};
+use engenho_admin::Handlers;
 use engenho_host::failure::{Failure, FailureKind};
 use engenho_member::api::member_name;
 use engenho_member::keys::replicas;
 use foundation::ordered::Order;
-use futures_util::future::{BoxFuture, join_all};
-use http::{Response, StatusCode, header};
+use futures_util::future::join_all;
+use revoada::calls::{CallTable, Callers, Deferred, Json};
+use revoada::mesh_call;
 use revoada_core::{Class, MemberId, format};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::follower::Settings;
 use super::record::{Author, Edits, Record, Stamp};
-use super::wire::{MemberView, Report, Request, State, Stored, View, Written};
-use super::{METHOD_IN_USE, failed, failure, keys};
+use super::replica::{AdminCall, FollowCall};
+use super::upgrade::GetUsage;
+use super::wire::{GetSettings, MemberView, Reply, Report, Request, State, Stored, View, Written};
+use super::{failed, failure, keys};
 
-/// Mesh RPC that returns a member's [`Report`]. Its payload is the current revision.
-pub(crate) const METHOD_REPORT: &str = "settings-report";
+/// Returns a member's [`Report`]. The request has the current revision, unless it is only a probe.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetReport(pub Option<u64>);
 
-/// Mesh RPC that returns the values of a [`Record`] that would fail on a member, with the reasons.
-pub(crate) const METHOD_CHECK: &str = "settings-check";
+mesh_call!(GetReport as Json => Report as Json, "settings-report", Callers::Control);
+
+/// Returns the values of a record that would fail on a member, with the reasons.
+#[derive(Serialize, Deserialize)]
+struct CheckRecord(Record);
+
+mesh_call!(CheckRecord as Json => BTreeMap<String, String> as Json, "settings-check", Callers::Control);
 
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 const CHECK_DEADLINE: Duration = Duration::from_secs(3);
-
-fn encode(value: &impl Serialize) -> Result<Bytes, Failure> {
-    serde_json::to_vec(value).map(Bytes::from).map_err(failed)
-}
 
 /// Marks the stored repository as failed on the nodes that do not get it. They do not know of it, and report `applied`.
 fn mark_withheld_repository(record: &Record, members: &mut [MemberView]) {
@@ -52,27 +53,23 @@ fn mark_withheld_repository(record: &Record, members: &mut [MemberView]) {
 }
 
 impl Settings {
-    /// Handles the mesh RPCs of the settings.
-    pub(crate) fn answer<'a>(
-        &'a self,
-        peer: MemberId,
-        method: &'a str,
-        payload: &'a [u8],
-    ) -> BoxFuture<'a, Result<Vec<u8>, String>> {
-        Box::pin(async move {
-            let answer = match method {
-                METHOD_REPORT => {
-                    serde_json::to_vec(&self.own_report(serde_json::from_slice(payload).unwrap_or_default()))
-                }
-                METHOD_CHECK => {
-                    let record = serde_json::from_slice(payload).map_err(|_| "malformed request")?;
-                    serde_json::to_vec(&self.newly_failing(record).await)
-                }
-                METHOD_IN_USE => serde_json::to_vec(&self.usage().await),
-                _ => return self.replicas.answer(peer, method, payload).await,
-            };
-            answer.map_err(|error| error.to_string())
-        })
+    /// Adds the handlers of the settings' mesh calls.
+    pub(crate) fn register_calls(table: &mut CallTable, settings: &Deferred<Self>) {
+        table.add_deferred(settings, |settings, _, request: GetReport| async move {
+            Ok(settings.own_report(request.0.unwrap_or_default()))
+        });
+        table.add_deferred(settings, |settings, _, request: CheckRecord| async move {
+            Ok(settings.newly_failing(request.0).await)
+        });
+        table.add_deferred(settings, |settings, _, _: GetUsage| async move {
+            Ok(settings.usage().await)
+        });
+        table.add_deferred(settings, |settings, incoming, request: FollowCall| async move {
+            Ok(settings.replicas.serve_follower(incoming.peer, request).await)
+        });
+        table.add_deferred(settings, |settings, incoming, request: AdminCall| async move {
+            Ok(settings.replicas.serve_admin(incoming.peer, request).await)
+        });
     }
 
     /// Returns the values that would fail on this member, except those that it already runs without.
@@ -90,10 +87,10 @@ impl Settings {
         record.edit(edits, Author::Command, self.member.id(), Stamp::default());
         let part = |id| record.for_member(id, Class::Control);
         let asking = replicas(&self.member).into_iter().map(|id| {
-            let payload = encode(&part(id));
+            let request = CheckRecord(part(id));
             async move {
-                let answer = self.member.call(id, METHOD_CHECK, payload.ok()?, CHECK_DEADLINE).await;
-                Some((id, serde_json::from_slice(&answer.ok()?).ok()?))
+                let answer = self.member.request(id, &request, CHECK_DEADLINE).await;
+                Some((id, answer.ok()?))
             }
         });
         let asking = Vec::from_iter(asking);
@@ -164,10 +161,11 @@ impl Settings {
         let report = if id == self.member.id() {
             Ok(self.own_report(revision))
         } else {
-            let payload = Bytes::from(revision.to_string());
-            let answer = self.member.call(id, METHOD_REPORT, payload, REPORT_DEADLINE).await;
-            let answer = answer.map_err(|error| error.to_string());
-            answer.and_then(|answer| serde_json::from_slice(&answer).map_err(|_| "its answer is malformed".to_owned()))
+            let answer = self
+                .member
+                .request(id, &GetReport(Some(revision)), REPORT_DEADLINE)
+                .await;
+            answer.map_err(|error| error.to_string())
         };
         let down = report.is_err() && !is_alive && restarting != Some(id);
         MemberView {
@@ -183,7 +181,7 @@ impl Settings {
         }
     }
 
-    async fn whole_view(&self) -> View {
+    async fn view(&self, _: GetSettings) -> Result<View, Failure> {
         let (record, restarting, unconfirmed) = match self.read().await {
             Ok((record, restarting)) => (record, restarting, None),
             Err(error) => {
@@ -214,7 +212,7 @@ impl Settings {
             Some((key.clone(), stored))
         });
         let settings = stored.collect();
-        View {
+        Ok(View {
             revision: record.revision,
             unconfirmed,
             settings,
@@ -222,7 +220,7 @@ impl Settings {
             complete: record.complete,
             exceptions: record.exceptions.into_keys().collect(),
             history: record.history,
-        }
+        })
     }
 
     /// Returns this member's own values of `names`, or of all keys.
@@ -271,69 +269,26 @@ impl Settings {
         let file = value.file.as_ref();
         Ok(file.map_or_else(|| value.values.join(","), |file| file.text.clone()))
     }
-}
 
-impl SettingsApi for Settings {
-    fn view(&self) -> BoxFuture<'_, Result<Bytes, Failure>> {
-        Box::pin(async move { encode(&self.whole_view().await) })
-    }
-
-    fn request<'a>(&'a self, body: &'a [u8], is_local: bool) -> BoxFuture<'a, Result<Bytes, Failure>> {
-        Box::pin(async move {
-            let usage = |message: &str| failure(FailureKind::Usage, message);
-            let request = serde_json::from_slice(body);
-            // A witness takes turns too.
-            if !matches!(request, Ok(Request::TakeTurn)) {
-                self.require_control()?;
-            }
-            let request = request
-                .map_err(|_| usage("failed to decode the request: use the same version of engenho as the member"))?;
-            let (edits, dry_run) = match request {
-                Request::TakeTurn if is_local => return encode(&self.take_voter_turn().await?),
-                Request::TakeTurn => return Err(usage("only a member's own socket takes its turn to restart")),
-                Request::Raw { key } => return encode(&self.raw(&key).await?),
-                Request::Edit { edits, dry_run } => (edits, dry_run),
-                Request::Adopt { keys, dry_run } if is_local => (self.adopted(&keys).await?, dry_run),
-                Request::Adopt { .. } => return Err(usage("only a member's own socket adopts: run the command there")),
-            };
-            encode(&self.write(edits, dry_run).await?)
-        })
-    }
-}
-
-/// The API server's handler of the settings' route.
-pub(crate) struct RemoteSettings(pub Arc<Settings>);
-
-#[async_trait::async_trait]
-impl Handler for RemoteSettings {
-    fn handles(&self, info: &RequestInfo) -> bool {
-        info.path.strip_prefix(PREFIX) == Some(PATH)
-    }
-
-    async fn serve(
-        &self,
-        server: &Loopback,
-        _: &RequestInfo,
-        user: &Identity,
-        request: http::Request<Body>,
-    ) -> Result<Response<Body>, Status> {
-        let (head, sent) = request.into_parts();
-        // The settings decide who is an administrator, so access to the URL alone must not suffice.
-        let (status, json) = if server.is_administrator(user).await {
-            let sent = body::read(sent, REQUEST_BYTES_MAX).await;
-            let sent = sent.map_err(|error| Status::bad_request(error.to_string()))?;
-            answer(&*self.0, &user.user, &head.method, &sent).await
-        } else {
-            let message = format!(
-                "{:?} may not read or change the cluster's settings: ask for the ClusterRole cluster-admin",
-                user.user
-            );
-            let refusal = encode(&failure(FailureKind::Refused, message));
-            (StatusCode::FORBIDDEN, refusal.map_err(Status::internal)?)
+    async fn request(&self, request: Request) -> Result<Reply, Failure> {
+        // A witness takes turns too.
+        if !matches!(request, Request::TakeTurn) {
+            self.require_control()?;
+        }
+        let (edits, dry_run) = match request {
+            Request::TakeTurn => return self.take_voter_turn().await.map(Reply::Text),
+            Request::Raw { key } => return Ok(Reply::Text(Some(self.raw(&key).await?))),
+            Request::Edit { edits, dry_run } => (edits, dry_run),
+            Request::Adopt { keys, dry_run } => (self.adopted(&keys).await?, dry_run),
         };
-        let response = Response::builder()
-            .status(status)
-            .header(header::CONTENT_TYPE, "application/json");
-        response.body(body::full(json)).map_err(Status::internal)
+        self.write(edits, dry_run).await.map(Reply::Written)
+    }
+
+    /// Returns the handlers of the admin API's calls about settings.
+    pub(crate) fn handlers() -> Handlers<Self> {
+        let mut handlers = Handlers::<Self>::default();
+        handlers.add(Self::view);
+        handlers.add(Self::request);
+        handlers
     }
 }

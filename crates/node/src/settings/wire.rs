@@ -2,11 +2,26 @@
 
 use std::collections::BTreeMap;
 
+use engenho_admin::{Reach, Route, call};
 use revoada_core::Class;
 use serde::{Deserialize, Serialize};
 
 use super::keys;
 use super::record::{Change, Edits, Stamp};
+
+const PATH: &str = "/v1/settings";
+
+/// Maximum size of a request, which can contain files.
+const REQUEST_BYTES_MAX: usize = 4 << 20;
+
+/// The settings decide who is an administrator, so access to the URL alone must not suffice.
+const REACH: Reach = Reach::ClusterAdmin;
+
+/// Returns the settings, without the content of files.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetSettings;
+
+call!(GetSettings => View, Route::get(PATH, REACH));
 
 /// A request other than for the [`View`].
 #[derive(Serialize, Deserialize)]
@@ -20,6 +35,20 @@ pub(crate) enum Request {
     Raw { key: String },
     /// Asks for the member's turn to restart. Returns null, or the reason to wait.
     TakeTurn,
+}
+
+call!(
+    Request => Reply,
+    Route::post(PATH, REACH).request_bytes_max(REQUEST_BYTES_MAX),
+    local_only: Self::Adopt { .. } | Self::TakeTurn
+);
+
+/// The reply to a [`Request`].
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Reply {
+    Text(Option<String>),
+    Written(Written),
 }
 
 /// The result of a write.

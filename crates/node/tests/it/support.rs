@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use engenho_admin::api::GetDiagnostics;
 use engenho_harness::{ApiClient, Audit, LoadOptions, LoadRecord, audit, eventually};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -173,7 +174,7 @@ pub(crate) async fn require_alarm_metric(
     count: usize,
 ) -> anyhow::Result<()> {
     let metrics = engenho_admin::Client::new(member.data_dir())
-        .diagnostics()
+        .call(&GetDiagnostics)
         .await?
         .metrics;
     let series = Vec::from_iter(metrics.lines().filter(|line| line.starts_with("engenho_alarms")));

@@ -1,6 +1,5 @@
 //! Follows the leader's feed, and passes it on to the data plane and the speaker of virtual IPs.
 
-use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use foundation::Backoff;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
+use revoada::calls::CallError;
 use revoada_core::view::is_majority;
 use revoada_core::{Class, MemberId};
 use tokio::sync::watch;
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::awaited::Awaited;
 use crate::delta_queue::DeltaQueue;
-use crate::leader::{Leader, METHOD_POLL, METHOD_REPORT, START_WAIT, WAIT_MAX};
+use crate::leader::{Leader, PollLeader, START_WAIT, SendReport, WAIT_MAX};
 use crate::redirect::{self, Redirects};
 use crate::reserved::Refused;
 use crate::stored::Fallback;
@@ -274,16 +274,9 @@ impl Follower {
             None => std::future::pending().await,
             Some(leader) if leader == member.id() => self.deps.leader.poll(member, leader, poll.clone()).await,
             Some(leader) => {
-                let payload = serde_json::to_vec(poll).map_err(|error| error.to_string())?;
-                let called = member
-                    .call(
-                        leader,
-                        METHOD_POLL,
-                        payload.into(),
-                        WAIT_MAX + START_WAIT + TRANSFER_DEADLINE,
-                    )
-                    .await;
-                serde_json::from_slice(&called.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+                let deadline = WAIT_MAX + START_WAIT + TRANSFER_DEADLINE;
+                let called = member.request(leader, &PollLeader(poll.clone()), deadline).await;
+                called.map_err(|error| error.to_string())
             }
         }
     }
@@ -428,14 +421,15 @@ impl Follower {
         }
     }
 
-    async fn send_report(&self, leader: MemberId, report: &MemberReport) -> io::Result<()> {
+    async fn send_report(&self, leader: MemberId, report: &MemberReport) -> Result<(), CallError> {
         let member = &self.deps.member;
-        let payload = serde_json::to_vec(report)?;
         if leader == member.id() {
-            return Ok(self.deps.leader.accept_report(member, leader, &payload)?);
+            self.deps.leader.accept_report(member, leader, report.clone());
+            return Ok(());
         }
-        let called = member.call(leader, METHOD_REPORT, payload.into(), LINKS_INTERVAL).await;
-        called.map(drop).map_err(io::Error::other)
+        member
+            .request(leader, &SendReport(report.clone()), LINKS_INTERVAL)
+            .await
     }
 
     /// Announces the host's links, and whether it can serve the API's address.

@@ -6,16 +6,26 @@ use std::time::Duration;
 
 use engenho_control::Extension;
 use engenho_routing::{Feed, MemberReport, MemberReports, Options, Poll, Reply};
-use revoada::Member;
+use revoada::calls::{CallTable, Callers, Empty, Json};
+use revoada::{Member, mesh_call};
 use revoada_core::{Class, MemberId};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::stored::GetStoredRoutes;
 use crate::{StoredSource, hosts};
 
-/// The mesh call with which a member polls the leader.
-pub const METHOD_POLL: &str = "traffic.poll";
-/// The mesh call with which a member sends its [`MemberReport`] to the leader.
-pub const METHOD_REPORT: &str = "traffic.report";
+/// A member's poll of the leader.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PollLeader(pub Poll);
+
+mesh_call!(PollLeader as Json => Reply as Json, "traffic.poll", Callers::All);
+
+/// A member's report to the leader.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SendReport(pub MemberReport);
+
+mesh_call!(SendReport as Json => () as Empty, "traffic.report", Callers::All);
 
 /// Longest time for which a poll waits for a change.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -88,19 +98,26 @@ impl Leader {
         })))
     }
 
-    /// Answers a poll from the mesh.
-    pub async fn answer(&self, member: &Member, peer: MemberId, payload: &[u8]) -> Result<Vec<u8>, String> {
-        let poll = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
-        serde_json::to_vec(&self.poll(member, peer, poll).await?).map_err(|error| error.to_string())
+    /// Adds the handlers of the members' polls and reports, and of their requests for the stored routes.
+    pub fn register_calls(self: &Arc<Self>, table: &mut CallTable) {
+        table.add(self, |leader, incoming, request: PollLeader| async move {
+            leader.poll(&incoming.member, incoming.peer, request.0).await
+        });
+        table.add(self, |leader, incoming, request: SendReport| async move {
+            leader.accept_report(&incoming.member, incoming.peer, request.0);
+            Ok(())
+        });
+        table.add(self, |leader, incoming, request: GetStoredRoutes| async move {
+            leader.stored.answer(&incoming.member, incoming.peer, request).await
+        });
     }
 
     /// Stores a member's report, and forgets those of former members.
-    pub fn accept_report(&self, member: &Member, peer: MemberId, payload: &[u8]) -> serde_json::Result<()> {
-        let mut sent: MemberReport = serde_json::from_slice(payload)?;
+    pub(crate) fn accept_report(&self, member: &Member, peer: MemberId, mut sent: MemberReport) {
         let view = member.membership_view();
         let admitted = view.chain().admitted();
         let Some(sender) = admitted.get(&peer) else {
-            return Ok(());
+            return;
         };
         if view.chain().class(&peer) != Some(Class::Control) {
             sent.faults.clear();
@@ -115,7 +132,6 @@ impl Leader {
             }
             differs
         });
-        Ok(())
     }
 
     /// Only control members get the gateway's configuration, because it has private keys.

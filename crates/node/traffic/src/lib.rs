@@ -25,13 +25,13 @@ use std::path::{Path, PathBuf};
 use engenho_member::announce::{ContractReport, TrafficReport};
 
 pub use engenho_gateway::{COMMAND as GATEWAY_COMMAND, DURATION_BOUNDS_MS, RouteStats, main as gateway_main};
-pub use engenho_routing::{Pool, ServiceAddresses};
+pub use engenho_routing::{HostlessRules, Pool, ServiceAddresses};
 pub use engenho_vip::{COMMAND as VIP_COMMAND, main as vip_main};
 
 pub use self::avoided::avoid_endpoints;
 pub use self::follower::{FollowerDeps, follow};
-pub use self::leader::{Leader, METHOD_POLL, METHOD_REPORT};
-pub use self::stored::{METHOD_STORED, StoredSource};
+pub use self::leader::Leader;
+pub use self::stored::StoredSource;
 
 /// A member's settings.
 #[derive(Debug, Clone, Default)]

@@ -19,5 +19,5 @@ mod verify;
 pub use binary::{Release, installed_path, is_replaceable};
 pub use downgrade::check_replacement;
 pub use rollout::Upgrades;
-pub use staging::{METHOD_PART, answer_part};
+pub use staging::register_calls;
 pub use verify::{check_binary, find_manifest};

@@ -127,7 +127,6 @@ impl Upgrades {
                 ReleaseRequest::RollBack(binaries) => self.begin(&binaries, Grounds::Rollback).await,
                 ReleaseRequest::AddKeys(pem) => release_keys::add(&self.member, &pem).await,
                 ReleaseRequest::RemoveKey(fingerprint) => release_keys::remove(&self.member, &fingerprint).await,
-                _ => Err(refused("this member does not support the request")),
             }
         })
     }

@@ -4,19 +4,38 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use foundation::file::{self, Staged};
-use futures_util::future::BoxFuture;
-use revoada::Member;
+use revoada::calls::{CallTable, Callers, Codec, Raw};
+use revoada::{Member, mesh_call};
 use revoada_core::{Hash32, MemberId};
 
 use super::binary;
 
-/// Mesh RPC that returns one chunk of a staged binary. The request is the hash and the offset. An empty response marks
-/// the end.
-pub const METHOD_PART: &str = "upgrade-part";
+/// Returns one chunk of a staged binary. An empty reply marks the end.
+struct FetchPart {
+    hash: Hash32,
+    offset: u64,
+}
+
+mesh_call!(FetchPart as Raw => Vec<u8> as Raw, "upgrade-part", Callers::All);
+
+impl Codec<FetchPart> for Raw {
+    fn to_payload(request: &FetchPart) -> Option<Vec<u8>> {
+        Some([&request.hash.0[..], &request.offset.to_le_bytes()].concat())
+    }
+
+    fn from_payload(payload: &[u8]) -> Option<FetchPart> {
+        let (hash, offset) = payload.split_first_chunk()?;
+        Some(FetchPart {
+            hash: Hash32(*hash),
+            offset: u64::from_le_bytes(offset.try_into().ok()?),
+        })
+    }
+}
 
 const PART_BYTES: usize = 1 << 20;
 const PART_DEADLINE: Duration = Duration::from_secs(60);
@@ -98,8 +117,8 @@ pub(super) async fn fetch(member: &Member, data_dir: &Path, hash: Hash32) -> Res
 async fn fetch_from(member: &Member, peer: MemberId, data_dir: &Path, hash: Hash32) -> Result<()> {
     let (file, mut offset) = (temporary(data_dir)?, 0_u64);
     loop {
-        let request = [&hash.0[..], &offset.to_le_bytes()].concat();
-        let part = member.call(peer, METHOD_PART, request.into(), PART_DEADLINE).await?;
+        let request = FetchPart { hash, offset };
+        let part = member.request(peer, &request, PART_DEADLINE).await?;
         if part.is_empty() {
             return publish(file, Some(hash)).await.map(drop);
         }
@@ -110,20 +129,28 @@ async fn fetch_from(member: &Member, peer: MemberId, data_dir: &Path, hash: Hash
     }
 }
 
-/// Handles [`METHOD_PART`].
-pub fn answer_part<'a>(data_dir: &'a Path, request: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>>> {
-    Box::pin(async move {
-        let (hash, offset) = request.split_first_chunk().context("malformed request")?;
-        let (path, offset) = (path(data_dir, Hash32(*hash)), u64::from_le_bytes(offset.try_into()?));
-        let read = move || {
-            let file = std::fs::File::open(path).context("this member does not have the binary")?;
-            let mut part = vec![0; PART_BYTES];
-            let length = file.read_at(&mut part, offset)?;
-            part.truncate(length);
-            Ok(part)
-        };
-        tokio::task::spawn_blocking(read).await?
-    })
+/// Adds the handler with which other members fetch a staged binary.
+pub fn register_calls(table: &mut CallTable, data_dir: &Path) {
+    table.add(
+        &Arc::new(data_dir.to_owned()),
+        |data_dir, _, request: FetchPart| async move {
+            read_part(&data_dir, request)
+                .await
+                .map_err(|error| format!("{error:#}"))
+        },
+    );
+}
+
+async fn read_part(data_dir: &Path, FetchPart { hash, offset }: FetchPart) -> Result<Vec<u8>> {
+    let path = path(data_dir, hash);
+    let read = move || {
+        let file = std::fs::File::open(path).context("this member does not have the binary")?;
+        let mut part = vec![0; PART_BYTES];
+        let length = file.read_at(&mut part, offset)?;
+        part.truncate(length);
+        Ok(part)
+    };
+    tokio::task::spawn_blocking(read).await?
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use engenho_admin::Client;
+use engenho_admin::api::GetStatus;
 use foundation::file;
 use foundation::input;
 use revoada_core::Role;
@@ -173,7 +174,7 @@ async fn until_healthy(data_dir: &Path) {
     let (client, mut in_a_row) = (Client::new(data_dir), 0);
     while in_a_row < HEALTHY_CHECKS {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let healthy = client.status().await.is_ok_and(|status| {
+        let healthy = client.call(&GetStatus).await.is_ok_and(|status| {
             let mut members = status.cluster.members.iter();
             is_healthy(
                 &status.cluster,

@@ -6,6 +6,7 @@ mod admin;
 mod advertised;
 mod alarms;
 mod authorize;
+pub mod calls;
 mod contact;
 mod copy;
 mod departure;
@@ -77,7 +78,7 @@ pub use join::{
 pub use links::{LinkStatus, PathKind, SoleRelay};
 pub use propose::ConsensusHandle;
 pub(crate) use reapply::SupersededFiles;
-pub use reapply::{METHOD_SUPERSEDED, RecoveryReport, SUPERSEDED_DIR};
+pub use reapply::{RecoveryReport, SUPERSEDED_DIR};
 pub use recover::RecoverError;
 pub(crate) use recover::plan_recovery;
 pub use status::{ChainStatus, FormationStatus, MemberStatus, RaftState, RaftStats, Status, TransitionStatus};
@@ -325,7 +326,7 @@ impl Member {
     }
 
     /// Calls `method` on another member's [`CallHandler`].
-    pub fn call<'a>(
+    fn call<'a>(
         &'a self,
         peer: MemberId,
         method: &'a str,

@@ -16,11 +16,22 @@ use revoada_core::state::MeshState;
 use revoada_core::{Class, Hash32};
 use revoada_log::Disk;
 
+use super::calls::{CallTable, Callers, Empty, Json};
 use super::{AdminError, Member};
+use crate::mesh_call;
 use crate::superseded::{REASON, Revocation, Superseded};
 
-/// Mesh RPC with which a node or a witness hands over its superseded blocks.
-pub const METHOD_SUPERSEDED: &str = "superseded-blocks";
+// A node or a witness hands over its superseded blocks.
+mesh_call!(Superseded as Json<CALL_BYTES_MAX> => () as Empty, "superseded-blocks", Callers::All);
+
+impl CallTable {
+    /// Adds the handler that accepts the superseded blocks of a node or a witness.
+    pub fn add_superseded_blocks(&mut self) {
+        self.add(&Arc::new(()), |_, incoming, claim: Superseded| async move {
+            incoming.member.accept_superseded(claim)
+        });
+    }
+}
 
 /// Directory of superseded blocks, in the data directory.
 pub const SUPERSEDED_DIR: &str = "superseded";
@@ -186,8 +197,14 @@ impl Member {
         })
     }
 
-    /// Waits until a key rotation without a grace period that a restore has started is complete.
+    /// Waits until a key rotation without a grace period that a restore has started is complete. If the snapshot's
+    /// later history is lost, it first waits until every credential is revoked and that rotation has begun.
     pub async fn wait_for_reapplied_rotation(&self) {
+        let is_due =
+            |(_, superseded): &(PathBuf, Superseded)| superseded.is_lost() && !self.outstanding(superseded).is_empty();
+        while self.shared.trust.superseded.all().iter().any(is_due) {
+            self.tick(RETRY).await;
+        }
         let is_under_way = |view: &Arc<crate::MembershipView>| {
             let is_request = |block: &&Block| {
                 matches!(
@@ -208,13 +225,8 @@ impl Member {
         let _ = self.watch_membership_view().wait_for(|view| !is_under_way(view)).await;
     }
 
-    /// Handles [`METHOD_SUPERSEDED`].
-    pub fn accept_superseded(&self, payload: &[u8]) -> Result<(), String> {
+    fn accept_superseded(&self, claim: Superseded) -> Result<(), String> {
         self.require_control().map_err(|error| error.to_string())?;
-        if payload.len() > CALL_BYTES_MAX {
-            return Err(format!("the blocks are larger than {CALL_BYTES_MAX} bytes"));
-        }
-        let claim: Superseded = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
         let proven = claim.verified(self.membership_view().state());
         let proven = proven.ok_or("no control member has signed a seal of the blocks")?;
         if self.outstanding(&proven).is_empty() && proven.release_keys(self.membership_view().state()).is_none() {
@@ -303,12 +315,10 @@ impl Member {
 
     /// Sends the blocks to the leader. Returns true if it has taken them.
     async fn hand_over(&self, superseded: &Superseded) -> bool {
-        let (Some(leader), Ok(payload)) = (self.shared.leader_hint(), serde_json::to_vec(superseded)) else {
+        let Some(leader) = self.shared.leader_hint() else {
             return false;
         };
-        let answer = self
-            .call(leader, METHOD_SUPERSEDED, payload.into(), CALL_DEADLINE)
-            .await;
+        let answer = self.request(leader, superseded, CALL_DEADLINE).await;
         if let Err(error) = &answer {
             tracing::debug!(%error, "failed to hand superseded blocks to the leader; retrying");
         }

@@ -3,12 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use engenho_member::certificates::METHOD_SIGN;
-use engenho_member::keys::METHOD_MATERIAL;
+use engenho_member::certificates::SignRequest;
+use engenho_member::keys::FetchKeys;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use revoada::calls::MeshCall;
 use revoada::{JoinParams, Member, RequestedName};
 use revoada_core::chain::{AccessChange, Event, UpgradeStep, sign_recover};
 use revoada_core::command::{Command, Hold, MeshCommand, RequestId};
@@ -166,10 +167,10 @@ impl ByzantineMember {
         let Some(mut rpc) = self.session(mesh, peer, StreamClass::Rpc).await else {
             return;
         };
-        let keys = message(&[Data(METHOD_MATERIAL.as_bytes())]);
+        let keys = message(&[Data(FetchKeys::METHOD.as_bytes())]);
         rpc.call("Peer/Call", "for the keys", &keys).await;
         // Any caller that reaches the signer can get any certificate, so the request body does not matter.
-        let sign = message(&[Data(METHOD_SIGN.as_bytes())]);
+        let sign = message(&[Data(SignRequest::METHOD.as_bytes())]);
         if rpc.call("Peer/Call", "for a certificate", &sign).await.is_some() {
             let granted = self.incident("access to the cluster's CA");
             self.recorder.add(|record| record.byzantine.credentials.push(granted));

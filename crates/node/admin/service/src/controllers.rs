@@ -3,20 +3,43 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_admin::api::{ControllerStatus, StuckKey};
+use engenho_admin::api::{ControllerStatus, Failure, StuckKey};
+use engenho_admin::{Handlers, Reach, Route, call};
 use engenho_apiserver::import::HOLD_KEY;
 use engenho_control::ControllerHealth;
 use engenho_control::runtime::Key;
-use engenho_member::api::LocalApi;
-use revoada::Member;
+use engenho_member::api::{ListControllerNames, LocalApi};
+use revoada::calls::{CallTable, Callers, Codec, Deferred, Empty, Json, Raw};
+use revoada::{Member, mesh_call};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Mesh RPC that returns a list of [`ControllerStatus`].
-pub const METHOD_CONTROLLERS: &str = engenho_member::api::METHOD_CONTROLLERS;
+use crate::{AdminService, failed};
 
-/// Mesh RPC that takes a Pod's `namespace/name` and returns an [`Explained`].
-pub const METHOD_EXPLAIN: &str = "explain-pod";
+/// Returns the status of each controller that a member runs.
+#[derive(Default)]
+struct ListControllers;
+
+mesh_call!(
+    ListControllers as Empty => Vec<ControllerStatus> as Json,
+    ListControllerNames::METHOD,
+    ListControllerNames::CALLERS
+);
+
+/// Asks the leader's scheduler about the Pod `namespace/name`.
+struct ExplainOnLeader(String);
+
+mesh_call!(ExplainOnLeader as Raw => Explained as Json, "explain-pod", Callers::Control);
+
+impl Codec<ExplainOnLeader> for Raw {
+    fn to_payload(request: &ExplainOnLeader) -> Option<Vec<u8>> {
+        Some(request.0.clone().into_bytes())
+    }
+
+    fn from_payload(payload: &[u8]) -> Option<ExplainOnLeader> {
+        Some(ExplainOnLeader(str::from_utf8(payload).ok()?.to_owned()))
+    }
+}
 
 /// Timeout of an explanation, for which the scheduler evaluates every node.
 const EXPLAIN_DEADLINE: Duration = Duration::from_secs(10);
@@ -25,13 +48,8 @@ const EXPLAIN_DEADLINE: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_millis(800);
 
 /// Returns the status of this member's controllers; empty unless it is the leader.
-pub fn own(local: &LocalApi) -> Vec<ControllerStatus> {
+fn own(local: &LocalApi) -> Vec<ControllerStatus> {
     local.health().into_iter().map(status).collect()
-}
-
-/// Returns the status of the leader's controllers; empty if the leader is unreachable.
-pub async fn of_leader(member: &Member, local: &Arc<LocalApi>) -> Vec<ControllerStatus> {
-    ask_leader(member, local).await.unwrap_or_default()
 }
 
 /// Returns the status of the leader's controllers, or `None` if no leader answers.
@@ -40,11 +58,8 @@ pub(crate) async fn ask_leader(member: &Member, local: &LocalApi) -> Option<Vec<
     if leader == member.id() {
         return Some(own(local));
     }
-    match member
-        .call(leader, METHOD_CONTROLLERS, bytes::Bytes::new(), DEADLINE)
-        .await
-    {
-        Ok(answer) => serde_json::from_slice(&answer).ok(),
+    match member.request(leader, &ListControllers, DEADLINE).await {
+        Ok(controllers) => Some(controllers),
         Err(error) => {
             tracing::debug!(%error, "failed to get controller status from the leader");
             None
@@ -61,9 +76,32 @@ pub(crate) fn warning(answer: Option<&[ControllerStatus]>) -> Option<String> {
     })
 }
 
+/// Returns the scheduler's verdict on each node for a Pod, best node first.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExplainPod {
+    /// `namespace/name`
+    pub pod: String,
+}
+
+call!(ExplainPod => Value, Route::post("/v1/explain", Reach::Cluster));
+
+pub(crate) fn register(handlers: &mut Handlers<AdminService>) {
+    handlers.add(explain_pod);
+}
+
+async fn explain_pod(service: &AdminService, request: ExplainPod) -> Result<Value, Failure> {
+    service.require_control()?;
+    let explained = explain(&service.member, &service.local, &request.pod).await;
+    match explained.map_err(failed)? {
+        Explained::Nodes(nodes) => Ok(nodes),
+        Explained::No(reason) => Err(failed(reason)),
+    }
+}
+
 /// The scheduler's explanation for a Pod.
 #[derive(Serialize, Deserialize)]
-pub enum Explained {
+enum Explained {
     /// A list of `NodeVerdict`, best first.
     Nodes(Value),
     /// The reason why there is no explanation.
@@ -71,7 +109,7 @@ pub enum Explained {
 }
 
 /// Fetches the explanation for the Pod `namespace/name` from the leader's scheduler.
-pub async fn explain(member: &Member, local: &Arc<LocalApi>, pod: &str) -> Result<Explained, String> {
+async fn explain(member: &Member, local: &Arc<LocalApi>, pod: &str) -> Result<Explained, String> {
     let leader = member
         .status()
         .leader
@@ -79,19 +117,17 @@ pub async fn explain(member: &Member, local: &Arc<LocalApi>, pod: &str) -> Resul
     if leader == member.id() {
         return own_explain(local, pod);
     }
-    let sent = bytes::Bytes::from(pod.to_owned());
-    let answer = member.call(leader, METHOD_EXPLAIN, sent, EXPLAIN_DEADLINE).await;
-    let answer = answer
-        .map_err(|error| format!("failed to reach the leader ({error}): check `engenho status`, and try again"))?;
-    serde_json::from_slice(&answer).map_err(|error| {
-        format!("failed to decode the leader's response ({error}): check that all members run the same version")
-    })
+    let request = ExplainOnLeader(pod.to_owned());
+    let answer = member.request(leader, &request, EXPLAIN_DEADLINE).await;
+    answer.map_err(|error| format!("failed to reach the leader ({error}): check `engenho status`, and try again"))
 }
 
-/// Handles [`METHOD_EXPLAIN`].
-pub fn answer_explain(local: &LocalApi, payload: &[u8]) -> Result<Vec<u8>, String> {
-    let pod = std::str::from_utf8(payload).map_err(|error| error.to_string())?;
-    serde_json::to_vec(&own_explain(local, pod)?).map_err(|error| error.to_string())
+/// Adds the handlers of the mesh calls with which other members ask the leader.
+pub fn register_calls(table: &mut CallTable, local: &Deferred<LocalApi>) {
+    table.add_deferred(local, |local, _, _: ListControllers| async move { Ok(own(&local)) });
+    table.add_deferred(local, |local, _, request: ExplainOnLeader| async move {
+        own_explain(&local, &request.0)
+    });
 }
 
 fn own_explain(local: &LocalApi, pod: &str) -> Result<Explained, String> {

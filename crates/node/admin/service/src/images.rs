@@ -1,11 +1,26 @@
-//! The guard of images' last copies before `leave`, `expel` and `image rm`.
+//! The handlers of `engenho image` and `engenho binary`, and the guard of images' last copies before
+//! `leave`, `expel` and `image rm`.
 
-use engenho_admin::api::{Failure, FailureKind};
+use std::sync::Arc;
+
+use engenho_admin::Handlers;
+use engenho_admin::api::{BinaryRow, Failure, FailureKind, ImagePeers, ImageRequest, ImageRow};
+use engenho_admin::images::{CheckImageRemoval, FindImagePeers, ListBinaries, ListImages, WORK};
 use engenho_admin::replicas::describe_last_copies;
 use engenho_member::api::member_name;
 use revoada_core::MemberId;
 
 use crate::{AdminService, failed};
+
+pub(crate) fn register(handlers: &mut Handlers<AdminService>) {
+    handlers.add(AdminService::list_images);
+    handlers.add(AdminService::list_binaries);
+    handlers.add(AdminService::find_image_peers);
+    handlers.add(AdminService::check_image_removal);
+    handlers.add_stream(WORK, |service, request: ImageRequest| {
+        engenho_images::admin::work(Arc::clone(&service.content), request)
+    });
+}
 
 fn unchecked(error: impl std::fmt::Display) -> Failure {
     failed(format!(
@@ -45,8 +60,20 @@ impl AdminService {
         refuse(&member_name(&self.member, &id), &last, "remove the member anyway").map(|()| true)
     }
 
-    pub(crate) async fn check_image_removal(&self, name: &str) -> Result<(), Failure> {
-        let last = self.content.last_copies_in(name).await.map_err(unchecked)?;
+    async fn list_images(&self, _: ListImages) -> Result<Vec<ImageRow>, Failure> {
+        engenho_images::admin::list(&self.content).await
+    }
+
+    async fn list_binaries(&self, _: ListBinaries) -> Result<Vec<BinaryRow>, Failure> {
+        engenho_images::admin::binaries(&self.content).await
+    }
+
+    async fn find_image_peers(&self, FindImagePeers(name): FindImagePeers) -> Result<ImagePeers, Failure> {
+        engenho_images::admin::peers(&self.content, &name).await
+    }
+
+    async fn check_image_removal(&self, CheckImageRemoval(name): CheckImageRemoval) -> Result<(), Failure> {
+        let last = self.content.last_copies_in(&name).await.map_err(unchecked)?;
         refuse("this member", &last, "remove it anyway")
     }
 }

@@ -1,4 +1,4 @@
-//! The implementation of [`AdminApi`] for a running member.
+//! The handlers of the admin API's calls on a running member.
 
 mod access;
 pub mod controllers;
@@ -9,26 +9,29 @@ mod node_warnings;
 mod pod_encryption;
 mod recovery;
 mod remote;
+#[cfg(test)]
+mod route_tests;
 mod store_size;
 mod virtual_ips;
 mod volume_backups;
 mod volumes;
 
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest};
+use engenho_admin::Handlers;
+use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest, ListAccess};
 use engenho_admin::api::{
-    AdminApi, BinaryRow, Diagnostics, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow,
-    ImageUpdate, KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StoreStatus, TicketReply,
-    TicketRequest, UpgradeRequest,
+    ChangeRole, Diagnostics, Failure, FailureKind, FullStatus, GetDiagnostics, GetFormation, GetStatus, Invite,
+    KubeconfigReply, KubeconfigRequest, Leave, PlanRecovery, Recover, RecoverReply, RoleRequest, SetFormation,
+    SnapshotRequest, StoreStatus, TicketReply, TicketRequest, UpgradeRequest,
 };
-use engenho_admin::keys::{KeysRequest, KeysStatus};
-use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
-use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
-use engenho_admin::replicas::{Removal, VolumeRequest, VolumeRow};
+use engenho_admin::chain::{GetAttachments, GetChain, IssueReceipts, ScanCompliance};
+use engenho_admin::keys::{GetKeys, GetPassphrase, KeysRequest, KeysStatus, ListPassphrases};
+use engenho_admin::kubernetes::{KubernetesRequest, KubernetesUpgrade};
+use engenho_admin::release::ReleaseRequest;
+use engenho_admin::replicas::Removal;
 use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
 use engenho_apiserver::grants;
 use engenho_backup::{Manifest, Snapshots};
@@ -39,9 +42,8 @@ use engenho_member::api::{self, Stores, member_name};
 use engenho_member::certificates::Certificates;
 use engenho_member::os::OsClock;
 use engenho_pki::ClientSubject;
+use engenho_tameshi::Attachments;
 use engenho_upgrade::Upgrades;
-use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
 use revoada::member::AbsentMembers;
 use revoada::{AdminError, Member, RecoverError};
 use revoada_core::chain::Bundle;
@@ -54,7 +56,6 @@ use revoada_core::{Class, MemberId, Role, format};
 use tokio_util::sync::CancellationToken;
 
 pub use self::access::ignored_labels;
-use self::controllers::Explained;
 pub use self::remote::RemoteAdmin;
 pub use self::virtual_ips::API_VIP_WARNING;
 pub use self::volumes::restart_obstacle;
@@ -142,6 +143,13 @@ fn failed(error: impl std::fmt::Display) -> Failure {
     }
 }
 
+fn refused(message: String) -> Failure {
+    Failure {
+        kind: FailureKind::Refused,
+        message,
+    }
+}
+
 impl AdminService {
     fn propose_failure(&self, error: ProposeError) -> Failure {
         match error {
@@ -223,9 +231,44 @@ impl AdminService {
     }
 }
 
-/// The async methods of [`AdminApi`].
 impl AdminService {
-    async fn status(&self) -> FullStatus {
+    /// Returns the table of handlers.
+    pub fn handlers() -> Handlers<Self> {
+        let mut handlers = Handlers::<Self>::default();
+        handlers.add(Self::status);
+        handlers.add(Self::diagnostics);
+        handlers.add(Self::ticket);
+        handlers.add(Self::invite);
+        handlers.add(Self::add_join_secret);
+        handlers.add(Self::keys);
+        handlers.add(Self::change_keys);
+        handlers.add(Self::passphrase);
+        handlers.add(Self::passphrases);
+        handlers.add(Self::access);
+        handlers.add(Self::change_access);
+        handlers.add(Self::formation);
+        handlers.add(Self::set_formation);
+        handlers.add(Self::role);
+        handlers.add(Self::leave);
+        handlers.add(Self::expel);
+        handlers.add(Self::chain);
+        handlers.add(Self::attachments);
+        handlers.add(Self::receipts);
+        handlers.add(Self::compliance);
+        handlers.add(Self::kubeconfig);
+        handlers.add(Self::snapshot);
+        handlers.add(Self::upgrade);
+        handlers.add(Self::release);
+        handlers.add(Self::upgrade_kubernetes);
+        handlers.add(Self::plan_recovery);
+        handlers.add(Self::recover);
+        controllers::register(&mut handlers);
+        images::register(&mut handlers);
+        volumes::register(&mut handlers);
+        handlers
+    }
+
+    async fn status(&self, _: GetStatus) -> Result<FullStatus, Failure> {
         let answer = controllers::ask_leader(&self.member, &self.local).await;
         let (idle_leader, controllers) = (controllers::warning(answer.as_deref()), answer.unwrap_or_default());
         let (mut cluster, snapshot) = (self.member.status(), self.snapshots.last());
@@ -249,7 +292,8 @@ impl AdminService {
         let running = Vec::from_iter(controllers.iter().map(|controller| controller.name.as_str()));
         let import = engenho_import_target::warning(self.stores.current().as_deref(), &running);
         let granted = self.stores.current().map(|store| grants::listed(&store));
-        FullStatus {
+        let volumes = self.stored_rows();
+        Ok(FullStatus {
             cluster,
             replica: store.is_some(),
             store: store.map_or_else(StoreStatus::default, |stats| StoreStatus {
@@ -276,29 +320,36 @@ impl AdminService {
                 self.virtual_ip_warnings(),
                 self.node_warnings(),
                 self.store_size_warnings(),
-                volumes::warnings(&self.stored_rows()),
+                volumes::warnings(&volumes),
                 self.switch_warnings(),
                 self.snapshot_warnings(),
             ]
             .concat(),
             pod_encryption: pod_encryption::summary(&self.member),
             pods_not_ready: self.announcer.extra().agent.and_then(|agent| agent.not_ready),
-        }
+            kubernetes: engenho_upgrade::kubernetes::status_with_nodes(&self.member, &self.local),
+            volume_backups: self.backup_records(),
+            backup_verifications: volume_backups::verifications(&self.member, &self.stores, &self.local),
+            volumes,
+            release: self.upgrades.release_status(),
+            links: self.member.links(),
+            unhealthy: self.member.unhealthy(),
+        })
     }
 
-    async fn volumes(&self) -> Result<Vec<VolumeRow>, Failure> {
-        self.current_rows().await
+    fn backup_records(&self) -> Vec<VolumeBackup> {
+        let published = volume_backups::published(&self.member, &self.stores);
+        let mut records = latest_by_claim([(self.volume_backups)(), published].concat());
+        volume_backups::report(&self.local).amend(&mut records);
+        records
     }
 
-    async fn change_volumes(&self, request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {
-        self.request_change(request).await
+    async fn diagnostics(&self, _: GetDiagnostics) -> Result<Diagnostics, Failure> {
+        Ok((self.diagnostics)())
     }
 
-    async fn check_removal(&self, removal: Removal<'_>) -> Result<(), Failure> {
-        self.guard_removal(removal).await.map(drop)
-    }
-
-    /// Like [`Self::check_removal`]. Returns false if the member's images could not be checked.
+    /// Fails if the operation would remove the last good copy of a volume or an image, or the only relay. Returns false
+    /// if the member's images could not be checked.
     async fn guard_removal(&self, removal: Removal<'_>) -> Result<bool, Failure> {
         self.guard_copies(removal).await?;
         let id = match removal {
@@ -315,17 +366,6 @@ impl AdminService {
             self.cancel_departure(id).await;
         }
         checked
-    }
-
-    async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure> {
-        self.require_control()?;
-        match controllers::explain(&self.member, &self.local, pod)
-            .await
-            .map_err(failed)?
-        {
-            Explained::Nodes(nodes) => Ok(nodes),
-            Explained::No(reason) => Err(failed(reason)),
-        }
     }
 
     async fn ticket(&self, request: TicketRequest) -> Result<TicketReply, Failure> {
@@ -364,10 +404,10 @@ impl AdminService {
         })
     }
 
-    async fn invite(&self, request: TicketRequest, address: &str) -> Result<TicketReply, Failure> {
+    async fn invite(&self, invite: Invite) -> Result<TicketReply, Failure> {
         self.require_control()?;
-        let addresses = links::invited_addresses(&request, address).await?;
-        let mut reply = self.ticket(request).await?;
+        let addresses = links::invited_addresses(&invite.ticket, &invite.address).await?;
+        let mut reply = self.ticket(invite.ticket).await?;
         let mut ticket: revoada_core::ticket::Ticket = reply.ticket.parse().map_err(failed)?;
         revoada::quic::invite(&self.member, &mut ticket, addresses);
         reply.ticket = ticket.encode().map_err(failed)?;
@@ -379,7 +419,7 @@ impl AdminService {
         added.map_err(|error| self.admin_failure(error))
     }
 
-    async fn keys(&self) -> Result<KeysStatus, Failure> {
+    async fn keys(&self, _: GetKeys) -> Result<KeysStatus, Failure> {
         keys::status(&self.member, &self.rotator)
             .await
             .map_err(|error| self.failure(error))
@@ -391,21 +431,40 @@ impl AdminService {
             .map_err(|error| self.failure(error))
     }
 
+    async fn passphrase(&self, _: GetPassphrase) -> Result<String, Failure> {
+        self.snapshots.derived_passphrase().map_err(refused)
+    }
+
+    async fn passphrases(&self, _: ListPassphrases) -> Result<Vec<String>, Failure> {
+        self.snapshots.derived_passphrases().map_err(refused)
+    }
+
+    async fn access(&self, _: ListAccess) -> Result<AccessLists, Failure> {
+        Ok(access::lists(&self.member))
+    }
+
     async fn change_access(&self, request: AccessRequest) -> Result<AccessReply, Failure> {
         access::change(&self.member, request)
             .await
             .map_err(|error| self.failure(error))
     }
 
-    async fn set_formation(&self, formation: Formation) -> Result<(), Failure> {
+    async fn formation(&self, _: GetFormation) -> Result<Formation, Failure> {
+        Ok(self.member.membership_view().state().formation())
+    }
+
+    async fn set_formation(&self, SetFormation(formation): SetFormation) -> Result<(), Failure> {
         self.member
             .set_formation(formation, &access::reason_at(&self.member))
             .await
             .map_err(|error| self.admin_failure(error))
     }
 
-    async fn role(&self, member: &str, request: RoleRequest) -> Result<(), Failure> {
-        let id = self.find(member)?;
+    async fn role(&self, ChangeRole { member, request, force }: ChangeRole) -> Result<(), Failure> {
+        if request == RoleRequest::Drain && !force {
+            self.guard_removal(Removal::Drain(&member)).await?;
+        }
+        let id = self.find(&member)?;
         let view = self.member.membership_view();
         let role = view.role(&id).unwrap_or(Role::Worker);
         let witness = view.chain().member(&id).is_some_and(|admitted| admitted.witness);
@@ -428,19 +487,10 @@ impl AdminService {
             .map_err(|error| self.admin_failure(error))
     }
 
-    async fn images(&self) -> Result<Vec<ImageRow>, Failure> {
-        engenho_images::admin::list(&self.content).await
-    }
-
-    async fn binaries(&self) -> Result<Vec<BinaryRow>, Failure> {
-        engenho_images::admin::binaries(&self.content).await
-    }
-
-    async fn image_peers(&self, name: &str) -> Result<ImagePeers, Failure> {
-        engenho_images::admin::peers(&self.content, name).await
-    }
-
-    async fn leave(&self) -> Result<(), Failure> {
+    async fn leave(&self, Leave(options): Leave) -> Result<(), Failure> {
+        if !options.unwrap_or_default().force {
+            self.guard_removal(Removal::Leave).await?;
+        }
         self.leave.begin();
         let left = self.member.leave().await;
         self.leave.end(left.is_ok());
@@ -463,22 +513,31 @@ impl AdminService {
         })
     }
 
-    async fn attachments(&self, receipts: Option<String>) -> Result<engenho_tameshi::Attachments, Failure> {
-        if receipts.is_some() {
-            self.require_control()?;
-        }
+    async fn chain(&self, _: GetChain) -> Result<Bundle, Failure> {
+        Ok(self.member.bundle())
+    }
+
+    async fn attachments(&self, _: GetAttachments) -> Result<Attachments, Failure> {
         self.attestation
-            .attachments(receipts)
+            .attachments(None)
             .await
             .map_err(|error| self.failure(error))
     }
 
-    async fn compliance(&self) -> Result<engenho_kensa::Report, Failure> {
+    async fn receipts(&self, IssueReceipts(selector): IssueReceipts) -> Result<Attachments, Failure> {
+        self.require_control()?;
+        self.attestation
+            .attachments(Some(selector))
+            .await
+            .map_err(|error| self.failure(error))
+    }
+
+    async fn compliance(&self, _: ScanCompliance) -> Result<engenho_kensa::Report, Failure> {
         self.require_control()?;
         self.attestation.scan().await.map_err(|error| self.failure(error))
     }
 
-    async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<String, Failure> {
+    async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<KubeconfigReply, Failure> {
         self.require_control()?;
         let subject = match request.user {
             Some(user) => ClientSubject::new(user, request.groups),
@@ -510,7 +569,8 @@ impl AdminService {
             }
             recorded => recorded.map_err(|error| self.admin_failure(error))?,
         }
-        kubeconfig.render().map(|text| text.to_string()).map_err(failed)
+        let kubeconfig = kubeconfig.render().map_err(failed)?.to_string();
+        Ok(KubeconfigReply { kubeconfig })
     }
 
     async fn snapshot(&self, request: SnapshotRequest) -> Result<Manifest, Failure> {
@@ -547,151 +607,23 @@ impl AdminService {
         Ok(report)
     }
 
-    async fn wait_for_failure_detector(&self) {
+    async fn plan_recovery(&self, PlanRecovery(Recover { force }): PlanRecovery) -> Result<RecoverReply, Failure> {
+        // A recovery needs to know of every member whether it is alive.
         self.member.wait_for_failure_detector().await;
-    }
-
-    async fn recover(&self, force: bool) -> Result<RecoverReply, Failure> {
-        let plan = self.recovery_plan(force)?;
-        let epoch = self.member.recover(force).await.map_err(Self::recover_failure)?;
-        Ok(RecoverReply {
-            epoch: Some(epoch),
-            ..plan
-        })
-    }
-}
-
-/// Implements async methods of [`AdminApi`] with the inherent methods of the same names.
-///
-/// `#[async_trait]` gives each method lifetime bounds of its own, under which rustc proves anew that the whole member is
-/// `Sync`. `boxed` has no bounds, so all methods share one proof.
-macro_rules! forward {
-    ($(fn $name:ident $(<$($life:lifetime),+>)? ($($arg:ident: $type:ty),*) -> $output:ty;)+) => {$(
-        fn $name<'this, $($($life,)+)? 'future>(&'this self, $($arg: $type),*) -> BoxFuture<'future, $output>
-        where
-            'this: 'future,
-            $($($life: 'future,)+)?
-        {
-            // The last parameter implies that the arguments outlive the future.
-            fn boxed<'future, $($($life),+)?>(
-                service: &'future AdminService,
-                $($arg: $type,)*
-                _: PhantomData<&'future ($($type,)*)>,
-            ) -> BoxFuture<'future, $output> {
-                Box::pin(AdminService::$name(service, $($arg),*))
-            }
-            boxed(self, $($arg,)* PhantomData)
-        }
-    )+};
-}
-
-impl AdminApi for AdminService {
-    forward! {
-        fn status() -> FullStatus;
-        fn volumes() -> Result<Vec<VolumeRow>, Failure>;
-        fn change_volumes(request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure>;
-        fn check_removal<'a>(removal: Removal<'a>) -> Result<(), Failure>;
-        fn check_image_removal<'a>(name: &'a str) -> Result<(), Failure>;
-        fn explain<'a>(pod: &'a str) -> Result<serde_json::Value, Failure>;
-        fn ticket(request: TicketRequest) -> Result<TicketReply, Failure>;
-        fn invite<'a>(request: TicketRequest, address: &'a str) -> Result<TicketReply, Failure>;
-        fn add_join_secret(registration: Registration) -> Result<(), Failure>;
-        fn keys() -> Result<KeysStatus, Failure>;
-        fn change_keys(request: KeysRequest) -> Result<AccessReply, Failure>;
-        fn change_access(request: AccessRequest) -> Result<AccessReply, Failure>;
-        fn set_formation(formation: Formation) -> Result<(), Failure>;
-        fn role<'a>(member: &'a str, request: RoleRequest) -> Result<(), Failure>;
-        fn images() -> Result<Vec<ImageRow>, Failure>;
-        fn binaries() -> Result<Vec<BinaryRow>, Failure>;
-        fn image_peers<'a>(name: &'a str) -> Result<ImagePeers, Failure>;
-        fn leave() -> Result<(), Failure>;
-        fn attachments(receipts: Option<String>) -> Result<engenho_tameshi::Attachments, Failure>;
-        fn compliance() -> Result<engenho_kensa::Report, Failure>;
-        fn kubeconfig(request: KubeconfigRequest) -> Result<String, Failure>;
-        fn snapshot(request: SnapshotRequest) -> Result<Manifest, Failure>;
-        fn upgrade(request: UpgradeRequest) -> Result<(), Failure>;
-        fn release(request: ReleaseRequest) -> Result<(), Failure>;
-        fn upgrade_kubernetes(request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure>;
-        fn wait_for_failure_detector() -> ();
-        fn recover(force: bool) -> Result<RecoverReply, Failure>;
-        fn expel(request: ExpelRequest) -> Result<ExpelReply, Failure>;
-    }
-
-    fn backup_verifications(&self) -> Vec<engenho_admin::volumes::BackupVerification> {
-        volume_backups::verifications(&self.member, &self.stores, &self.local)
-    }
-
-    fn volume_backups(&self) -> Vec<VolumeBackup> {
-        let published = volume_backups::published(&self.member, &self.stores);
-        let mut records = latest_by_claim([(self.volume_backups)(), published].concat());
-        volume_backups::report(&self.local).amend(&mut records);
-        records
-    }
-
-    fn stored_volumes(&self) -> Vec<VolumeRow> {
-        self.stored_rows()
-    }
-
-    fn diagnostics(&self) -> Diagnostics {
-        (self.diagnostics)()
-    }
-
-    fn links(&self) -> Vec<revoada::member::LinkStatus> {
-        self.member.links()
-    }
-
-    fn unhealthy(&self) -> Vec<revoada::member::HealthStatus> {
-        self.member.unhealthy()
-    }
-
-    fn snapshot_passphrase(&self) -> Result<String, Failure> {
-        self.snapshots.derived_passphrase().map_err(|message| Failure {
-            kind: FailureKind::Refused,
-            message,
-        })
-    }
-
-    fn snapshot_passphrases(&self) -> Result<Vec<String>, Failure> {
-        self.snapshots.derived_passphrases().map_err(|message| Failure {
-            kind: FailureKind::Refused,
-            message,
-        })
-    }
-
-    fn access(&self) -> AccessLists {
-        access::lists(&self.member)
-    }
-
-    fn formation(&self) -> Formation {
-        self.member.membership_view().state().formation()
-    }
-
-    fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
-        engenho_images::admin::work(Arc::clone(&self.content), request)
-    }
-
-    fn image_work_with_warnings(&self, request: ImageRequest) -> BoxStream<'static, ImageUpdate> {
-        engenho_images::admin::work_with_warnings(Arc::clone(&self.content), request)
-    }
-
-    fn chain(&self) -> Result<Bundle, Failure> {
-        Ok(self.member.bundle())
-    }
-
-    fn release_status(&self) -> Option<ReleaseStatus> {
-        self.upgrades.release_status()
-    }
-
-    fn kubernetes(&self) -> Option<KubernetesStatus> {
-        engenho_upgrade::kubernetes::status_with_nodes(&self.member, &self.local)
-    }
-
-    fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure> {
         let (keep, lost) = self.member.recovery_plan(force).map_err(Self::recover_failure)?;
         Ok(RecoverReply {
             keep: self.names(&keep),
             lost: self.names(&lost),
             epoch: None,
+        })
+    }
+
+    async fn recover(&self, Recover { force }: Recover) -> Result<RecoverReply, Failure> {
+        let plan = self.plan_recovery(PlanRecovery(Recover { force })).await?;
+        let epoch = self.member.recover(force).await.map_err(Self::recover_failure)?;
+        Ok(RecoverReply {
+            epoch: Some(epoch),
+            ..plan
         })
     }
 }

@@ -2,20 +2,20 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use engenho_admin::api::AdminApi;
-use engenho_admin::remote::{PREFIX, REQUEST_BYTES_MAX, answer};
+use engenho_admin::Router;
+use engenho_admin::remote::{ApiUser, BodyReader, PREFIX, answer};
 use engenho_apiserver::extension::{Handler, Loopback, RequestInfo};
 use engenho_apiserver::{Body, Identity, Status, body};
-use http::{Request, Response, header};
+use http::{Request, Response};
 
 /// Passes authorized requests to the admin service, which starts after the API server.
 #[derive(Default)]
-pub struct RemoteAdmin(OnceLock<Weak<dyn AdminApi>>);
+pub struct RemoteAdmin(OnceLock<Weak<Router>>);
 
 impl RemoteAdmin {
-    /// Supplies the service. Only the first call counts.
-    pub fn connect(&self, service: &Arc<dyn AdminApi>) {
-        self.0.get_or_init(|| Arc::downgrade(service));
+    /// Supplies the handlers. Only the first call counts.
+    pub fn connect(&self, router: &Arc<Router>) {
+        self.0.get_or_init(|| Arc::downgrade(router));
     }
 }
 
@@ -27,24 +27,25 @@ impl Handler for RemoteAdmin {
 
     async fn serve(
         &self,
-        _: &Loopback,
+        server: &Loopback,
         info: &RequestInfo,
         user: &Identity,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
-        let service = self
+        let router = self
             .0
             .get()
             .and_then(Weak::upgrade)
             .ok_or_else(|| Status::unavailable("this member is starting or stopping"))?;
         let (head, sent) = request.into_parts();
-        let sent = body::read(sent, REQUEST_BYTES_MAX)
-            .await
-            .map_err(|error| Status::bad_request(error.to_string()))?;
-        let (status, json) = answer(&*service, &user.user, &head.method, &info.path[PREFIX.len()..], &sent).await;
-        let response = Response::builder()
-            .status(status)
-            .header(header::CONTENT_TYPE, "application/json");
-        response.body(body::full(json)).map_err(Status::internal)
+        let read_body: BodyReader<'_> = Box::new(move |bytes_max| {
+            Box::pin(async move { body::read(sent, bytes_max).await.map_err(|error| error.to_string()) })
+        });
+        let user = ApiUser {
+            name: &user.user,
+            is_cluster_admin: Box::pin(server.is_administrator(user)),
+        };
+        let response = answer(&router, user, &head.method, &info.path[PREFIX.len()..], read_body).await;
+        Ok(response.map(body::full))
     }
 }

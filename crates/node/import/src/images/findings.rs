@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use engenho_admin::api::ImagePeers;
+use engenho_admin::images::FindImagePeers;
 use engenho_admin::{Client, ClientError};
 use engenho_import_plan::{Finding, Severity};
 use futures_util::{StreamExt, stream};
@@ -22,7 +23,7 @@ type Holders = BTreeSet<String>;
 
 /// Returns `None` if the members could not be asked.
 async fn holders(members: &Client, image: &str) -> Option<Holders> {
-    match members.image_peers(image).await {
+    match members.call(&FindImagePeers(image.to_owned())).await {
         Ok(ImagePeers { blobs, .. }) => {
             let has_all = |name: &&String| blobs.iter().all(|blob| blob.members.get(*name) == Some(&blob.bytes));
             Some(blobs.first()?.members.keys().filter(has_all).cloned().collect())

@@ -12,6 +12,7 @@ use std::{fmt, io};
 use anyhow::{Context, Result, ensure};
 use engenho_admin::Client;
 use engenho_admin::api::ImageRequest;
+use engenho_admin::images::ListImages;
 use engenho_content::{Carried, Digest, Reference, Version};
 use engenho_host::failure::refused;
 use engenho_host::paths::Paths;
@@ -226,7 +227,7 @@ impl Carrier<'_> {
         };
         let (image, pinned) = (name.to_string(), name.at(&entry.digest).to_string());
         let is_tag = matches!(name.version(), Version::Tag(_));
-        let own = self.member.images().await?;
+        let own = self.member.call(&ListImages).await?;
         let is_named = |tags: &[String]| !is_tag || tags.contains(&image);
         if own
             .iter()
@@ -241,7 +242,7 @@ impl Carrier<'_> {
         self.import(store, name, &entry, &blobs).await?;
         let is_stored = self
             .member
-            .images()
+            .call(&ListImages)
             .await?
             .iter()
             .any(|own| own.digests.contains(&pinned));
@@ -260,7 +261,7 @@ impl Carrier<'_> {
         }
         store.write_layout(&layout, &entry.digest, blobs, &carried)?;
         self.member
-            .image_work(&ImageRequest::Import(layout), &mut |_, _| {})
+            .image_work(&ImageRequest::Import(layout), &mut |_, _| {}, &mut Vec::new())
             .await?;
         Ok(())
     }
@@ -268,7 +269,9 @@ impl Carrier<'_> {
     async fn pull(&self, name: Reference) -> Result<&'static str> {
         (self.progress)(&format!("pulling {name}"));
         let (request, started_secs) = (ImageRequest::Pull(name.to_string()), now_secs());
-        self.member.image_work(&request, &mut |_, _| {}).await?;
+        self.member
+            .image_work(&request, &mut |_, _| {}, &mut Vec::new())
+            .await?;
         let reserved = self.reserve(name, started_secs).await;
         reserved.context("it was pulled, but garbage collection may remove it; pin it with --pin-image")?;
         Ok("pulled")
@@ -279,7 +282,7 @@ impl Carrier<'_> {
         let digest = match name.version() {
             Version::Digest(digest) => digest.clone(),
             Version::Tag(_) => {
-                let (own, repository) = (self.member.images().await?, format!("{}@", name.name()));
+                let (own, repository) = (self.member.call(&ListImages).await?, format!("{}@", name.name()));
                 let tagged = own.iter().filter(|own| own.tags.contains(&name.to_string()));
                 let digest = tagged
                     .flat_map(|own| &own.digests)

@@ -6,12 +6,17 @@ use std::time::Duration;
 use engenho_apiserver::heartbeat::ControllersError;
 use engenho_apiserver::{Heartbeat, Heartbeats};
 use futures_util::future::BoxFuture;
-use serde::Deserialize;
+use revoada::calls::{Callers, Empty, Json};
+use revoada::mesh_call;
+use serde::{Deserialize, Serialize};
 
 use super::{GossipHeartbeats, LocalApi};
 
-/// Mesh RPC that returns the status of each controller that a member runs.
-pub const METHOD_CONTROLLERS: &str = "controllers";
+/// Lists the controllers that a member runs. The admin service handles it, and its reply has further fields.
+#[derive(Default)]
+pub struct ListControllerNames;
+
+mesh_call!(ListControllerNames as Empty => Vec<Controller> as Json, "controllers", Callers::All);
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
@@ -22,8 +27,9 @@ pub(super) struct ClusterLiveness {
     pub local: Weak<LocalApi>,
 }
 
-#[derive(Deserialize)]
-struct Controller {
+/// A running controller.
+#[derive(Serialize, Deserialize)]
+pub struct Controller {
     name: String,
 }
 
@@ -40,11 +46,8 @@ impl Heartbeats for ClusterLiveness {
                 let health = self.local.upgrade().ok_or(ControllersError::Stopping)?.health();
                 return Ok(health.iter().map(|controller| controller.name.to_owned()).collect());
             }
-            let response = member
-                .call(leader, METHOD_CONTROLLERS, bytes::Bytes::new(), DEADLINE)
-                .await;
-            let response = response.map_err(|error| ControllersError::Unreachable(error.into()))?;
-            let controllers: Vec<Controller> = serde_json::from_slice(&response)?;
+            let response = member.request(leader, &ListControllerNames, DEADLINE).await;
+            let controllers = response.map_err(|error| ControllersError::Unreachable(error.into()))?;
             Ok(controllers.into_iter().map(|controller| controller.name).collect())
         })
     }

@@ -11,13 +11,14 @@ use engenho_keywrap::{DataKey, Envelope, Provider};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use revoada::Member;
+use revoada::calls::{CallError, CallTable};
 use revoada_core::MemberId;
 use revoada_core::rotation::KeyVersion;
 use tokio::sync::watch;
 
 use super::file::{KEY_FILE, KeyFile, Protection, read};
 use super::passphrases::WrappedPassphrases;
-use super::{ClusterInfo, ClusterKeys, LoadedKeys, METHOD_INFO, METHOD_MATERIAL};
+use super::{ClusterInfo, ClusterKeys, FetchClusterInfo, FetchKeys, LoadedKeys};
 use crate::copy;
 
 /// Timeout of one RPC.
@@ -264,17 +265,19 @@ impl KeyStore {
         }
     }
 
-    /// Handles [`METHOD_INFO`] and [`METHOD_MATERIAL`]. Only replicas, and the member in the current role transition,
-    /// receive the keys.
-    pub fn answer(&self, member: &Member, peer: MemberId, method: &str) -> Result<Vec<u8>, String> {
-        if method == METHOD_INFO {
-            let info = self
-                .info
-                .borrow()
-                .clone()
-                .ok_or("this member has not received the cluster's CA yet")?;
-            return serde_json::to_vec(&*info).map_err(|error| error.to_string());
-        }
+    /// Adds the handlers of the calls that fetch the keys and their public part.
+    pub fn register_calls(self: &Arc<Self>, table: &mut CallTable) {
+        table.add(self, |key_store, incoming, _: FetchKeys| async move {
+            key_store.keys_for(&incoming.member, incoming.peer)
+        });
+        table.add(self, |key_store, _, _: FetchClusterInfo| async move {
+            let info = key_store.info.borrow().as_deref().cloned();
+            info.ok_or_else(|| "this member has not received the cluster's CA yet".to_owned())
+        });
+    }
+
+    /// Only replicas, and the member in the current role transition, receive the keys.
+    fn keys_for(&self, member: &Member, peer: MemberId) -> Result<ClusterKeys, String> {
         let view = member.membership_view();
         let becoming = view
             .state()
@@ -284,7 +287,7 @@ impl KeyStore {
             return Err("only replicas may fetch the cluster's keys".into());
         }
         let opened = self.keys().ok_or("this member does not have the cluster's keys")?;
-        serde_json::to_vec(&opened.stored).map_err(|error| error.to_string())
+        Ok(opened.stored.clone())
     }
 
     /// Fetches the keys from a replica, and retries until they arrive. Returns `None` once `wanted` returns false.
@@ -297,16 +300,13 @@ impl KeyStore {
                 return Ok(None);
             }
             for peer in replicas(member) {
-                match member
-                    .call(peer, METHOD_MATERIAL, bytes::Bytes::new(), CALL_DEADLINE)
-                    .await
-                {
-                    Ok(raw) => {
-                        self.save(
-                            serde_json::from_slice(&raw)
-                                .context("failed to decode the cluster's keys received from a replica")?,
-                        )?;
+                match member.request(peer, &FetchKeys, CALL_DEADLINE).await {
+                    Ok(keys) => {
+                        self.save(keys)?;
                         break;
+                    }
+                    Err(error @ CallError::MalformedReply(_)) => {
+                        return Err(error).context("failed to decode the cluster's keys received from a replica");
                     }
                     Err(error) => tracing::debug!(peer = %peer.short(), %error, "failed to fetch the cluster's keys"),
                 }
@@ -324,11 +324,7 @@ impl KeyStore {
                     return Some(info);
                 }
                 for peer in replicas(member) {
-                    let answer = member.call(peer, METHOD_INFO, bytes::Bytes::new(), CALL_DEADLINE).await;
-                    match answer
-                        .map_err(|error| error.to_string())
-                        .and_then(|raw| serde_json::from_slice(&raw).map_err(|error| error.to_string()))
-                    {
+                    match member.request(peer, &FetchClusterInfo, CALL_DEADLINE).await {
                         Ok(info) => {
                             self.update_info(info);
                             break;

@@ -9,16 +9,15 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use revoada::Member;
+use revoada::calls::{CallTable, Callers, Empty, Json, MeshCall};
+use revoada::{Member, mesh_call};
 use revoada_core::MemberId;
 use revoada_core::rotation::{KeyVersion, Rotations};
 use serde::{Deserialize, Serialize};
 
 use crate::api::LocalApi;
-use crate::keys::{ClusterInfo, ClusterKeys, KeyStore, METHOD_INFO, METHOD_MATERIAL, NewKeys, replicas};
+use crate::keys::{FetchClusterInfo, FetchKeys, KeyStore, NewKeys, replicas};
 
-/// Mesh RPC that returns the version of a member's keys.
-pub const METHOD_KEY_VERSION: &str = "key-version";
 /// Timeout of one RPC.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 /// Delay between attempts.
@@ -26,7 +25,12 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Interval between checks of the key provider's key.
 const PROVIDER_CHECK: Duration = Duration::from_secs(60);
 
-/// Response to [`METHOD_KEY_VERSION`].
+/// Returns the version of a member's keys.
+#[derive(Default)]
+struct GetKeyVersion;
+
+mesh_call!(GetKeyVersion as Empty => KeyVersionReply as Json, "key-version", Callers::Control);
+
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct KeyVersionReply {
@@ -43,9 +47,11 @@ impl KeyVersionReply {
     }
 }
 
-/// Handles [`METHOD_KEY_VERSION`].
-pub fn answer_version(key_store: &KeyStore) -> Result<Vec<u8>, String> {
-    serde_json::to_vec(&KeyVersionReply::of(key_store)).map_err(|error| error.to_string())
+/// Adds the handler of the call that returns the version of this member's keys.
+pub fn register_calls(table: &mut CallTable, key_store: &Arc<KeyStore>) {
+    table.add(key_store, |key_store, _, _: GetKeyVersion| async move {
+        Ok(KeyVersionReply::of(&key_store))
+    });
 }
 
 /// The members that have not reached a key version yet.
@@ -139,13 +145,12 @@ impl Rotator {
     async fn key_version_of(&self, id: MemberId) -> Option<KeyVersionReply> {
         match id == self.member.id() {
             true => Some(KeyVersionReply::of(&self.key_store)),
-            false => self.ask(id, METHOD_KEY_VERSION).await,
+            false => self.ask(id, &GetKeyVersion).await,
         }
     }
 
-    async fn ask<T: serde::de::DeserializeOwned>(&self, peer: MemberId, method: &str) -> Option<T> {
-        let raw = self.member.call(peer, method, bytes::Bytes::new(), CALL_DEADLINE).await;
-        serde_json::from_slice(&raw.ok()?).ok()
+    async fn ask<C: MeshCall>(&self, peer: MemberId, request: &C) -> Option<C::Reply> {
+        self.member.request(peer, request, CALL_DEADLINE).await.ok()
     }
 
     fn has(&self, version: &KeyVersion) -> bool {
@@ -195,10 +200,10 @@ impl Rotator {
                 break;
             }
             if self.key_store.keys().is_some() {
-                let theirs: Option<ClusterKeys> = self.ask(peer, METHOD_MATERIAL).await;
+                let theirs = self.ask(peer, &FetchKeys).await;
                 self.key_store
                     .update(|own| Ok(theirs.filter(|theirs| is_newer(theirs.info.version(), own.info.version()))))?;
-            } else if let Some(theirs) = self.ask::<ClusterInfo>(peer, METHOD_INFO).await
+            } else if let Some(theirs) = self.ask(peer, &FetchClusterInfo).await
                 && is_newer(theirs.version(), self.key_store.version().unwrap_or_default())
             {
                 self.key_store.update_info(theirs);

@@ -17,7 +17,8 @@ use engenho_member::api::{ApiRouter, member_name};
 use futures_util::future::{BoxFuture, join_all};
 use k8s_openapi::api::core::v1::Service;
 use parking_lot::Mutex;
-use revoada::Member;
+use revoada::calls::{CallTable, Callers, Deferred, Empty, Json};
+use revoada::{Member, mesh_call};
 use revoada_core::MemberId;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -26,8 +27,11 @@ use self::plan::{Observed, ObservedPod, Report, key};
 use crate::KubeletSlot;
 use crate::claims::plan::is_finished;
 
-/// The mesh call that returns the readiness of a member's pods.
-pub const METHOD_READINESS: &str = "pods.readiness";
+/// Returns the readiness of a member's pods.
+#[derive(Default)]
+struct GetReadiness;
+
+mesh_call!(GetReadiness as Empty => Report as Json<REPORT_BYTES_MAX>, "pods.readiness", Callers::All);
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a quorum after which the corrections begin.
@@ -52,9 +56,9 @@ pub(crate) fn lacks_quorum(member: &Member) -> bool {
     2 * member.missing_voters().len() >= member.membership_view().config().voters.len()
 }
 
-/// Answers [`METHOD_READINESS`].
-pub fn answer_readiness(slot: &KubeletSlot) -> serde_json::Result<Vec<u8>> {
-    serde_json::to_vec(&own_report(slot))
+/// Adds the handler with which other members ask for the readiness of this one's pods.
+pub fn register_calls(table: &mut CallTable, slot: &Deferred<KubeletSlot>) {
+    table.add_deferred(slot, |slot, _, _: GetReadiness| async move { Ok(own_report(&slot)) });
 }
 
 fn own_report(slot: &KubeletSlot) -> Report {
@@ -184,10 +188,7 @@ fn live_nodes(member: &Member) -> Vec<MemberId> {
 
 /// Returns a member's report. An older release has none.
 async fn ask(member: &Member, peer: MemberId) -> Option<Report> {
-    let answer = member
-        .call(peer, METHOD_READINESS, Default::default(), CALL_DEADLINE)
-        .await;
-    serde_json::from_slice(&answer.ok().filter(|answer| answer.len() <= REPORT_BYTES_MAX)?).ok()
+    member.request(peer, &GetReadiness, CALL_DEADLINE).await.ok()
 }
 
 /// Returns the warnings about the pods of this machine that get no traffic.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use engenho_admin::Client;
-use engenho_admin::api::{FullStatus, TicketRequest};
+use engenho_admin::api::{FullStatus, GetStatus, TicketRequest};
 use engenho_host::identity::{KEY_FILE, has_been_member};
 
 use super::access::{self, UserKubeconfigs};
@@ -266,7 +266,7 @@ impl DevCluster {
     async fn wait_until_in_epoch(&mut self, index: usize, epoch: u64, is_strict: bool) -> Result<(), CommandError> {
         let (client, deadline) = (Client::new(&self.members[index].dir), Instant::now() + FIRST_DEADLINE);
         while self.members[index].is_alive() {
-            let status = tokio::time::timeout(STATUS_DEADLINE, client.status()).await;
+            let status = tokio::time::timeout(STATUS_DEADLINE, client.call(&GetStatus)).await;
             if matches!(status, Ok(Ok(status)) if status.cluster.epoch >= epoch) {
                 break;
             }
@@ -329,7 +329,7 @@ impl DevCluster {
             witness: false,
             node: false,
         };
-        Ok(Client::new(&member.dir).ticket(&request).await?.ticket)
+        Ok(Client::new(&member.dir).call(&request).await?.ticket)
     }
 
     /// Reports members that became ready or exited, and changes in the cluster's status.
@@ -342,7 +342,7 @@ impl DevCluster {
         let statuses = self.members.iter().filter(|member| member.is_alive()).map(|member| {
             let (name, client) = (member.name.clone(), Client::new(&member.dir));
             async move {
-                let status = tokio::time::timeout(STATUS_DEADLINE, client.status()).await;
+                let status = tokio::time::timeout(STATUS_DEADLINE, client.call(&GetStatus)).await;
                 (name, status.ok().and_then(Result::ok))
             }
         });

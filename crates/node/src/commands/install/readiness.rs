@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use engenho_admin::api::FullStatus;
+use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, ClientError};
 use engenho_host::failure::FailureKind;
 use engenho_host::identity::has_been_member;
@@ -139,7 +139,7 @@ impl Waiter<'_> {
     pub(crate) async fn until_ready(&self) -> Outcome {
         let (client, started) = (Client::new(self.data_dir), Instant::now());
         loop {
-            let (status, service) = (client.status().await, self.init.state());
+            let (status, service) = (client.call(&GetStatus).await, self.init.state());
             let has_exited = match service {
                 ServiceState::Restarting(_) => self.earlier != Some(service),
                 other => other == ServiceState::Failed,

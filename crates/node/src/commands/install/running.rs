@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use engenho_admin::api::FullStatus;
+use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, is_answered};
 use engenho_host::failure::FailureKind;
 use foundation::input;
@@ -51,7 +51,7 @@ impl Service {
             let edited = Path::new(CONFIG_FILE).metadata().and_then(|file| file.modified());
             let age = edited.ok().and_then(|edited| edited.elapsed().ok());
             tokio::time::sleep(RELOAD_TIME.saturating_sub(age.unwrap_or(RELOAD_TIME))).await;
-            status = Client::new(data_dir).status().await.ok();
+            status = Client::new(data_dir).call(&GetStatus).await.ok();
         }
         let mut warnings = status.iter().flat_map(|status| &status.warnings);
         let has_old_settings = warnings.any(|warning| warning.starts_with(RESTART_WARNING));

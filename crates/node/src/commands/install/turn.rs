@@ -11,7 +11,7 @@ use super::data_check::load_view;
 use super::readiness::DEFAULT_WAIT;
 use crate::commands::snapshot::note;
 use crate::output::{CommandError, clean};
-use crate::settings::wire::Request;
+use crate::settings::wire::{Reply, Request};
 
 const POLL: Duration = Duration::from_millis(500);
 /// Failures for this long are no election. The restart may be their repair, so it goes ahead.
@@ -58,10 +58,13 @@ async fn wait(data_dir: &Path, patience: Option<Duration>) -> Result<Option<Stri
     let started = Instant::now();
     let (mut answered, mut shown) = (started, String::new());
     loop {
-        match client.request_settings::<Option<String>>(&Request::TakeTurn).await {
-            Ok(None) => return Ok(None),
-            Ok(Some(reason)) if started.elapsed() >= patience.unwrap_or(DEFAULT_WAIT) => return Err(reason),
-            Ok(Some(reason)) => {
+        match client.call(&Request::TakeTurn).await {
+            Ok(Reply::Written(_)) => return Err("it sent an unexpected response".to_owned()),
+            Ok(Reply::Text(None)) => return Ok(None),
+            Ok(Reply::Text(Some(reason))) if started.elapsed() >= patience.unwrap_or(DEFAULT_WAIT) => {
+                return Err(reason);
+            }
+            Ok(Reply::Text(Some(reason))) => {
                 answered = Instant::now();
                 if reason != shown {
                     note(&format!("waiting to restart the member: {}", clean(&reason)));

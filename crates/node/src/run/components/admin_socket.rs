@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use engenho_admin::api::{AdminApi, Diagnostics};
+use engenho_admin::Router;
+use engenho_admin::api::Diagnostics;
 use engenho_admin_service::{AdminService, LeaveState};
 
 use super::{Context, ControlPlane, Credentials, Maintenance, Pods};
 use crate::run::metrics::Metrics;
+use crate::settings::Settings;
 
 /// The running admin API.
 pub(crate) struct AdminSocket {
@@ -48,10 +50,12 @@ impl AdminSocket {
                 metrics: metrics.text(),
             }),
         };
-        let service: Arc<dyn AdminApi> = Arc::new(service);
-        control_plane.remote_admin.connect(&service);
-        let services = engenho_admin::Services::new(service, Arc::clone(&cx.settings) as _);
-        let serving = services.serve(&cx.config.data_dir, cx.ending.clone()).await?;
+        let mut router = Router::default();
+        router.add(Arc::new(service), AdminService::handlers());
+        router.add(Arc::clone(&cx.settings), Settings::handlers());
+        let router = Arc::new(router);
+        control_plane.remote_admin.connect(&router);
+        let serving = engenho_admin::serve(&cx.config.data_dir, router, cx.ending.clone()).await?;
         let (member, ending) = (cx.member.clone(), cx.ending.clone());
         cx.member.supervise("admin socket", async move {
             // Until then, a command would take live members for dead. Clients wait in the backlog.

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::ensure;
+use engenho_admin::api::GetDiagnostics;
 use engenho_harness::eventually;
 use engenho_harness::images::SERVER_NEXT;
 use engenho_harness::web::{self, Visitors};
@@ -75,7 +76,7 @@ async fn steady_site(world: &mut World) -> anyhow::Result<()> {
     })
     .await?;
     let metrics = engenho_admin::Client::new(world.cluster.members[0].data_dir())
-        .diagnostics()
+        .call(&GetDiagnostics)
         .await?
         .metrics;
     ensure!(metrics.contains(r#"engenho_gateway_requests_total{code="2xx",route="Ingress/default/shop"}"#));

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::Client;
+use engenho_admin::api::GetStatus;
 use engenho_harness::{MemberProcess, eventually, web};
 
 use super::SOON;
@@ -70,7 +71,7 @@ fn started_tasks(log: &str) -> BTreeMap<String, String> {
 
 pub(crate) async fn until_kubelet_is_ready(member: &MemberProcess) -> Result<()> {
     eventually("the kubelet is ready", SOON, async || {
-        let not_ready = Client::new(member.data_dir()).status().await?.pods_not_ready;
+        let not_ready = Client::new(member.data_dir()).call(&GetStatus).await?.pods_not_ready;
         ensure!(not_ready.is_none(), "{not_ready:?}");
         Ok(())
     })

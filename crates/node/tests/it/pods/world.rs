@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use engenho_admin::api::GetStatus;
 use engenho_harness::images::{self, Images};
 use engenho_harness::{Cluster, Host, Kubectl, NetnsTestbed, Uplink, eventually};
 
@@ -251,7 +252,7 @@ impl World {
         self.cluster.restart_all().await?;
         eventually("the kubelets are ready", SOON, async || {
             for member in &self.cluster.members {
-                let status = engenho_admin::Client::new(member.data_dir()).status().await?;
+                let status = engenho_admin::Client::new(member.data_dir()).call(&GetStatus).await?;
                 ensure!(
                     status.pods_not_ready.is_none(),
                     "{}: {:?}",

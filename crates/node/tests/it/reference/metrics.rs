@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use engenho_admin::Client;
+use engenho_admin::api::GetDiagnostics;
 use engenho_harness::{Cluster, eventually};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
@@ -335,7 +336,7 @@ fn metrics_of_a_running_member_are_in_the_reference() {
         api.get("/api/v1/namespaces").await?.want(200)?;
         // The admin socket returns the same text as the `--metrics` endpoint.
         let own = eventually("the scheduler has metrics", Duration::from_secs(30), async || {
-            let text = admin.diagnostics().await?.metrics;
+            let text = admin.call(&GetDiagnostics).await?.metrics;
             ensure!(text.contains("# TYPE scheduler_pending_pods "), "{text}");
             Ok(text)
         })

@@ -17,8 +17,9 @@ use revoada::Member;
 use tokio::time::{Instant, sleep};
 
 use self::plan::Handover;
+pub(crate) use self::source::GetStoredRoutes;
+pub use self::source::StoredSource;
 use self::source::Translation;
-pub use self::source::{METHOD_STORED, StoredSource};
 use crate::FollowerDeps;
 use crate::delta_queue::DeltaQueue;
 use crate::follower::{is_control, leader_in_touch};
@@ -117,15 +118,9 @@ async fn fetch(deps: &FollowerDeps, last: &Translation) -> Option<Translation> {
         if !peers.get(&peer).is_some_and(|state| state.liveness.is_alive()) {
             continue;
         }
-        let answer = member
-            .call(peer, METHOD_STORED, last.id.to_string().into(), CALL_DEADLINE)
-            .await;
+        let answer = member.request(peer, &GetStoredRoutes(last.id), CALL_DEADLINE).await;
         let answer = answer.inspect_err(|error| tracing::debug!(%error, "failed to get the routes of a replica"));
-        if let Some(next) = answer
-            .ok()
-            .and_then(|json| serde_json::from_slice(&json).ok())
-            .filter(is_current)
-        {
+        if let Some(next) = answer.ok().filter(is_current) {
             return Some(next);
         }
     }

@@ -7,22 +7,26 @@ use engenho_apiserver::import::HOLD_KEY;
 use engenho_member::api::LocalApi;
 use engenho_routing::{StoredRoutes, StoredSetup};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use revoada::Member;
+use revoada::calls::{Callers, Json};
+use revoada::{Member, mesh_call};
 use revoada_core::{Class, MemberId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
 use crate::hosts;
 
-/// The mesh call with which a control member asks a replica for its routes.
-pub const METHOD_STORED: &str = "traffic.stored";
+/// Asks a replica for its routes, with the ID of the caller's translation. They contain private keys.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetStoredRoutes(pub u64);
+
+mesh_call!(GetStoredRoutes as Json => Translation as Json, "traffic.stored", Callers::Control);
 
 type SliceAmendment = Option<Arc<dyn Fn(&mut EndpointSlice) + Send + Sync>>;
 
 /// One translation. A request is the `id` of the last one that the caller has.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Translation {
+pub(crate) struct Translation {
     pub id: u64,
     /// The store's revision.
     pub revision: u64,
@@ -60,16 +64,17 @@ impl StoredSource {
     }
 
     /// Answers a call from the mesh. Only control members get the routes, because they have private keys.
-    pub async fn answer(&self, member: &Member, peer: MemberId, payload: &[u8]) -> Result<Vec<u8>, String> {
+    pub(crate) async fn answer(
+        &self,
+        member: &Member,
+        peer: MemberId,
+        request: GetStoredRoutes,
+    ) -> Result<Translation, String> {
         if member.membership_view().chain().class(&peer) != Some(Class::Control) {
             return Err("the caller is not a control member".to_owned());
         }
-        let known = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
-        let translation = self
-            .translate(member, known)
-            .await
-            .ok_or("this member has no routes to offer")?;
-        serde_json::to_vec(&translation).map_err(|error| error.to_string())
+        let translation = self.translate(member, request.0).await;
+        translation.ok_or_else(|| "this member has no routes to offer".to_owned())
     }
 
     /// Returns `None` without a replica, and during an import.

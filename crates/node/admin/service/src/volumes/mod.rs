@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_admin::api::{Failure, FailureKind};
-use engenho_admin::replicas::{VolumeRequest, VolumeRow};
+use engenho_admin::Handlers;
+use engenho_admin::api::Failure;
+use engenho_admin::replicas::{ListVolumes, VolumeRequest, VolumeRow};
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::Identity;
 use engenho_client::{Api, Client, Patch, Selector};
@@ -24,7 +25,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::plan::warnings;
-use crate::{AdminService, failed};
+use crate::{AdminService, failed, refused};
 
 /// Timeout of a request to the API server, and the time for which a list is retried, as during an election.
 const API_DEADLINE: Duration = Duration::from_secs(4);
@@ -51,11 +52,9 @@ fn alive(member: &Member) -> BTreeSet<String> {
         .collect()
 }
 
-fn refused(message: String) -> Failure {
-    Failure {
-        kind: FailureKind::Refused,
-        message,
-    }
+pub(crate) fn register(handlers: &mut Handlers<AdminService>) {
+    handlers.add(AdminService::list_volumes);
+    handlers.add(AdminService::change_volumes);
 }
 
 /// Returns the reason why an upgrade must not restart the member `name` yet.
@@ -137,11 +136,11 @@ impl AdminService {
         self.rows(&stored(&self.stores).unwrap_or_default())
     }
 
-    pub(crate) async fn current_rows(&self) -> Result<Vec<VolumeRow>, Failure> {
+    async fn list_volumes(&self, _: ListVolumes) -> Result<Vec<VolumeRow>, Failure> {
         Ok(self.rows(&self.current_volumes().await?))
     }
 
-    pub(crate) async fn request_change(&self, request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {
+    async fn change_volumes(&self, request: VolumeRequest) -> Result<Vec<VolumeRow>, Failure> {
         self.require_control()?;
         retry_conflicts(|| self.try_change(request.clone())).await
     }
@@ -178,7 +177,6 @@ impl AdminService {
                     .filter_map(|volume| Some((volume, plan::evacuate(volume, &node, *cancel)?)))
                     .collect()
             }
-            _ => return Err(failed("this member does not support the request")),
         };
         let mut changed = Vec::new();
         for (volume, spec) in changes {
@@ -212,6 +210,8 @@ impl AdminService {
 mod tests {
     use std::cell::Cell;
     use std::future::ready;
+
+    use engenho_admin::api::FailureKind;
 
     use super::*;
 

@@ -104,7 +104,11 @@ impl DemoClient {
         let import = ImageRequest::Import(dir.path().to_owned());
         for node in nodes {
             let member = engenho_admin::Client::new(&node.data_dir);
-            let imported = tokio::time::timeout(API_DEADLINE, member.image_work(&import, &mut |_, _| {})).await;
+            let imported = tokio::time::timeout(
+                API_DEADLINE,
+                member.image_work(&import, &mut |_, _| {}, &mut Vec::new()),
+            )
+            .await;
             let failed = || format!("failed to import the image on {}", node.name);
             imported.with_context(failed)?.with_context(failed)?;
         }
