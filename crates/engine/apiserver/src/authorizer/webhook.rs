@@ -229,7 +229,7 @@ impl WebhookAuthorizer {
                 let text = format!("Post {:?}: {error}", self.shown);
                 return Err(Failure {
                     is_timeout: error == OutboundError::Deadline,
-                    is_transient: text.ends_with("connection reset by peer"),
+                    is_transient: error == OutboundError::Reset,
                     text,
                 });
             }

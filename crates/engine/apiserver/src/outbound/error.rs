@@ -43,6 +43,9 @@ pub enum OutboundError {
     /// The server closed the connection before responding.
     #[error("EOF")]
     Closed,
+    /// The server reset the connection during the TLS handshake.
+    #[error("read: connection reset by peer")]
+    Reset,
     /// The response exceeds the size limit.
     #[error("http: response body too large (more than {bytes_max} bytes)")]
     TooLarge {
@@ -75,7 +78,7 @@ impl OutboundError {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         let reason = match tls {
             None if error.kind() == io::ErrorKind::UnexpectedEof => return Self::Closed,
-            None if error.kind() == io::ErrorKind::ConnectionReset => "read: connection reset by peer".to_owned(),
+            None if error.kind() == io::ErrorKind::ConnectionReset => return Self::Reset,
             None => error.to_string(),
             Some(rustls::Error::InvalidCertificate(why)) => {
                 format!("tls: failed to verify certificate: x509: {}", certificate(why))
