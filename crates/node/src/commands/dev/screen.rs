@@ -125,7 +125,7 @@ pub(crate) fn summary(status: &FullStatus) -> String {
         ]
     });
     let members = table(&["NAME", "ROLE", "STATE", "API READY"], rows.collect());
-    let full = status_table(status, false, now_ms());
+    let full = status_table(status, None, &[], false, now_ms());
     let titled = |title: &'static str| full.lines().filter(move |line| line.starts_with(title));
     Vec::from_iter(
         titled("Problem")
