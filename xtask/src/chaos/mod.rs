@@ -11,6 +11,7 @@ mod databases;
 mod failovers;
 mod hint;
 mod inflate;
+mod marker;
 mod membership;
 mod operator;
 mod plan;
@@ -59,6 +60,10 @@ pub(crate) struct Args {
     /// Use a public machine with one open port, and two homes behind NAT whose addresses change after a partition
     #[arg(long, conflicts_with_all = ["failovers", "previous"])]
     nat: bool,
+    /// Fail if a marker that pods send to other machines is visible on the switch. With --previous, that release creates
+    /// the cluster, which is upgraded and finalized before the steps
+    #[arg(long, conflicts_with_all = ["nat", "failovers", "backups"])]
+    capture: bool,
     /// Instead of the steps, fail the machine of replicated volumes this many times, under fio and pgbench
     #[arg(long, value_name = "N", conflicts_with_all = ["steps", "minutes", "only", "no_faults", "previous"])]
     #[arg(requires = "seeds", value_parser = clap::value_parser!(u32).range(1..))]
@@ -174,6 +179,7 @@ fn replay_flags(args: &Args, seed: u64, binary: &Path) -> anyhow::Result<Vec<Str
     flags.extend(args.only.iter().map(|action| format!("--only={action}")));
     flags.extend(args.faults.iter().map(|fault| format!("--faults={fault}")));
     flags.extend(args.no_faults.then(|| "--no-faults".to_owned()));
+    flags.extend(args.capture.then(|| "--capture".to_owned()));
     flags.extend(args.nat.then(|| "--nat".to_owned()));
     if let Some(previous) = &args.previous {
         flags.push(format!("--previous={}", existing(previous)?.display()));
@@ -232,7 +238,16 @@ async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result
     if let Some(count) = args.backups {
         return Box::pin(databases::play(world, &args.programs.find()?, count, args.hot_mib_max)).await;
     }
+    if args.capture {
+        world.install_previous()?;
+    }
     world.start().await.context("failed to set up the cluster")?;
+    let mut search = None;
+    if args.capture {
+        let begun = Box::pin(marker::Search::begin(world)).await?;
+        begun.check(world).await.context("before the first step")?;
+        search = Some(begun);
+    }
     checks::all(world).await.context("before the first step")?;
     let (baseline, started) = (resources::Usage::of(world)?, Instant::now());
     let mut done = 0;
@@ -245,11 +260,17 @@ async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result
         println!("[{:4} s] step {done}: {step}", started.elapsed().as_secs());
         Box::pin(step::run(world, &step)).await?;
         checks::all(world).await?;
+        if let Some(search) = &search {
+            search.check(world).await?;
+        }
     }
     if world.has_backups {
         backups::are_recent(world, false).await.context("after the last step")?;
     }
     resources::return_to(world, &baseline).await?;
+    if let Some(search) = search {
+        search.end(world).await?;
+    }
     println!("{done} steps, {}", world.acknowledged());
     Ok(())
 }

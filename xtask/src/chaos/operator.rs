@@ -219,6 +219,22 @@ pub(crate) async fn roll_back(world: &mut World, step: &Step) -> anyhow::Result<
     Ok(())
 }
 
+/// Replaces the previous release on each member in turn, and finalizes the upgrade. That ends the rollbacks.
+pub(crate) async fn upgrade_from_previous(world: &mut World) -> anyhow::Result<()> {
+    for index in 0..world.machines.len() {
+        let machine = &mut world.machines[index];
+        machine.member.stop(DEADLINE).await?;
+        machine.install(&world.binary)?;
+        machine.start().await?;
+        world.settled().await?;
+    }
+    world.previous = None;
+    until("the upgrade is finalized", async || {
+        world.any()?.engenho(&["upgrade", "finalize", "--yes"]).await.map(drop)
+    })
+    .await
+}
+
 /// Rolls out a copy of the binary that has another hash.
 pub(crate) async fn upgrade(world: &mut World, step: &Step) -> anyhow::Result<()> {
     let new = world.root.join("upgraded.engenho");

@@ -134,6 +134,18 @@ impl World {
         })
     }
 
+    /// Makes the previous release, if there is one, create the cluster.
+    pub(crate) fn install_previous(&mut self) -> anyhow::Result<()> {
+        let Some(previous) = &self.previous else {
+            return Ok(());
+        };
+        for machine in &mut self.machines {
+            machine.member.flags.retain(|flag| !flag.starts_with("--format-level="));
+            machine.install(previous)?;
+        }
+        Ok(())
+    }
+
     /// Forms the cluster and deploys the workloads.
     pub(crate) async fn start(&mut self) -> anyhow::Result<()> {
         self.form().await?;

@@ -33,5 +33,5 @@ pub use process::{
 };
 pub use samples::Samples;
 pub use status::{MemberRow, StatusReport};
-pub use testbed::{Direction, Host, NetNamespace, NetnsTestbed, Uplink};
+pub use testbed::{Capture, Direction, Host, NetNamespace, NetnsTestbed, Uplink};
 pub use wait::{POLL_INTERVAL, eventually, eventually_every, scaled};

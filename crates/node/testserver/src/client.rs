@@ -30,7 +30,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Parses `http://HOST:PORT/PATH`, `tcp://HOST:PORT` or `udp://HOST:PORT`.
+    /// Parses `http://HOST:PORT/PATH`, `tcp://HOST:PORT` or `udp://HOST:PORT[/PAYLOAD]`.
     pub(crate) fn read(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?}: want http://HOST:PORT/PATH, tcp://HOST:PORT or udp://HOST:PORT");
         let (protocol, rest) = text.split_once("://").ok_or_else(wrong)?;
@@ -70,7 +70,7 @@ impl Target {
     /// Sends a request to `address`, and returns the response without its trailing newline.
     pub(crate) fn ask(&self, address: SocketAddr, deadline: Duration) -> Result<String, String> {
         let answered = match self.protocol {
-            Protocol::Udp => ask_udp(address, deadline),
+            Protocol::Udp => ask_udp(address, &self.path, deadline),
             Protocol::Http | Protocol::Tcp => self.ask_tcp(address, deadline),
         };
         answered.map_err(|error| match error.kind() {
@@ -110,14 +110,14 @@ impl Target {
 }
 
 /// Retries once after half the timeout, because a busy machine may drop a packet.
-fn ask_udp(address: SocketAddr, deadline: Duration) -> io::Result<String> {
+fn ask_udp(address: SocketAddr, payload: &str, deadline: Duration) -> io::Result<String> {
     let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
     socket.connect(address)?;
     socket.set_read_timeout(Some(deadline / 2))?;
     let mut buffer = [0; 1024];
     let mut answered = Err(io::ErrorKind::TimedOut.into());
     for _ in 0..2 {
-        socket.send(b"?")?;
+        socket.send(payload.as_bytes())?;
         answered = socket.recv(&mut buffer);
         if answered.is_ok() {
             break;

@@ -19,7 +19,7 @@ serve [--http 80] [--echo 7000] [--name TEXT] [--drain-ms 0] [--journal FILE]
                             keep serving for --drain-ms after SIGTERM; GET /append/TEXT syncs a line to the journal, and
                             GET /journal returns its lines; only GET /keep-alive leaves its connection open
 ask URL...                  request all URLs concurrently; print URL, `ok` or `failed`, and the reply or reason;
-                            URL is http://HOST:PORT/PATH, tcp://HOST:PORT or udp://HOST:PORT
+                            URL is http://HOST:PORT/PATH, tcp://HOST:PORT or udp://HOST:PORT[/PAYLOAD]
 load URL [--rate 100] [--seconds N]
                             open connections at this rate until --seconds or end of input, then print a summary
 names NAME... [--type A] [--at SERVER]

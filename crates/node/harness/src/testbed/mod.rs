@@ -4,6 +4,7 @@
 //! shared. The bridge is in a separate namespace, [`NetnsTestbed::outside`], from which clients reach all hosts. The
 //! testbed is isolated from the machine's own network, and has no route out.
 
+mod capture;
 mod cleanup;
 mod faults;
 mod netns;
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+pub use self::capture::Capture;
 pub use self::faults::Direction;
 pub use self::netns::NetNamespace;
 use self::record::{Owner, TestbedRecord};

@@ -1,14 +1,10 @@
 //! Pod encryption: packet captures on the link, a blocked port, NAT traversal, and switching it with running pods.
 
-use std::net::UdpSocket;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use engenho_harness::eventually;
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use engenho_harness::{Capture, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -68,8 +64,7 @@ async fn port_blocked(world: &World, echo_pods: &[EchoPod]) -> anyhow::Result<()
         ensure!(output.status.success(), "{output:?}");
         Ok(())
     };
-    let capture = Capture::start()?;
-    let seen = capture.seen.clone();
+    let (capture, seen) = start_capture()?;
     nft("table inet test { chain in { type filter hook input priority 0; iifname eth0 udp dport 8473 drop; }; }")?;
     let talk = async || send(world, &echo_pods[0], &echo_pods[1]).await;
     eventually("the pods talk through the mesh", SOON, talk).await?;
@@ -223,21 +218,17 @@ async fn send(world: &World, from: &EchoPod, to: &EchoPod) -> anyhow::Result<()>
 }
 
 async fn until_visible(world: &World, from: &EchoPod, to: &EchoPod) -> anyhow::Result<()> {
-    let capture = Capture::start()?;
+    let (_capture, seen) = start_capture()?;
     eventually("the payload is visible on the link", SOON, async || {
         send(world, from, to).await?;
-        ensure!(
-            capture.seen.payload.load(Ordering::Relaxed),
-            "the payload is not visible"
-        );
+        ensure!(seen.payload.load(Ordering::Relaxed), "the payload is not visible");
         Ok(())
     })
     .await
 }
 
 async fn never_visible(world: &World, from: &EchoPod, to: &EchoPod) -> anyhow::Result<()> {
-    let capture = Capture::start()?;
-    let seen = capture.seen.clone();
+    let (capture, seen) = start_capture()?;
     eventually("the pods talk through WireGuard", SOON, async || {
         send(world, from, to).await?;
         ensure!(
@@ -253,10 +244,11 @@ async fn never_visible(world: &World, from: &EchoPod, to: &EchoPod) -> anyhow::R
     Ok(())
 }
 
-/// Reads every frame on the link between the hosts. Dropping it waits until all frames so far are read.
-struct Capture {
-    seen: Arc<CaptureState>,
-    reader: Option<JoinHandle<()>>,
+/// Starts a capture of the link between the hosts.
+fn start_capture() -> anyhow::Result<(Capture, Arc<CaptureState>)> {
+    let seen = Arc::new(CaptureState::default());
+    let shared = Arc::clone(&seen);
+    Ok((Capture::start(move |frame| shared.look_at(frame))?, seen))
 }
 
 #[derive(Default)]
@@ -264,47 +256,6 @@ struct CaptureState {
     payload: AtomicBool,
     /// A WireGuard data packet that is not a keepalive.
     wireguard: AtomicBool,
-    is_over: AtomicBool,
-}
-
-impl Capture {
-    /// Starts the capture. The calling thread must be in the network namespace of the hosts' bridge.
-    fn start() -> anyhow::Result<Self> {
-        let raw = socket(
-            AddressFamily::Packet,
-            SockType::Raw,
-            SockFlag::SOCK_CLOEXEC,
-            SockProtocol::EthAll,
-        )?;
-        // Only for `recv`, which works on any socket.
-        let raw = UdpSocket::from(raw);
-        raw.set_read_timeout(Some(Duration::from_millis(5)))?;
-        let seen = Arc::new(CaptureState::default());
-        let shared = seen.clone();
-        let reader = std::thread::spawn(move || {
-            let mut frame = vec![0; 1 << 16];
-            loop {
-                match raw.recv(&mut frame) {
-                    Ok(length) => shared.look_at(&frame[..length]),
-                    Err(_) if shared.is_over.load(Ordering::Relaxed) => return,
-                    Err(_) => {}
-                }
-            }
-        });
-        Ok(Self {
-            seen,
-            reader: Some(reader),
-        })
-    }
-}
-
-impl Drop for Capture {
-    fn drop(&mut self) {
-        self.seen.is_over.store(true, Ordering::Relaxed);
-        if let Some(reader) = self.reader.take() {
-            reader.join().expect("the reader of the capture");
-        }
-    }
 }
 
 impl CaptureState {
