@@ -112,12 +112,11 @@ pub(crate) fn build(
     root.packaged("usr/bin/etcd", "usr/local/bin/etcd")?;
     add(&format!("etcd:{}", tags.etcd), root.image);
 
-    let mut root = from.distribution()?;
-    root.packaged("usr/sbin/conntrack", "usr/sbin/conntrack")?;
-    add(
-        &format!("build-image/distroless-iptables:{}", tags.iptables),
-        root.image,
-    );
+    for version in tags.iptables {
+        let mut root = from.distribution()?;
+        root.packaged("usr/sbin/conntrack", "usr/sbin/conntrack")?;
+        add(&format!("build-image/distroless-iptables:{version}"), root.image);
+    }
 
     for version in tags.httpd.iter().copied() {
         let image = from.httpd()?.env("HTTPD_VERSION", version);

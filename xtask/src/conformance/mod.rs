@@ -103,8 +103,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let all = ginkgo.list()?;
     let found = Suite::Conformance.select(all.clone()).len();
     ensure!(
-        found == version.conformance_tests,
-        "e2e.test has {found} conformance tests, but Kubernetes {} has {}; check --kubernetes-version",
+        version.conformance_tests.contains(&found),
+        "e2e.test has {found} conformance tests, but Kubernetes {} has one of {:?}; check --kubernetes-version",
         args.kubernetes_version,
         version.conformance_tests
     );

@@ -5,7 +5,8 @@ use engenho_features::KubernetesVersion;
 
 /// The size of one version's suite, and its image tags from upstream's `test/utils/image/manifest.go`.
 pub(crate) struct SuiteVersion {
-    pub conformance_tests: usize,
+    /// Patch releases differ: 1.36.4 has 446, and later ones have 443.
+    pub conformance_tests: &'static [usize],
     pub agnhost: &'static [&'static str],
     /// Name and tag.
     pub dnsutils: &'static str,
@@ -13,7 +14,7 @@ pub(crate) struct SuiteVersion {
     pub hostpathplugin: &'static str,
     pub httpd: &'static [&'static str],
     pub ipc_utils: &'static str,
-    pub iptables: &'static str,
+    pub iptables: &'static [&'static str],
     pub nginx: &'static [&'static str],
     pub nonewprivs: &'static str,
     pub nonroot: &'static str,
@@ -28,14 +29,14 @@ impl SuiteVersion {
     pub(crate) fn of(version: KubernetesVersion) -> anyhow::Result<Self> {
         Ok(match version.minor() {
             34 => Self {
-                conformance_tests: 424,
+                conformance_tests: &[424],
                 agnhost: &["2.56"],
                 dnsutils: "jessie-dnsutils:1.7",
                 etcd: "3.6.4-0",
                 hostpathplugin: "v1.16.1",
                 httpd: &["2.4.38-4", "2.4.39-4"],
                 ipc_utils: "1.3",
-                iptables: "v0.8.11",
+                iptables: &["v0.8.11"],
                 nginx: &["1.14-4", "1.15-4"],
                 nonewprivs: "1.3",
                 nonroot: "1.4",
@@ -44,14 +45,14 @@ impl SuiteVersion {
                 regression: "1.4",
             },
             36 => Self {
-                conformance_tests: 446,
-                agnhost: &["2.55", "2.63.0"],
+                conformance_tests: &[446, 443],
+                agnhost: &["2.55", "2.63.0", "2.66.1"],
                 dnsutils: "glibc-dns-testing:2.0.0",
                 etcd: "3.6.8-0",
                 hostpathplugin: "v1.17.1",
                 httpd: &[],
                 ipc_utils: "1.4",
-                iptables: "v0.9.6",
+                iptables: &["v0.9.6", "v0.9.10"],
                 nginx: &["1.15-4", "1.27-0"],
                 nonewprivs: "1.4",
                 nonroot: "1.5",
