@@ -15,7 +15,6 @@ async fn pods_get_their_zone_become_ready_and_go_with_their_deployment() {
     let features = Features::for_version(KubernetesVersion::V1_36);
     let world = World::with_features(Vec::new(), features);
     let settings = Settings {
-        features,
         fake_nodes: FakeNodes {
             count: 3,
             ..FakeNodes::default()
