@@ -124,6 +124,13 @@ pub fn exported_view(input: &mut dyn Read) -> io::Result<MembershipView> {
     crate::raft::state_snapshot::exported_view(input)
 }
 
+/// Has the recovery that [`import`] has planned fence these members, before any of them can connect.
+pub fn fence(disk: &dyn Disk, data_dir: &Path, restored: &MembershipView, fenced: &[MemberId]) -> io::Result<()> {
+    let mut keep = restored.members();
+    keep.retain(|member| !fenced.contains(member));
+    crate::member::plan_recovery(disk, data_dir, restored.version().epoch, keep)
+}
+
 /// The revocations that a restored member applies when it starts.
 #[derive(Debug)]
 pub struct Planned {

@@ -19,6 +19,7 @@ use engenho_member::settings::ClusterSettings;
 use foundation::file::{PRIVATE, sync_directory};
 use futures_util::future::LocalBoxFuture;
 use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
+use revoada_core::MemberId;
 use revoada_core::env::Clock;
 use revoada_core::key::SecretKey;
 use revoada_log::OsDisk;
@@ -82,6 +83,7 @@ pub struct Restore<'a> {
     opened: DecryptedSnapshot,
     data_key: Option<DataKey>,
     keeps_credentials: bool,
+    kept_members: Vec<String>,
 }
 
 /// The result of a restore.
@@ -91,6 +93,8 @@ pub struct Restored {
     pub replaced: Option<PathBuf>,
     /// True if the data directory cannot tell what was revoked after the snapshot, so that all credentials end.
     pub ends_credentials: bool,
+    /// Names of the members that cannot return, because they may have been expelled after the snapshot.
+    pub fenced: Vec<String>,
     /// Descriptions of the revocations that the member applies when it starts.
     pub revocations: Vec<String>,
     /// Descriptions of those that concern the restored member itself, and that it cannot apply.
@@ -112,6 +116,7 @@ impl<'a> Restore<'a> {
             opened: file::open(path, passphrases)?,
             data_key: None,
             keeps_credentials: false,
+            kept_members: Vec::new(),
         })
     }
 
@@ -123,6 +128,12 @@ impl<'a> Restore<'a> {
     /// Records the operator's statement that nothing was revoked after the snapshot, so that its credentials stay valid.
     pub fn keep_credentials(&mut self) {
         self.keeps_credentials = true;
+    }
+
+    /// Records the operator's statement that these members were neither expelled nor made nodes after the snapshot, so
+    /// that they may return.
+    pub fn keep_members(&mut self, names: Vec<String>) {
+        self.kept_members = names;
     }
 
     /// Returns the snapshot's manifest.
@@ -172,6 +183,14 @@ impl<'a> Restore<'a> {
         };
         ClusterSettings::of(&view)
             .map_err(|error| refused(format!("failed to restore {}: {error}", self.path.display())))?;
+        let mut doubted = Vec::from_iter(view.chain().admitted().iter().map(|(id, it)| (*id, it.name.clone())));
+        let is_unknown = |kept: &&String| doubted.iter().all(|(_, name)| name != *kept);
+        if let Some(unknown) = self.kept_members.iter().find(is_unknown) {
+            let names = Vec::from_iter(doubted.iter().map(|(_, name)| name.as_str())).join(", ");
+            return Err(refused(format!(
+                "the snapshot has no member {unknown}: pass only some of {names} to --keep-members"
+            )));
+        }
         identity::store_key(dir, &key)?;
         let key_store = KeyStore::open(dir, me)?;
         if let Some(data_key) = self.data_key {
@@ -185,6 +204,14 @@ impl<'a> Restore<'a> {
         let disk = Arc::new(OsDisk);
         let planned = revoada::backup::keep_superseded(disk, data_dir, known, &view, self.keeps_credentials, now_ms);
         let planned = planned.with_context(cannot_write)?;
+        // No block revokes the members that an earlier restore or recovery has fenced, so they are fenced again.
+        let was_fenced = |id: &MemberId| known.is_some_and(|known| known.chain().fenced().contains_key(id));
+        doubted.retain(|(id, name)| {
+            *id != me && !self.kept_members.contains(name) && (planned.ends_credentials || was_fenced(id))
+        });
+        let (ids, mut fenced): (Vec<MemberId>, Vec<String>) = doubted.into_iter().unzip();
+        fenced.sort();
+        revoada::backup::fence(&OsDisk, dir, &view, &ids).with_context(cannot_write)?;
         let describe = |is_own: bool| {
             let selected = planned
                 .revocations
@@ -203,6 +230,7 @@ impl<'a> Restore<'a> {
         Ok(Restored {
             replaced: has_replaced.then_some(old_dir),
             ends_credentials: planned.ends_credentials,
+            fenced,
             revocations: describe(false),
             manual: describe(true),
         })

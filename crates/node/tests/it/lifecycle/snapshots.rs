@@ -78,7 +78,22 @@ fn cluster_is_restored_on_a_new_machine() {
         );
         let printed = restore(&fresh, &file, &passphrase).await?.ok()?;
         ensure!(printed.contains("no earlier credential stays valid"), "{printed}");
+        ensure!(printed.contains("when this one starts: n1, n3, n4."), "{printed}");
+        let again = [
+            "snapshot",
+            "restore",
+            &file,
+            "--passphrase-file",
+            &passphrase,
+            "--yes",
+            "--replace",
+        ];
+        let unknown = fresh.cli(&[&again[..], &["--keep-members", "n9"]].concat()).await?;
+        ensure!(unknown.refused(4)?.contains("has no member n9"));
+        let kept = cli_json(&fresh, &[&again[..], &["--keep-members", "n1,n3"]].concat()).await?;
+        ensure!(kept["fencedMembers"] == serde_json::json!(["n4"]), "{kept}");
         start(&mut fresh).await?;
+        ensure!(fresh.status().await?.member("n4").is_none());
         // No member with the revocations has started, and the chain does not list an admin.kubeconfig.
         for old in [stolen.as_ref(), old_kubeconfig.as_path()] {
             ApiClient::from_kubeconfig(old)?
