@@ -1,6 +1,7 @@
 //! Per-client queues in front of password hashes and authentication servers.
 //!
-//! A client's requests wait for each other before they join a shared queue, so a flood delays only its sender.
+//! A client's requests wait for each other before they join a shared queue, so a flood delays only its sender. Passwords
+//! that follow a wrong one have queues of their own, because a single hash of a flood can take a second.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use foundation::task;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use crate::limits::client_key;
 
@@ -20,6 +22,18 @@ const ADMITTED_REQUESTS_MAX: u32 = 16;
 const STRANGER_REQUESTS_MAX: u32 = 2;
 /// Time for which a request without an answer still counts. The server may go on with a cancelled one.
 const UNANSWERED_HOLD: Duration = Duration::from_millis(500);
+
+/// Time after a wrong password for which a client's further ones for that user are in [`Lane::Retry`].
+const RETRY_PERIOD: Duration = Duration::from_secs(60);
+/// Maximum number of remembered pairs of a client and a user.
+const FAILURES_MAX: usize = 10_000;
+
+/// The class of a password check. No check waits for one of the other class.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Lane {
+    First,
+    Retry,
+}
 
 /// A value for each key that has a [`Handle`].
 struct Keyed<K, V>(parking_lot::Mutex<HashMap<K, (usize, Arc<V>)>>);
@@ -116,24 +130,44 @@ impl Drop for Asking {
 #[derive(Default)]
 pub(crate) struct LoginQueues {
     by_user: Arc<Keyed<(IpAddr, blake3::Hash), Mutex<()>>>,
-    by_client: Arc<Keyed<IpAddr, Mutex<()>>>,
+    by_client: Arc<Keyed<(IpAddr, Lane), Mutex<()>>>,
+    /// The start of each client's last check for a user, unless that has succeeded.
+    failures: parking_lot::Mutex<HashMap<(IpAddr, blake3::Hash), Instant>>,
     windows: Arc<Keyed<(IpAddr, Arc<str>), Window>>,
 }
 
 impl LoginQueues {
-    /// Runs `check` once the client has no other in progress. The users behind one address take turns too.
-    pub(crate) async fn check_password<T>(
+    /// Runs `check` once the client has no other in progress in its lane. The users behind one address take turns too.
+    /// `check` returns whether the password is right.
+    pub(crate) async fn check_password<F: Future<Output = Option<bool>>>(
         &self,
         client: IpAddr,
         user: blake3::Hash,
-        check: impl Future<Output = T>,
-    ) -> T {
-        let client = client_key(client);
-        let of_user = self.by_user.get((client, user));
+        check: impl FnOnce(Lane) -> F,
+    ) -> Option<bool> {
+        let key = (client_key(client), user);
+        let of_user = self.by_user.get(key);
         let _user_guard = of_user.lock().await;
-        let of_client = self.by_client.get(client);
+        let lane = self.begin(key);
+        let of_client = self.by_client.get((key.0, lane));
         let _client_guard = of_client.lock().await;
-        check.await
+        let is_right = check(lane).await;
+        if is_right == Some(true) {
+            self.failures.lock().remove(&key);
+        }
+        is_right
+    }
+
+    /// Counts a check as failed in advance, because its client may cancel it while the hash goes on.
+    fn begin(&self, key: (IpAddr, blake3::Hash)) -> Lane {
+        let mut failures = self.failures.lock();
+        if failures.len() >= FAILURES_MAX {
+            failures.clear();
+        }
+        match failures.insert(key, Instant::now()) {
+            Some(last) if last.elapsed() < RETRY_PERIOD => Lane::Retry,
+            _ => Lane::First,
+        }
     }
 
     /// Waits until the client may send another request to an authentication server.
@@ -153,7 +187,7 @@ impl LoginQueues {
 #[cfg(test)]
 mod tests {
     use tokio::task::JoinSet;
-    use tokio::time::{Instant, sleep, timeout};
+    use tokio::time::{sleep, timeout};
 
     use super::*;
 
@@ -164,27 +198,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn flood_of_passwords_delays_another_client_or_user_by_one_hash() {
+    async fn flood_of_passwords_delays_no_other_client_or_user() {
         for (host, user) in [(2, "ann"), (1, "bob")] {
             let queues = Arc::new(LoginQueues::default());
-            let core = Arc::new(Mutex::new(()));
+            let cores = Arc::new([Mutex::new(()), Mutex::new(())]);
             let log_in = |host: u8, user: &str| {
                 let queues = Arc::clone(&queues);
-                let core = Arc::clone(&core);
+                let cores = Arc::clone(&cores);
                 let user = blake3::hash(user.as_bytes());
                 async move {
-                    let hashing = async {
-                        let _core = core.lock().await;
+                    let hashing = |lane: Lane| async move {
+                        let _core = cores[lane as usize].lock().await;
                         sleep(WORK).await;
+                        Some(false)
                     };
                     queues.check_password(client(host), user, hashing).await;
                 }
             };
             let mut flood = JoinSet::from_iter((0..500).map(|_| log_in(1, "ann")));
-            sleep(WORK / 2).await;
+            sleep(3 * WORK / 2).await;
             let started = Instant::now();
             log_in(host, user).await;
-            assert!(started.elapsed() <= 2 * WORK, "{:?}", started.elapsed());
+            assert!(started.elapsed() < 5 * WORK / 4, "{:?}", started.elapsed());
             flood.shutdown().await;
             assert!(queues.by_user.0.lock().is_empty() && queues.by_client.0.lock().is_empty());
         }

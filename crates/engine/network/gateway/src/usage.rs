@@ -16,8 +16,8 @@ const CLIENTS_MAX: usize = 8_192;
 #[derive(Default)]
 pub(crate) struct Usage {
     clients: Mutex<HashMap<IpAddr, Record>>,
-    /// Held while a password is hashed, so that routes take turns.
-    pub hashing: tokio::sync::Mutex<()>,
+    /// Held while a password is hashed, so that routes take turns. There is one for each [lane](crate::fairness::Lane).
+    pub hashing: [tokio::sync::Mutex<()>; 2],
 }
 
 struct Record {

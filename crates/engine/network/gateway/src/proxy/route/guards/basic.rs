@@ -9,6 +9,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
 use tokio::sync::Semaphore;
 
+use crate::fairness::Lane;
 use crate::password;
 use crate::proxy::reply::Refusal;
 use crate::proxy::route::Subject;
@@ -17,9 +18,11 @@ use crate::usage::Usage;
 
 /// Time for a password to get its turn and be hashed.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Hashes in progress. They get a quarter of the cores.
-static HASHES: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(4))));
+/// Hashes in progress, by [`Lane`]. Each gets a quarter of the cores.
+static HASHES: LazyLock<[Semaphore; 2]> = LazyLock::new(|| {
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(4));
+    [threads; 2].map(Semaphore::new)
+});
 
 fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
     let value = headers.get(AUTHORIZATION)?.to_str().ok()?;
@@ -50,12 +53,12 @@ pub(crate) async fn is_valid(
     if is_known() {
         return Ok(true);
     }
-    let checking = async move {
-        let _turn = usage.hashing.lock().await;
+    let checking = move |lane: Lane| async move {
+        let _turn = usage.hashing[lane as usize].lock().await;
         if is_known() {
             return Some(true);
         }
-        let (permit, hash) = (HASHES.acquire().await.ok()?, user.hash.clone());
+        let (permit, hash) = (HASHES[lane as usize].acquire().await.ok()?, user.hash.clone());
         let hashing = tokio::task::spawn_blocking(move || {
             // The thread keeps the permit, because it goes on if the client gives up.
             let _permit = permit;
