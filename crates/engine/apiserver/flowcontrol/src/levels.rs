@@ -478,6 +478,15 @@ impl Levels {
         }
     }
 
+    /// Counts `seats` more as a level's demand, for a request that waits for its client's limit before it can
+    /// [start](Self::start). A negative number ends that.
+    pub fn hold_back(&mut self, now_ns: u64, level: &str, seats: i64) {
+        self.adjust(now_ns);
+        if let Some(level) = self.levels.get_mut(level) {
+            level.queues.hold_back(now_ns, seats);
+        }
+    }
+
     /// Removes a request from its queue. Returns true if it was still waiting.
     pub fn cancel(&mut self, now_ns: u64, level: &str, id: u64) -> bool {
         let cancelled = self.levels.get_mut(level).is_some_and(|l| l.queues.cancel(now_ns, id));
@@ -658,6 +667,23 @@ mod tests {
         }
         levels.advance(now + ADJUSTMENT_PERIOD_NS);
         assert!(current(&levels, "b") >= 40, "{}", current(&levels, "b"));
+    }
+
+    #[test]
+    fn requests_that_wait_for_their_client_reclaim_seats() {
+        let mut levels = Levels::new(0, 100);
+        let all = vec![level("a", 45, 90, queue()), level("b", 50, 0, queue())];
+        levels.configure(0, all, vec![schema("s", "a", 1, "*")]);
+        let current = |levels: &Levels| levels.iter().find(|(name, _)| *name == "a").unwrap().1.current;
+        levels.advance(ADJUSTMENT_PERIOD_NS);
+        assert!(current(&levels) < 20, "{}", current(&levels));
+        levels.hold_back(ADJUSTMENT_PERIOD_NS, "a", 20);
+        levels.advance(2 * ADJUSTMENT_PERIOD_NS);
+        assert!(current(&levels) >= 40, "{}", current(&levels));
+        levels.hold_back(2 * ADJUSTMENT_PERIOD_NS, "a", -20);
+        levels.advance(3 * ADJUSTMENT_PERIOD_NS);
+        levels.advance(1_000 * ADJUSTMENT_PERIOD_NS);
+        assert!(current(&levels) < 20, "{}", current(&levels));
     }
 
     #[test]

@@ -168,6 +168,8 @@ pub(crate) struct QueueSet {
     pub mutating: (u64, u64),
     pub seats_in_use: u64,
     pub seats_waiting: u64,
+    /// Seats of the requests that wait for their client's limit, outside the queues.
+    seats_held_back: u64,
     pub dispatched: u64,
     pub rejected: u64,
     pub cancelled: u64,
@@ -198,6 +200,7 @@ impl QueueSet {
             mutating: (0, 0),
             seats_in_use: 0,
             seats_waiting: 0,
+            seats_held_back: 0,
             dispatched: 0,
             rejected: 0,
             cancelled: 0,
@@ -233,6 +236,13 @@ impl QueueSet {
         self.timed_seats.set_denominator(now_ns, denominator as f64);
         self.timed_demand.set_denominator(now_ns, denominator as f64);
         self.dispatch(now_ns);
+    }
+
+    /// Adds to the seats of the requests that wait for their client's limit.
+    pub(crate) fn hold_back(&mut self, now_ns: u64, seats: i64) {
+        self.advance(now_ns);
+        self.seats_held_back = self.seats_held_back.saturating_add_signed(seats);
+        self.update_metrics(now_ns);
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -558,8 +568,10 @@ impl QueueSet {
     }
 
     fn update_metrics(&mut self, now_ns: u64) {
-        let demand = (self.seats_in_use + self.seats_waiting) as f64;
-        self.demand.set(now_ns, demand);
+        let demand = (self.seats_in_use + self.seats_waiting + self.seats_held_back) as f64;
+        // A client gets half of a level, so the level needs twice the seats that would satisfy it.
+        let factor = if self.seats_held_back > 0 { 2.0 } else { 1.0 };
+        self.demand.set(now_ns, factor * demand);
         self.timed_demand.set(now_ns, demand);
         self.timed_seats.set(now_ns, self.seats_in_use as f64);
         self.timed_waiting.set(now_ns, self.waiting as f64);

@@ -28,7 +28,7 @@ use crate::authorizer::Identity;
 use crate::base::random;
 use crate::context::ServerState;
 use crate::flowcontrol::RequestClass;
-use crate::flowcontrol::pacing::Queue;
+use crate::flowcontrol::pacing;
 use crate::handlers::{self, Authorized};
 use crate::metrics::Labels;
 use crate::protocol::body::{self, Body};
@@ -115,7 +115,9 @@ async fn run(server: &Arc<ServerState>, mut request: Request<Body>, span: Span) 
     metrics::begin(&scope, &request);
 
     let is_from_outside = request.extensions().get::<identity::Peer>().is_some();
-    let queue = user.as_ref().ok().filter(|_| is_from_outside).and_then(Queue::of_user);
+    if is_from_outside && let Ok(user) = &user {
+        pacing::authenticated(user).await;
+    }
     let mut stats = RequestStats::default();
     let served = match (checked, user) {
         (Ok(retry_mode), Ok(user)) => {
@@ -132,9 +134,6 @@ async fn run(server: &Arc<ServerState>, mut request: Request<Body>, span: Span) 
 
     let mut response = served.unwrap_or_else(|status| respond::error(&status, scope.media));
     respond::add_warnings(response.headers_mut(), &warnings);
-    if let Some(queue) = queue {
-        response.extensions_mut().insert(queue);
-    }
     retry::finish(&retry_mode, &mut response);
     if let Some(classification) = &stats.classification {
         classification.mark(response.headers_mut());

@@ -29,6 +29,13 @@ struct Client {
     requests: usize,
 }
 
+impl Client {
+    fn raise(&mut self, limit: u32) {
+        self.seats.add_permits(limit.saturating_sub(self.limit) as usize);
+        self.limit = self.limit.max(limit);
+    }
+}
+
 /// A request's part of a client's limit, or its place in the client's queue.
 pub(super) struct ClientSeats {
     clients: Arc<Clients>,
@@ -47,10 +54,17 @@ impl Clients {
         user: &Identity,
         seats: u64,
     ) -> Option<Vec<ClientSeats>> {
-        let mut held = vec![self.acquire(level, &user.user, level_seats / 2, seats).await?];
         let client = client_of(user);
+        let shared_limit = level_seats * 3 / 4;
+        // The requests that wait ahead of this one know only the earlier limit.
+        if client != user.user
+            && let Some(shared) = self.0.lock().get_mut(&(Arc::clone(level), client.to_owned()))
+        {
+            shared.raise(u32::try_from(shared_limit).unwrap_or(u32::MAX));
+        }
+        let mut held = vec![self.acquire(level, &user.user, level_seats / 2, seats).await?];
         if client != user.user {
-            held.push(self.acquire(level, client, level_seats * 3 / 4, seats).await?);
+            held.push(self.acquire(level, client, shared_limit, seats).await?);
         }
         Some(held)
     }
@@ -65,8 +79,7 @@ impl Clients {
                 limit: 0,
                 requests: 0,
             });
-            client.seats.add_permits(limit.saturating_sub(client.limit) as usize);
-            client.limit = client.limit.max(limit);
+            client.raise(limit);
             if client.requests >= client.limit as usize + WAITING_MAX {
                 return None;
             }

@@ -10,7 +10,9 @@ mod stats;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
@@ -131,6 +133,19 @@ impl Drop for Waiting {
         } else {
             self.flowcontrol.metrics.rejected(&self.at, Rejection::TimeOut);
         }
+    }
+}
+
+/// A request that waits for its client's seats. It counts as demand, so that its level takes back the seats that it lent.
+struct HeldBack<'a> {
+    flowcontrol: &'a FlowController,
+    level: &'a str,
+    seats: i64,
+}
+
+impl Drop for HeldBack<'_> {
+    fn drop(&mut self) {
+        self.flowcontrol.hold_back(self.level, -self.seats);
     }
 }
 
@@ -336,9 +351,24 @@ impl FlowController {
             let found = state.levels.iter().find(|(name, _)| **name == *at.level);
             found.map_or(0, |(_, level)| level.current.min(level.nominal))
         };
-        let entering = self.clients.enter(&at.level, level_seats, user, seats);
+        let mut entering = pin!(self.clients.enter(&at.level, level_seats, user, seats));
+        if let Poll::Ready(entered) = std::future::poll_fn(|cx| Poll::Ready(entering.as_mut().poll(cx))).await {
+            return entered.ok_or(Rejection::QueueFull);
+        }
+        let held_back = HeldBack {
+            flowcontrol: self,
+            level: &at.level,
+            seats: i64::try_from(seats).unwrap_or(1),
+        };
+        self.hold_back(held_back.level, held_back.seats);
         let entered = tokio::time::timeout(max_wait, entering).await;
         entered.map_err(|_| Rejection::TimeOut)?.ok_or(Rejection::QueueFull)
+    }
+
+    fn hold_back(&self, level: &str, seats: i64) {
+        let mut state = self.state.lock();
+        state.levels.hold_back(self.now_ns(), level, seats);
+        state.deliver();
     }
 
     fn reject(&self, at: &Classification) -> SeatOutcome {

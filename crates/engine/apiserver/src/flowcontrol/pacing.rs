@@ -2,14 +2,18 @@
 //!
 //! Tokio runs ready tasks in order, so a client with a thousand busy connections would put a thousand tasks ahead of
 //! everyone else, before APF sees them. Its tasks therefore queue for a permit, which each holds for one poll.
+//! That includes the tasks that they spawn: those of HTTP/2 streams, which also compress and send the responses, and those
+//! that encode lists.
 
 use std::future::poll_fn;
 use std::net::IpAddr;
-use std::pin::Pin;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
 use engenho_authz::{GROUP_MASTERS, Identity};
+use hyper::rt::Executor;
+use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -19,9 +23,14 @@ use crate::protocol::identity::UNAUTHENTICATED;
 /// Number of queues for addresses, and for authenticated clients. A hash chooses among them.
 const QUEUES: usize = 1_021;
 
-/// The queue that a connection uses. As a response extension, it is the queue of the request's user.
+tokio::task_local! {
+    /// The pacer of the task that is being polled.
+    static CURRENT: Arc<Pacer>;
+}
+
+/// The queue that a connection uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Queue(Option<usize>);
+struct Queue(Option<usize>);
 
 impl Queue {
     fn of_address(address: IpAddr) -> Self {
@@ -29,7 +38,7 @@ impl Queue {
     }
 
     /// Returns `None` for an anonymous user. As in APF, `system:masters` waits in no queue.
-    pub(crate) fn of_user(user: &Identity) -> Option<Self> {
+    fn of_user(user: &Identity) -> Option<Self> {
         let index = (!user.in_group(GROUP_MASTERS)).then(|| QUEUES + hash(client_of(user)));
         (!user.in_group(UNAUTHENTICATED)).then_some(Self(index))
     }
@@ -66,19 +75,16 @@ impl Pacer {
         })
     }
 
-    pub(crate) fn move_to(&self, queue: Queue) {
-        *self.queue.lock() = queue;
-    }
-
     /// Runs a task's outermost future. A nested call would wait for the permit that its own task holds.
-    pub(crate) async fn run<F: Future + Unpin>(&self, mut future: F) -> F::Output {
+    pub(crate) async fn run<F: Future + Unpin>(self: &Arc<Self>, future: F) -> F::Output {
+        let mut future = pin!(CURRENT.scope(Arc::clone(self), future));
         loop {
             let Queue(index) = *self.queue.lock();
             let permit = match index {
                 Some(index) => self.queues.0[index].acquire().await.ok(),
                 None => None,
             };
-            if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(Pin::new(&mut future).poll(cx))).await {
+            if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx))).await {
                 return output;
             }
             drop(permit);
@@ -89,10 +95,42 @@ impl Pacer {
     }
 }
 
+/// Moves the current connection to the queue of its user. Call it before the request's work, so that a client's first
+/// requests hold up nobody who shares its address.
+pub(crate) async fn authenticated(user: &Identity) {
+    let Some(queue) = Queue::of_user(user) else {
+        return;
+    };
+    let left = CURRENT.try_with(|pacer| std::mem::replace(&mut *pacer.queue.lock(), queue));
+    if left.is_ok_and(|left| left != queue) {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Wraps the future of a new task, so that it is paced like the current one.
+pub(crate) fn inherit<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let pacer = CURRENT.try_with(Arc::clone).ok();
+    let future = Box::pin(future);
+    async move {
+        match pacer {
+            Some(pacer) => pacer.run(future).await,
+            None => future.await,
+        }
+    }
+}
+
+/// Spawns the tasks of HTTP/2 streams, paced like their connection.
+#[derive(Clone)]
+pub(crate) struct PacedExecutor;
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for PacedExecutor {
+    fn execute(&self, future: F) {
+        TokioExecutor::new().execute(inherit(future));
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
     use futures_util::FutureExt;
 
     use super::*;
@@ -101,11 +139,11 @@ mod tests {
     async fn busy_address_holds_up_only_its_unauthenticated_connections() {
         let queues = Queues::new();
         let pacer = |host: u8| Pacer::new(&queues, [192, 0, 2, host].into());
-        let can_run = |pacer: &Pacer| pacer.run(pin!(async {})).now_or_never().is_some();
-        let authenticated = pacer(1);
-        authenticated.move_to(Queue::of_user(&Identity::default()).unwrap());
+        let can_run = |pacer: &Arc<Pacer>| pacer.run(pin!(async {})).now_or_never().is_some();
+        let known = pacer(1);
+        known.run(pin!(authenticated(&Identity::default()))).await;
         let busy = pacer(1);
-        let others = [pacer(1), pacer(2), authenticated];
+        let others = [pacer(1), pacer(2), known];
         let during_poll = async { others.map(|it| can_run(&it)) };
         assert_eq!(busy.run(pin!(during_poll)).await, [false, true, true]);
 
@@ -115,5 +153,28 @@ mod tests {
         assert!(waiting.as_mut().now_or_never().is_none() && can_run(&pacer(1)));
         wake.send(7).unwrap();
         assert_eq!(waiting.await, Ok(7));
+    }
+
+    #[tokio::test]
+    async fn request_leaves_the_queue_of_its_address_before_its_work() {
+        let queues = Queues::new();
+        let pacer = || Pacer::new(&queues, [192, 0, 2, 1].into());
+        let request = async {
+            authenticated(&Identity::default()).await;
+            pacer().run(pin!(async {})).now_or_never().is_some()
+        };
+        assert!(pacer().run(pin!(request)).await);
+    }
+
+    #[tokio::test]
+    async fn spawned_task_waits_for_the_permit_of_its_connection() {
+        let pacer = Pacer::new(&Queues::new(), [192, 0, 2, 1].into());
+        let request = async {
+            let mut spawned = Box::pin(inherit(async { 7 }));
+            assert_eq!(spawned.as_mut().now_or_never(), None);
+            Some(spawned)
+        };
+        let spawned = pacer.run(pin!(request)).await;
+        assert_eq!(spawned.unwrap().await, 7);
     }
 }

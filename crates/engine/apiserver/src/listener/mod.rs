@@ -47,7 +47,7 @@ use self::connections::Connections;
 use self::unauthenticated::Http2Guard;
 use crate::audit;
 use crate::context::observers::Observers;
-use crate::flowcontrol::pacing::{Pacer, Queue, Queues};
+use crate::flowcontrol::pacing::{self, Pacer, Queues};
 use crate::handlers::proxy::passes_through;
 use crate::metrics::AuthnResult;
 use crate::protocol::body::Body;
@@ -263,7 +263,7 @@ impl Listener {
         stop: CancellationToken,
     ) {
         let pacer = Pacer::new(&self.queues, address);
-        let serving = pin!(self.paced_connection(tls, stream, address, Arc::clone(&pacer), stop));
+        let serving = pin!(self.paced_connection(tls, stream, address, stop));
         pacer.run(serving).await;
     }
 
@@ -272,7 +272,6 @@ impl Listener {
         tls: &TlsAcceptor,
         stream: Box<dyn Connection>,
         address: IpAddr,
-        pacer: Arc<Pacer>,
         stop: CancellationToken,
     ) {
         let handshake = tokio::time::timeout(self.options.handshake_timeout, tls.accept(stream));
@@ -305,7 +304,6 @@ impl Listener {
             listener: self.clone(),
             peer,
             address: Peer(address),
-            pacer,
             guard: http2.then(|| Arc::clone(&guard)),
         };
         let protocol = if http2 {
@@ -386,6 +384,9 @@ impl Listener {
             {
                 unauthenticated();
             }
+            if let Requester::User(user) = &requester {
+                pacing::authenticated(user).await;
+            }
             let is_unverified = matches!(requester, Requester::Token(_));
             let takes_gzip = gzip::is_accepted(&request);
             let mut response = dispatch::dispatch(&*self.deps.router, request, requester).await;
@@ -423,7 +424,6 @@ struct PeerService {
     listener: Listener,
     peer: Option<Arc<PeerCertificate>>,
     address: Peer,
-    pacer: Arc<Pacer>,
     /// Present for HTTP/2.
     guard: Option<Arc<Http2Guard>>,
 }
@@ -443,17 +443,6 @@ impl Service<Request<Body>> for PeerService {
             request.extensions_mut().insert(Arc::clone(guard));
         }
         let this = self.clone();
-        Box::pin(async move {
-            let handling = this.listener.handle(request, this.peer.as_deref());
-            // Only HTTP/2 runs a request in a task of its own.
-            let response = match this.guard.is_some() {
-                true => this.pacer.run(handling).await,
-                false => handling.await,
-            };
-            if let Some(queue) = response.extensions().get::<Queue>() {
-                this.pacer.move_to(*queue);
-            }
-            Ok(response)
-        })
+        Box::pin(async move { Ok(this.listener.handle(request, this.peer.as_deref()).await) })
     }
 }

@@ -7,7 +7,7 @@ use engenho_cork::Corked;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use hyper_util::service::TowerToHyperService;
@@ -17,6 +17,7 @@ use tower::util::BoxCloneService;
 use tower_service::Service;
 
 use super::io::LingeringIo;
+use crate::flowcontrol::pacing::PacedExecutor;
 use crate::protocol::body::{Body, BoxError, boxed};
 
 /// Limits of one connection.
@@ -147,7 +148,7 @@ fn speak(
     stop: CancellationToken,
     go_away: CancellationToken,
 ) -> Serving {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = auto::Builder::new(PacedExecutor);
     builder
         .http1()
         .timer(TokioTimer::new())

@@ -265,6 +265,34 @@ async fn stalled_requests_of_one_client_delay_no_other() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn busy_client_gets_half_of_its_level_on_an_idle_server() {
+    const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    let w = World::new().await;
+    let mut requests = tokio::task::JoinSet::new();
+    let mut stall = |count: usize| {
+        for _ in 0..count {
+            let mut stalled = request_of("system:serviceaccount:a:one", "POST", REVIEWS);
+            *stalled.body_mut() = endless();
+            let api = w.api.clone();
+            requests.spawn(async move { api.handle(stalled).await.status() });
+        }
+    };
+    let executing = async || {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        let levels = dump(&w.api, "dump_priority_levels").await;
+        let row = levels.lines().find(|row| row.starts_with("workload-low")).unwrap();
+        row.split(',').nth(5).unwrap().trim().parse::<u64>().unwrap()
+    };
+    stall(200);
+    let before = executing().await;
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    // The first of these adjusts the levels, and the second raises the client's limit.
+    stall(2);
+    let after = executing().await;
+    assert!(before < 100 && after > 100, "{before} {after}");
+}
+
 #[tokio::test]
 async fn service_accounts_of_one_namespace_get_half_of_the_watches() {
     let w = World::with(Options {

@@ -210,6 +210,7 @@ pub(crate) async fn read(context: &Context, options: &ListOptions, selector: &Se
         let mut cut = None;
         let mut values = converted(context, &read.kvs).await?.into_iter();
         for (i, kv) in read.kvs.iter().enumerate() {
+            tokio::task::consume_budget().await;
             let item = Item {
                 value: values.next(),
                 ..Item::of(context, kv)?

@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::{Page, list_meta, own_meta};
 use crate::base::object;
 use crate::context::Context;
+use crate::flowcontrol::pacing;
 use crate::handlers::item::Item;
 use crate::handlers::table::{self, RowEncoder};
 use crate::protocol::negotiate::{Media, Shape};
@@ -73,7 +74,7 @@ async fn chunks<T: Send + 'static>(
     let tasks = stream::iter((0..count).step_by(CHUNK_ITEMS)).map(move |start| {
         let (context, page, encode) = shared.clone();
         let chunk = async move { encode(&context, &page.items[start..count.min(start + CHUNK_ITEMS)]) };
-        task::isolated("list encoding", chunk).spawn()
+        task::isolated("list encoding", pacing::inherit(chunk)).spawn()
     });
     let results = tasks
         .buffered(TASKS_MAX)
