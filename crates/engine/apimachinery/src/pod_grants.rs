@@ -5,13 +5,19 @@ use serde_json::Value;
 
 use crate::json::{items, text};
 
-/// The annotation of kube-system, and its value once the leader has written the grants.
-pub const RECORDED: (&str, &str) = ("engenho.io/grants", "recorded");
+/// The annotation of kube-system that says whether the leader has written the grants.
+pub const STATE: &str = "engenho.io/grants";
+/// The value of [`STATE`] once the grants are written.
+pub const RECORDED: &str = "recorded";
+/// The value of [`STATE`] that makes the leader write them. A missing annotation means the same.
+pub const PENDING: &str = "pending";
 
 /// With the value `true`, containers get the GPUs that [`VISIBLE_DEVICES`] names, without an allocation.
 pub const GPU_SHARING: &str = "engenho.io/allow-gpu-sharing";
 /// With the value `true`, containers start although their `seLinuxOptions` cannot be applied.
 pub const NO_SELINUX_LABELS: &str = "engenho.io/allow-no-selinux-labels";
+/// With the value `true`, a pod's own [CDI annotations](is_cdi_annotation) reach the runtime.
+pub const CDI_ANNOTATIONS: &str = "engenho.io/allow-cdi-annotations";
 /// Repositories, separated by commas, whose private images pods may use without credentials. `*` is all of them.
 pub const IMAGES: &str = "engenho.io/allow-images";
 

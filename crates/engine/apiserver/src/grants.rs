@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engenho_apimachinery::json::{ensure_object, text};
+use engenho_apimachinery::pod_grants::{PENDING, RECORDED, STATE};
 use engenho_apimachinery::storage_key;
 use engenho_catalog::Resource;
 use engenho_store::Store;
@@ -17,13 +18,6 @@ use crate::context::ServerState;
 use crate::context::extension::Loopback;
 use crate::protocol::status::Status;
 use crate::storage::TxnExtras;
-
-/// The annotation of kube-system that says whether the grants are written.
-pub const STATE: &str = "engenho.io/grants";
-/// The value of [`STATE`] once the grants are written.
-pub const RECORDED: &str = "recorded";
-/// The value of [`STATE`] that makes the leader write them. A missing annotation means the same.
-pub const PENDING: &str = "pending";
 
 /// The ConfigMap in kube-system that lists the grants, one a line under [`LIST_KEY`].
 const LIST: &str = "engenho-grants";
@@ -107,6 +101,12 @@ pub async fn record(server: &Loopback, grants: &[Grant], term: u64) -> Result<()
     }
     let recorded = json!({"metadata": {"annotations": {STATE: RECORDED}}});
     patch(server, storage_key::KUBE_SYSTEM, &recorded, term).await
+}
+
+/// Writes [`PENDING`], so that nothing is refused until the grants are written again.
+pub async fn reopen(server: &Loopback, term: u64) -> Result<(), Status> {
+    let pending = json!({"metadata": {"annotations": {STATE: PENDING}}});
+    patch(server, storage_key::KUBE_SYSTEM, &pending, term).await
 }
 
 /// Returns the lines of the list. There are none once an administrator has deleted it.

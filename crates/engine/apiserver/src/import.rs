@@ -135,5 +135,6 @@ fn context(server: &Loopback, resource: &Arc<Resource>) -> Context {
         stale: Default::default(),
         behind: Default::default(),
         pod_security: Default::default(),
+        withholds_tokens: false,
     }
 }

@@ -232,7 +232,7 @@
               maxFailures: {type: integer, minimum: 1, maximum: 1000}
               window: {type: string, default: 60s}
           rateLimit: {type: string, description: "Requests per `s`, `m` or `h`, such as `100/s`. Further ones get 429."}
-          mtlsRequired: {type: boolean, description: Closes the contracts while a member's pod is on a node without `--pod-encryption on`.}
+          mtlsRequired: {type: boolean, description: Closes the contracts while a member's pod is on a node that does not encrypt pod traffic. `engenho config set pod-encryption on` turns that on.}
       entrada:
         type: object
         description: The entrance from outside. It becomes a Gateway on port 80 and an HTTPRoute.

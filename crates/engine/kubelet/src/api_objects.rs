@@ -184,9 +184,8 @@ impl ApiObjects {
 
     /// Returns whether a namespace has one of the [`pod_grants`], or the leader has yet to write them.
     pub(crate) async fn is_granted(&self, namespace: &str, grant: &str) -> Result<bool, ReadError> {
-        let (key, recorded) = pod_grants::RECORDED;
         // The order matters: the leader writes this after the grants.
-        let is_pending = self.annotation("kube-system", key).await? != recorded;
+        let is_pending = self.annotation("kube-system", pod_grants::STATE).await? != pod_grants::RECORDED;
         Ok(is_pending || self.annotation(namespace, grant).await? == "true")
     }
 }

@@ -268,6 +268,28 @@ impl Members for MemberNodes {
         self.member.membership_view().state().level()
     }
 
+    fn control_members_support(&self, level: u32) -> Option<bool> {
+        let view = self.member.membership_view();
+        let mut support = Some(true);
+        if view.state().level() >= level {
+            return support;
+        }
+        let peer_states = self.member.watch_peer_states().borrow().clone();
+        for id in view.members() {
+            if id == self.member.id() || view.chain().class(&id) != Some(revoada_core::Class::Control) {
+                continue;
+            }
+            match peer_states.get(&id) {
+                Some(peer) if peer.heartbeat.levels.contains(level) => {}
+                Some(peer) if peer.liveness.is_alive() && peer.heartbeat.levels != Default::default() => {
+                    return Some(false);
+                }
+                _ => support = None,
+            }
+        }
+        support
+    }
+
     fn has_legacy_defaults(&self) -> bool {
         let view = self.member.membership_view();
         let first = view.state().blocks().iter().find_map(|block| block.application());

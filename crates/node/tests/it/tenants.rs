@@ -68,14 +68,14 @@ const NOT_WRITABLE: [(&str, &str); 24] = [
 
 /// Kinds that a tenant can write, and that become neither a pod nor a token.
 const CONTAINED: [(&str, &str); 13] = [
-    ("", "events persistentvolumeclaims services"),
+    ("", "events services"),
     ("authentication.k8s.io", "selfsubjectreviews"),
     (
         "authorization.k8s.io",
         "localsubjectaccessreviews selfsubjectaccessreviews selfsubjectrulesreviews",
     ),
     ("autoscaling", "horizontalpodautoscalers"),
-    ("backup.engenho.io", "backups backupschedules restores"),
+    ("backup.engenho.io", "backups backupschedules"),
     ("coordination.k8s.io", "leases"),
     ("events.k8s.io", "events"),
     ("networking.k8s.io", "ingresses networkpolicies"),
@@ -83,7 +83,7 @@ const CONTAINED: [(&str, &str); 13] = [
     ("rbac.authorization.k8s.io", "rolebindings roles"),
     ("resource.k8s.io", "resourceclaims resourceclaimtemplates"),
     ("snapshot.storage.k8s.io", "volumesnapshots"),
-    ("storage.engenho.io", "snapshotschedules volumereverts"),
+    ("storage.engenho.io", "snapshotschedules"),
 ];
 
 /// One request that leads out of `team`.
@@ -198,6 +198,29 @@ fn chart(name: &str, account: &str, mut spec: Value) -> Value {
 fn ways() -> Vec<Way> {
     let mut ways = creations(&json!({"volumes": [{"name": "host", "hostPath": {"path": "/"}}]}));
     ways.extend(creations(&json!({"serviceAccountName": "powerful"})));
+    ways.extend(creations(
+        &json!({"volumes": [{"name": "key", "secret": {"secretName": "key"}}]}),
+    ));
+    let tools = json!({"name": "tools", "persistentVolumeClaim": {"claimName": "tools"}});
+    ways.extend(creations(&json!({"volumes": [tools]})));
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let restore = json!({"claimName": "tools", "backupName": "old"});
+    let revert = json!({"claimName": "tools", "snapshotName": "old"});
+    ways.extend([
+        create("", "persistentvolumeclaims", named("tools", json!({"spec": claim}))),
+        create(
+            "backup.engenho.io",
+            "restores",
+            typed("backup.engenho.io/v1alpha1", "Restore", "new", restore),
+        ),
+        create(
+            "storage.engenho.io",
+            "volumereverts",
+            typed("storage.engenho.io/v1alpha1", "VolumeRevert", "new", revert),
+        ),
+        // The response would show the token.
+        create("", "secrets", json!({})).patching("key"),
+    ]);
     let containers = json!({"containers": [{"name": "main", "image": "mine"}]});
     let command = json!({"containers": [{"name": "main", "image": "x", "command": ["sh"]}]});
     for name in ["host", "powerful"] {
@@ -277,8 +300,16 @@ async fn set_up(api: &ApiClient) -> Result<()> {
         reply.want(200).map(drop)
     })
     .await?;
-    let scripts =
-        json!([{"name": "a", "configMap": {"name": "script"}}, {"name": "b", "secret": {"secretName": "script"}}]);
+    let token = json!({
+        "metadata": {"name": "key", "annotations": {"kubernetes.io/service-account.name": "powerful"}},
+        "type": "kubernetes.io/service-account-token",
+    });
+    post(&format!("{TEAM}/secrets"), token).await?;
+    let scripts = json!([
+        {"name": "a", "configMap": {"name": "script"}},
+        {"name": "b", "secret": {"secretName": "script"}},
+        {"name": "c", "persistentVolumeClaim": {"claimName": "tools"}},
+    ]);
     // Without a token's mount, a patch can replace the list of containers.
     let host = json!({"hostNetwork": true, "volumes": scripts, "automountServiceAccountToken": false});
     for (name, fields) in [
@@ -400,6 +431,7 @@ fn no_built_in_role_leads_out_of_its_namespace() {
         }
         for (role, user) in &users {
             assert_eq!(impersonate(user).await?, 403, "{role}");
+            user.get(&format!("{TEAM}/secrets/key")).await?.want(403)?;
         }
 
         let grant = json!({"metadata": {"labels": {LABEL: "privileged"}}});

@@ -2,3 +2,4 @@
 
 pub(crate) mod encodings;
 pub(crate) mod index;
+pub(crate) mod summaries;

@@ -23,6 +23,7 @@ use crate::authorizer::Identity;
 use crate::base::ttl_cache::TtlCache;
 use crate::cache::encodings::Encodings;
 use crate::cache::index::Indexes;
+use crate::cache::summaries::Summaries;
 use crate::discovery::aggregated::Aggregator;
 use crate::discovery::custom::{CustomResources, ServedApis};
 use crate::flowcontrol::FlowController;
@@ -33,7 +34,6 @@ use crate::protocol::body::Body;
 use crate::protocol::status::Status;
 use crate::storage::Storage;
 use crate::storage::decoded::DecodedCache;
-use crate::tenants::WorkloadCache;
 
 /// Maximum number of users whose impersonation mode is remembered.
 const IMPERSONATORS_MAX: usize = 10_000;
@@ -53,7 +53,7 @@ pub(crate) struct ServerState {
     pub in_flight: [Option<Semaphore>; 2],
     pub storage: Storage,
     pub decoded: DecodedCache,
-    pub workloads: WorkloadCache,
+    pub workloads: Summaries,
     pub metrics: Metrics,
     pub flowcontrol: Arc<FlowController>,
     /// Limits the bearer tokens whose verification waits for another server.
@@ -121,7 +121,7 @@ impl ServerState {
             in_flight: deps.options.max_in_flight.unwrap_or_default().map(permits),
             storage,
             decoded: DecodedCache::default(),
-            workloads: WorkloadCache::default(),
+            workloads: Summaries::default(),
             verifications: Shares::new(deps.options.requests_max, CLIENT_VERIFICATIONS_MAX),
             flowcontrol: Arc::new(flowcontrol),
             metrics,

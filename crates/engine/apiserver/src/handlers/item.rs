@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::protocol::status::Status;
 use crate::storage::{is_encrypted_value, parse_stored, undecodable};
 use crate::strategy::custom;
+use crate::tenants::tokens;
 
 /// One object of a get, list or watch.
 #[derive(Clone)]
@@ -25,8 +26,18 @@ pub(crate) struct Item {
 impl Item {
     /// Opens a stored value. Objects that are encrypted at rest are not cached, so no plaintext outlives a request.
     pub(crate) fn open(context: &Context, key: &Bytes, value: &Bytes, revision: u64) -> Result<Self, Status> {
+        let bytes = context.storage().open_value(key, value, revision)?;
+        if context.withholds_tokens
+            && let Some(bytes) = tokens::without_token(context, &bytes, revision)?
+        {
+            return Ok(Self {
+                bytes,
+                value: None,
+                version: None,
+            });
+        }
         Ok(Self {
-            bytes: context.storage().open_value(key, value, revision)?,
+            bytes,
             value: None,
             version: (!is_encrypted_value(value)).then(|| ObjectVersion {
                 key: key.clone(),

@@ -52,6 +52,7 @@ use crate::protocol::respond;
 use crate::protocol::status::Status;
 use crate::storage::Fence;
 use crate::storage::retry::RetryMode;
+use crate::tenants::tokens;
 
 /// Attributes of a request that has passed the filters.
 pub(crate) struct Authorized<'a> {
@@ -122,7 +123,7 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         }
         None => storage,
     };
-    let context = Context {
+    let mut context = Context {
         server: server.clone(),
         catalog: served.catalog.clone(),
         served,
@@ -144,7 +145,12 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         stale: Mutex::default(),
         behind: AtomicBool::default(),
         pod_security: Mutex::default(),
+        withholds_tokens: false,
     };
+    if tokens::is_for_secrets(&context) {
+        let withholds_tokens = Box::pin(tokens::screen(&context)).await?;
+        context.withholds_tokens = withholds_tokens;
+    }
     warn_if_deprecated(&context);
     let served = match authorized.retry_mode {
         RetryMode::Applied(applied) => Box::pin(replay::respond(&context, endpoint, applied)).await,

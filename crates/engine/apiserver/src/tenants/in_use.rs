@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use engenho_authz::Identity;
 use engenho_podsecurity::Level;
 
+use super::inventory::stored_token;
 use super::plan::{self, ACCOUNTS, ENFORCE, Limits};
+use super::uses::Uses;
 use crate::base::object;
 use crate::context::extension::Loopback;
 use crate::grants::{self, Grant};
@@ -59,9 +61,16 @@ fn of_namespace(server: &Loopback, limits: &Limits<'_>) -> Result<Option<Grant>,
                     &user,
                 )));
             }
-            let account = plan::account_of(pod);
-            if !accounts.contains_key(account) && limits.of_account(account).is_some() {
-                accounts.insert(account.to_owned(), user);
+            let uses = Uses::of(&stored, pod);
+            let mut used = vec![uses.account];
+            for name in &uses.secrets {
+                let secret = stored_token(&server.0, namespace, name)?;
+                used.extend(secret.as_ref().and_then(plan::token_account).map(str::to_owned));
+            }
+            for account in used {
+                if !accounts.contains_key(&account) && limits.of_account(&account).is_some() {
+                    accounts.insert(account, user.clone());
+                }
             }
         }
     }

@@ -2,10 +2,14 @@
 //! and no ServiceAccount with rights that they lack in other namespaces.
 //!
 //! Controllers create pods with their own rights, so the check is made on each object from which one comes. Another
-//! crate whose kind becomes a pod or a token calls [`check_template`] or [`check_account`].
+//! crate whose kind becomes a pod or a token calls [`check_template`] or [`check_account`], and one whose kind
+//! replaces the data of a claim calls [`check_claim`].
 
 mod in_use;
+mod inventory;
 mod plan;
+pub(crate) mod tokens;
+mod uses;
 
 use std::sync::Arc;
 
@@ -18,9 +22,12 @@ use engenho_podsecurity::Config;
 use serde_json::{Value, json};
 
 pub use self::in_use::missing_grants;
+use self::inventory::Inventory;
 use self::plan::{HAD_TENANTS, Limits, POD_KINDS, Reach};
+pub use self::plan::{has_ended, runnable_kinds};
+use self::uses::Claim;
 use crate::base::object;
-use crate::context::extension::Write;
+use crate::context::extension::{Loopback, Write};
 use crate::context::{Context, ServerState};
 use crate::grants;
 use crate::protocol::codec::{self, Expected, Format};
@@ -88,6 +95,7 @@ impl<'a> Tenant<'a> {
         let authorizer = &self.server.deps.authorizer;
         let administration = administration(self.everywhere.identity.clone());
         Ok(grants::are_recorded_at(self.server)?
+            && !self.rbac.is_administrator(&self.everywhere.identity)
             && !authorizer.authorize(&self.everywhere).await.allowed()
             && !authorizer.authorize(&administration).await.allowed())
     }
@@ -98,14 +106,23 @@ impl<'a> Tenant<'a> {
         if limits.are_lifted() {
             return Ok(None);
         }
-        let Some(reach) = find(&limits) else {
+        let found = find(&Inventory::new(self.server, &limits))?;
+        let Some(reach) = found else {
             return Ok(None);
         };
         Ok(self.is_confirmed().await?.then(|| limits.refusal(&reach)))
     }
+
+    /// Refuses the request for the object `name` if `find` returns a way out. `what` precedes the reason.
+    async fn check(&self, context: &Context, name: &str, what: &str, find: Find<'_>) -> Result<(), Status> {
+        match self.refusal(find).await? {
+            Some(reason) => Err(Status::forbidden(context.gr(), name, &format!("{what}{reason}"))),
+            None => Ok(()),
+        }
+    }
 }
 
-type Find<'a> = &'a (dyn Fn(&Limits<'_>) -> Option<Reach> + Sync);
+type Find<'a> = &'a (dyn Fn(&Inventory<'_>) -> Result<Option<Reach>, Status> + Sync);
 
 fn find_namespace(server: &ServerState, name: &str) -> Result<Option<Arc<Value>>, Status> {
     let key = storage_key::cluster_scoped(storage_key::NAMESPACES, name);
@@ -117,6 +134,12 @@ fn has_tenants(rbac: &Policy, namespace: &Value) -> bool {
     object::annotation(namespace, HAD_TENANTS).is_some() || rbac.has_tenants(object::name(namespace))
 }
 
+/// Returns whether the namespace with this name has tenants, or has had some.
+pub fn is_tenant_namespace(server: &Loopback, name: &str) -> Result<bool, Status> {
+    let rbac = server.0.deps.authorizer.rbac();
+    Ok(find_namespace(&server.0, name)?.is_some_and(|namespace| has_tenants(&rbac, &namespace)))
+}
+
 fn config(server: &ServerState) -> Arc<Config> {
     let configured = server.deps.options.pod_security.as_ref();
     configured.map(|config| config.borrow().clone()).unwrap_or_default()
@@ -126,13 +149,10 @@ fn prefix(group: &str, plural: &str, namespace: &str) -> String {
     storage_key::in_namespace(&storage_key::resource(group, plural), namespace)
 }
 
-/// Refuses a tenant's request for the object `name` if `find` returns a way out. `what` precedes the reason.
+/// Runs [`Tenant::check`] if the user is a tenant.
 async fn check(context: &Context, name: &str, what: &str, find: Find<'_>) -> Result<(), Status> {
-    let Some(tenant) = Tenant::of(context)? else {
-        return Ok(());
-    };
-    match tenant.refusal(find).await? {
-        Some(reason) => Err(Status::forbidden(context.gr(), name, &format!("{what}{reason}"))),
+    match Tenant::of(context)? {
+        Some(tenant) => tenant.check(context, name, what, find).await,
         None => Ok(()),
     }
 }
@@ -148,16 +168,31 @@ pub async fn is_tenant(write: &Write<'_>) -> Result<bool, Status> {
 /// Refuses a tenant's `object` if the pod that a controller makes of it leads out of the namespace. `template` has that
 /// pod's `metadata` and `spec`.
 pub async fn check_template(write: &Write<'_>, object: &Value, template: &Value) -> Result<(), Status> {
-    if Tenant::of(write.context)?.is_none() {
+    let Some(tenant) = Tenant::of(write.context)? else {
         return Ok(());
-    }
+    };
     let pod = decode_pod(write.context, template)?;
-    check(write.context, object::name(object), "its pod: ", &|it| it.of_pod(&pod)).await
+    let name = object::name(object);
+    tenant
+        .check(write.context, name, "its pod: ", &|it| it.of_pod(&pod, &pod))
+        .await
 }
 
 /// Refuses a tenant's `object`, for which a controller uses a token of `account`, if that leads out of the namespace.
 pub async fn check_account(write: &Write<'_>, object: &Value, account: &str) -> Result<(), Status> {
-    check(write.context, object::name(object), "", &|it| it.of_account(account)).await
+    check(
+        write.context,
+        object::name(object),
+        "",
+        &|it| Ok(it.of_account(account)),
+    )
+    .await
+}
+
+/// Refuses a tenant's `object`, for which a controller replaces the data of `claim`, if a privileged pod uses that.
+pub async fn check_claim(write: &Write<'_>, object: &Value, claim: &str) -> Result<(), Status> {
+    let claim = Claim::written(claim.to_owned());
+    check(write.context, object::name(object), "", &|it| it.of_claims(&[&claim])).await
 }
 
 /// Decodes free-form JSON as the creation of a pod would.
@@ -182,7 +217,10 @@ pub(crate) fn concerns(context: &Context) -> bool {
     let resource = (&*context.resource.group, &*context.resource.plural);
     matches!(
         resource,
-        ("", "configmaps" | "namespaces" | "secrets" | "serviceaccounts") | (RBAC_GROUP, "rolebindings" | "roles")
+        (
+            "",
+            "configmaps" | "namespaces" | "persistentvolumeclaims" | "secrets" | "serviceaccounts"
+        ) | (RBAC_GROUP, "rolebindings" | "roles")
     ) || POD_KINDS.iter().any(|(group, plural, _)| (*group, *plural) == resource)
 }
 
@@ -210,7 +248,12 @@ pub(crate) async fn validate(
     let old = old.unwrap_or(&Value::Null);
     match (&*context.resource.group, &*context.resource.plural, subresource) {
         ("", "namespaces", _) if !old.is_null() => check_namespace(context, new, old).await,
-        ("", "serviceaccounts", "token") => check(context, name, "", &|it| it.of_account(name)).await,
+        ("", "serviceaccounts", "token") => check(context, name, "", &|it| Ok(it.of_account(name))).await,
+        // She chooses the data of a new claim with its source or its volume.
+        ("", "persistentvolumeclaims", "") if old.is_null() => {
+            let claim = Claim::written(name.to_owned());
+            check(context, name, "", &|it| it.of_claims(&[&claim])).await
+        }
         ("", "configmaps" | "secrets", "") => check_data(context, new, old).await,
         // Only its annotations can differ, and kubelets make most of these writes.
         ("", "pods", "status") if new["metadata"]["annotations"] == old["metadata"]["annotations"] => Ok(()),
@@ -222,7 +265,7 @@ pub(crate) async fn validate(
             if !old.is_null() && old.pointer(pointer).is_some_and(|old| plan::runs_the_same(pod, old)) {
                 return Ok(());
             }
-            check(context, name, "", &|it| it.of_pod(pod)).await
+            check(context, name, "", &|it| it.of_pod(new, pod)).await
         }
         _ => Ok(()),
     }
@@ -241,53 +284,20 @@ async fn check_namespace(context: &Context, new: &Value, old: &Value) -> Result<
     Ok(())
 }
 
-/// Admits a Secret or ConfigMap. It may ask for a token, or hold the script of a privileged pod.
+/// Admits a Secret or ConfigMap. It may hold or ask for a token, or hold the script of a privileged pod.
 async fn check_data(context: &Context, new: &Value, old: &Value) -> Result<(), Status> {
     let name = object::name(new);
-    if let Some(account) = plan::token_account(new).filter(|account| plan::token_account(old) != Some(*account)) {
-        check(context, name, "", &|it| it.of_account(account)).await?;
-    }
-    if new["data"] == old["data"] && new["binaryData"] == old["binaryData"] {
-        return Ok(());
-    }
-    let Some(tenant) = Tenant::of(context)?.filter(|tenant| !tenant.limits().are_lifted()) else {
-        return Ok(());
-    };
-    let Some((reader, reach)) = privileged_reader(context, &tenant.limits(), name)? else {
-        return Ok(());
-    };
-    if !tenant.is_confirmed().await? {
-        return Ok(());
-    }
-    let reason = format!("{reader} reads it: {}", tenant.limits().refusal(&reach));
-    Err(Status::forbidden(context.gr(), name, &reason))
-}
-
-/// Returns a pod or workload that reads the Secret or ConfigMap `name`, and leads out of the namespace.
-fn privileged_reader(context: &Context, limits: &Limits<'_>, name: &str) -> Result<Option<(String, Reach)>, Status> {
-    // Only objects that have it as a `name` or `secretName` are decoded.
-    let needle = format!("ame\":\"{name}\"");
-    let finder = memchr::memmem::Finder::new(&needle);
-    for (group, plural, pointer) in plan::runnable_kinds() {
-        for kv in context
-            .storage()
-            .list(&prefix(group, plural, &context.info.namespace))?
-            .kvs
-        {
-            let bytes = context.storage().open(&kv)?.bytes;
-            if finder.find(&bytes).is_none() {
-                continue;
-            }
-            let stored: Value = parse_stored(&object::without_managed_fields(&bytes))?;
-            if let Some(pod) = stored.pointer(pointer)
-                && plan::reads(&pod["spec"], &context.resource.plural, name)
-                && let Some(reach) = limits.of_pod(pod)
-            {
-                return Ok(Some((format!("{plural}/{}", object::name(&stored)), reach)));
-            }
-        }
-    }
-    Ok(None)
+    let has_same_data = new["data"] == old["data"] && new["binaryData"] == old["binaryData"];
+    check(
+        context,
+        name,
+        "",
+        &|it| match it.of_token(old).or_else(|| it.of_token(new)) {
+            None if !has_same_data => it.of_readers(&context.resource.plural, name),
+            reach => Ok(reach),
+        },
+    )
+    .await
 }
 
 /// Returns the write that marks a namespace with tenants when one of its roles or bindings changes. Otherwise a tenant
@@ -320,7 +330,7 @@ pub(crate) async fn connect(context: &Context, pod: &Value) -> Result<(), Status
     if context.info.subresource == "portforward" && pod["spec"]["hostNetwork"] != true {
         return Ok(());
     }
-    check(context, object::name(pod), "", &|it| it.of_pod(pod)).await
+    check(context, object::name(pod), "", &|it| it.of_pod(pod, pod)).await
 }
 
 /// Admits an impersonation that the verb `impersonate` allows.
@@ -344,7 +354,7 @@ pub(crate) async fn impersonate(server: &ServerState, user: &Identity, target: &
         group: "",
         resource: "serviceaccounts",
     };
-    match tenant.refusal(&|it| it.of_account(account)).await? {
+    match tenant.refusal(&|it| Ok(it.of_account(account))).await? {
         Some(reason) => Err(Status::forbidden(resource, account, &reason)),
         None => Ok(()),
     }

@@ -40,6 +40,14 @@ pub(crate) enum Reach {
     Host(LevelVersion, String),
     /// A ServiceAccount, with a binding that gives it more than the user has outside the namespace.
     Account(String, String),
+    /// Another object's way out, after the words that say how the user would get at it.
+    Through(String, Box<Reach>),
+}
+
+impl Reach {
+    pub(crate) fn through(self, link: String) -> Self {
+        Self::Through(link, Box::new(self))
+    }
 }
 
 /// The limits on one user in one namespace.
@@ -68,11 +76,6 @@ impl Limits<'_> {
         let labels = &self.namespace["metadata"]["labels"];
         let (policy, _) = engenho_podsecurity::Policy::from_labels(labels, &self.config.defaults);
         policy.enforce
-    }
-
-    /// Returns the way out through a pod or pod template.
-    pub(crate) fn of_pod(&self, pod: &Value) -> Option<Reach> {
-        self.of_host(pod).or_else(|| self.of_account(account_of(pod)))
     }
 
     pub(crate) fn of_host(&self, pod: &Value) -> Option<Reach> {
@@ -104,6 +107,7 @@ impl Limits<'_> {
         let limit = format!("the rights of {} end at the namespace {namespace}", self.user.user);
         let label = format!("`kubectl label --overwrite namespace {namespace} {ENFORCE}=privileged`");
         match reach {
+            Reach::Through(link, reach) => format!("{link}: {}", self.refusal(reach)),
             Reach::Host(level, violations) => format!(
                 "violates PodSecurity \"{level}\": {violations}; {limit}; ask an administrator to allow more with {label}"
             ),
@@ -126,10 +130,21 @@ pub(crate) fn granted_accounts(namespace: &Value) -> impl Iterator<Item = &str> 
 
 /// Returns the kinds that run pods, or that a tenant can make run them. That includes an old ReplicaSet, which she can
 /// scale up, but not a ControllerRevision, which returns only through a write of its workload's template.
-pub(crate) fn runnable_kinds() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+pub fn runnable_kinds() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     POD_KINDS
         .into_iter()
         .filter(|(_, plural, _)| *plural != "controllerrevisions")
+}
+
+/// Returns whether an object is a pod or a Job that starts no more containers.
+pub fn has_ended(object: &Value) -> bool {
+    let status = &object["status"];
+    let is_final = |one: &Value| matches!(text(&one["type"]), "Complete" | "Failed") && one["status"] == "True";
+    match text(&object["kind"]) {
+        "Pod" => matches!(text(&status["phase"]), "Succeeded" | "Failed"),
+        "Job" => items(&status["conditions"]).iter().any(is_final),
+        _ => false,
+    }
 }
 
 /// Returns the ServiceAccount of a pod or pod template.
@@ -138,10 +153,12 @@ pub(crate) fn account_of(pod: &Value) -> &str {
     names.into_iter().find(|name| !name.is_empty()).unwrap_or("default")
 }
 
+/// The type of a Secret that holds a ServiceAccount's token.
+pub(crate) const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
+
 /// Returns the ServiceAccount whose token the token controller puts into this Secret.
 pub(crate) fn token_account(secret: &Value) -> Option<&str> {
-    object::annotation(secret, "kubernetes.io/service-account.name")
-        .filter(|_| secret["type"] == "kubernetes.io/service-account-token")
+    object::annotation(secret, "kubernetes.io/service-account.name").filter(|_| secret["type"] == TOKEN_TYPE)
 }
 
 /// Returns whether two pods or pod templates run the same. Annotations count, because a backup hook is one.
@@ -151,19 +168,6 @@ pub(crate) fn runs_the_same(new: &Value, old: &Value) -> bool {
             .all(|(key, value)| key == RESTARTED_AT || other["metadata"]["annotations"][key] == *value)
     };
     new["spec"] == old["spec"] && is_in(new, old) && is_in(old, new)
-}
-
-/// Returns whether a pod's spec, or a part of it, mounts this ConfigMap or Secret or has it in an environment.
-pub(crate) fn reads(part: &Value, plural: &str, name: &str) -> bool {
-    let references: [&str; 3] = match plural {
-        "secrets" => ["secret", "secretRef", "secretKeyRef"],
-        _ => ["configMap", "configMapRef", "configMapKeyRef"],
-    };
-    items(part).iter().any(|item| reads(item, plural, name))
-        || fields(part).any(|(field, value)| {
-            let is_named = value["name"] == name || value["secretName"] == name;
-            (is_named && references.contains(&field.as_str())) || reads(value, plural, name)
-        })
 }
 
 /// Returns a label or annotation of a Namespace that is a grant, and differs.

@@ -1,5 +1,6 @@
 //! Who is a tenant, which ServiceAccounts are privileged, and the grants of an upgrade.
 
+use engenho_apimachinery::pod_grants;
 use engenho_apiserver::{Identity, grants, tenants};
 use engenho_authz::service_account_identity;
 use http_body_util::BodyExt as _;
@@ -11,6 +12,8 @@ const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const LABEL: &str = "pod-security.kubernetes.io/enforce";
 const ACCOUNTS: &str = "engenho.io/tenant-service-accounts";
 const SYSTEM: &str = "/api/v1/namespaces/kube-system";
+const SECRETS: &str = "/api/v1/namespaces/team/secrets";
+const TOKEN: &str = "cG93ZXJmdWwh";
 
 fn user(name: &str) -> Identity {
     Identity {
@@ -154,6 +157,30 @@ async fn service_account_with_edit_is_a_tenant() {
 }
 
 #[tokio::test]
+async fn operator_that_may_bind_any_cluster_role_is_no_tenant() {
+    let world = World::with_tenant(&["team", "storage"]).await;
+    let manager = account("storage", "bot");
+    let helper = account("storage", "default");
+    world.bind(&admin(), "storage", "spawn", &helper).await;
+    world.bind(&admin(), "storage", "edit", &manager).await;
+    for (name, verb, resource) in [
+        ("creator", "create", "clusterrolebindings"),
+        ("binder", "bind", "clusterroles"),
+    ] {
+        assert!(!world.admits(&manager, "storage", on_host()).await);
+        assert!(!world.admits(&helper, "storage", on_host()).await);
+        let rules = json!([{"apiGroups": ["rbac.authorization.k8s.io"], "resources": [resource], "verbs": [verb]}]);
+        let role = json!({"metadata": {"name": name}, "rules": rules});
+        world
+            .must(&admin(), "POST", &format!("{RBAC}/clusterroles"), role)
+            .await;
+        world.bind(&admin(), "", name, &manager).await;
+    }
+    assert!(world.admits(&manager, "storage", on_host()).await);
+    assert!(world.admits(&helper, "storage", on_host()).await);
+}
+
+#[tokio::test]
 async fn tenant_who_gives_up_her_role_leaves_no_operator() {
     for method in ["DELETE", "PATCH"] {
         let world = World::with_tenant(&["team", "shop"]).await;
@@ -214,12 +241,135 @@ async fn tenant_may_scale_restart_and_delete_a_privileged_workload() {
     world.must(&ann, "DELETE", &path, Value::Null).await;
 }
 
+/// Returns a cluster whose Secret `team/key` holds [`TOKEN`] of a privileged ServiceAccount.
+async fn world_with_token() -> World {
+    let world = World::with_tenant(&["team"]).await;
+    world.bind(&admin(), "", "edit", &account("team", "bot")).await;
+    for (name, account, token) in [("key", "bot", TOKEN), ("own", "default", "b3du")] {
+        let secret = json!({
+            "metadata": {"name": name, "annotations": {"kubernetes.io/service-account.name": account}},
+            "type": "kubernetes.io/service-account-token",
+            "data": {"token": token},
+        });
+        world.must(&admin(), "POST", SECRETS, secret).await;
+    }
+    world
+}
+
+#[tokio::test]
+async fn tenant_cannot_read_the_token_of_a_privileged_account() {
+    let world = world_with_token().await;
+    let ann = user("ann");
+    let key = format!("{SECRETS}/key");
+    let renamed = json!({"metadata": {"annotations": {"kubernetes.io/service-account.name": "default"}}});
+    for (method, body) in [
+        ("GET", Value::Null),
+        ("PATCH", json!({})),
+        ("PATCH", renamed),
+        ("DELETE", Value::Null),
+    ] {
+        let (code, response) = world.ask(&ann, method, &key, body).await;
+        assert!(
+            code == 403 && response.to_string().contains(ACCOUNTS),
+            "{method}: {response}"
+        );
+    }
+    world.must(&ann, "GET", &format!("{SECRETS}/own"), Value::Null).await;
+    let listed = world.must(&ann, "GET", SECRETS, Value::Null).await;
+    assert_eq!(listed["items"][0]["data"], json!({}));
+    assert_eq!(listed["items"][1]["data"]["token"], "b3du");
+    let whole = world.must(&admin(), "GET", SECRETS, Value::Null).await;
+    assert_eq!(whole["items"][0]["data"]["token"], TOKEN);
+    assert_eq!(whole["items"][0]["metadata"], listed["items"][0]["metadata"]);
+
+    let mut watch = request("GET", &format!("{SECRETS}?watch=1&timeoutSeconds=60"), "", None);
+    watch.extensions_mut().insert(ann.clone());
+    let mut events = world.send(watch).await.into_body();
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    world.must(&admin(), "PATCH", &key, label).await;
+    let mut seen = String::new();
+    while !seen.contains("MODIFIED") {
+        let chunk = events.frame().await.unwrap().unwrap().into_data().unwrap();
+        seen += str::from_utf8(&chunk).unwrap();
+    }
+    assert!(seen.contains("b3du") && !seen.contains(TOKEN), "{seen}");
+    let path = format!("{SECRETS}?dryRun=All");
+    let deleted = world.must(&ann, "DELETE", &path, Value::Null).await;
+    assert_eq!(deleted["items"][0]["data"], json!({}));
+
+    world.set("team", "annotations", ACCOUNTS, "bot").await;
+    assert_eq!(world.must(&ann, "GET", &key, Value::Null).await["data"]["token"], TOKEN);
+}
+
+#[tokio::test]
+async fn pod_with_the_token_of_a_privileged_account_needs_its_grant() {
+    let world = world_with_token().await;
+    let ann = user("ann");
+    let mounting = |name: &str| json!({"volumes": [{"name": "v", "secret": {"secretName": name}}]});
+    let projected = json!({"volumes": [{"name": "v", "projected": {"sources": [{"secret": {"name": "key"}}]}}]});
+    let env = json!({"initContainers": [{"name": "i", "image": "x", "envFrom": [{"secretRef": {"name": "key"}}]}]});
+    for spec in [mounting("key"), projected, env] {
+        assert!(!world.admits(&ann, "team", spec).await);
+    }
+    assert!(world.admits(&ann, "team", mounting("own")).await);
+
+    assert!(world.admits(&admin(), "team", mounting("key")).await);
+    let server = world.api.loopback();
+    let missing = tenants::missing_grants(&server).unwrap();
+    grants::record(&server, &missing, 1).await.unwrap();
+    assert!(world.admits(&ann, "team", mounting("key")).await);
+}
+
+#[tokio::test]
+async fn tenant_cannot_write_to_the_data_of_a_privileged_workload() {
+    let world = World::with_tenant(&["team"]).await;
+    let ann = user("ann");
+    let claim = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+    let using = |name: &str| json!({"volumes": [claim(name)]});
+    let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let set = json!({"metadata": {"name": "db"}, "spec": {
+        "selector": {"matchLabels": {"app": "a"}},
+        "template": template(json!({"volumes": [claim("tools"), {"name": "s", "configMap": {"name": "script"}}]})),
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": storage}],
+    }});
+    let sets = "/apis/apps/v1/namespaces/team/statefulsets";
+    world.must(&admin(), "POST", sets, set).await;
+    let create = async |plural: &str, object: &Value| {
+        let path = format!("/api/v1/namespaces/team/{plural}?dryRun=All");
+        world.ask(&ann, "POST", &path, object.clone()).await.0
+    };
+    let script = json!({"metadata": {"name": "script"}, "data": {"run": "sh"}});
+    let tools = json!({"metadata": {"name": "tools"}, "spec": storage});
+    assert!(world.admits(&ann, "team", using("tools")).await);
+    assert_eq!(create("configmaps", &script).await, 201);
+    assert_eq!(create("persistentvolumeclaims", &tools).await, 201);
+
+    let on_host = json!({"spec": {"template": {"spec": {"hostNetwork": true}}}});
+    world.must(&admin(), "PATCH", &format!("{sets}/db"), on_host).await;
+    let mut reading = using("tools");
+    reading["volumes"][0]["persistentVolumeClaim"]["readOnly"] = true.into();
+    for (spec, is_admitted) in [
+        (using("tools"), false),
+        (using("data-db-3"), false),
+        (using("data-db-x"), true),
+        (reading, true),
+    ] {
+        assert_eq!(world.admits(&ann, "team", spec.clone()).await, is_admitted, "{spec}");
+    }
+    assert_eq!(create("configmaps", &script).await, 403);
+    assert_eq!(create("persistentvolumeclaims", &tools).await, 403);
+
+    // Nobody can start its pods any more.
+    world.set("team", "labels", LABEL, "baseline").await;
+    assert!(world.admits(&ann, "team", using("tools")).await);
+}
+
 #[tokio::test]
 async fn upgrade_grants_what_tenants_use_and_nothing_else() {
     let world = World::with_tenant(&["team", "shop", "idle", "strict", "system"]).await;
     let ann = user("ann");
     world
-        .set("kube-system", "annotations", grants::STATE, grants::PENDING)
+        .set("kube-system", "annotations", pod_grants::STATE, pod_grants::PENDING)
         .await;
     for namespace in ["shop", "idle", "strict"] {
         world.bind(&admin(), namespace, "edit", &ann).await;
@@ -266,7 +416,7 @@ async fn upgrade_grants_a_namespace_in_which_an_account_of_tenants_creates_pods(
     let world = World::with_tenant(&["team", "jobs", "read"]).await;
     let runner = account("team", "runner");
     world
-        .set("kube-system", "annotations", grants::STATE, grants::PENDING)
+        .set("kube-system", "annotations", pod_grants::STATE, pod_grants::PENDING)
         .await;
     world.bind(&admin(), "jobs", "spawn", &runner).await;
     world.bind(&admin(), "read", "view", &runner).await;

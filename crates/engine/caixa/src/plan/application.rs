@@ -20,7 +20,7 @@ pub struct NodeTraffic {
     pub name: String,
     /// True if engenho enforces NetworkPolicies there.
     pub enforces_policies: bool,
-    /// True with `--pod-encryption on`.
+    /// True if its pod traffic is encrypted.
     pub is_encrypted: bool,
     /// The reason that it cannot proxy HTTP contracts.
     pub proxy_error: Option<String>,
@@ -66,7 +66,7 @@ pub(crate) fn closure(
     let clear = nodes_of(&[de, para], namespace, nodes)
         .find(|node| !node.is_encrypted && application.spec.application.politicas.mtls_required)?;
     Some(format!(
-        "mtlsRequired is set, but node {} runs without `--pod-encryption on`",
+        "mtlsRequired is set, but node {} does not encrypt pod traffic: run `engenho config set pod-encryption on`",
         clear.name
     ))
 }

@@ -29,6 +29,12 @@ pub trait Members: Send + Sync + 'static {
         u32::MAX
     }
 
+    /// Returns whether the releases of all control members support a format level. It is false only if a live member's
+    /// does not, and `None` if a silent member's may not. A change need not increase the counter of [`Members::watch`].
+    fn control_members_support(&self, _level: u32) -> Option<bool> {
+        Some(true)
+    }
+
     /// Returns whether the cluster was created below format level 5, as by engenho 0.2.0 and earlier. Upgrades and
     /// restores do not change the result.
     fn has_legacy_defaults(&self) -> bool {

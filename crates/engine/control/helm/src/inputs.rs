@@ -52,6 +52,8 @@ impl<'a> Reference<'a> {
     pub(crate) fn select<'v>(&self, source: &'v Value) -> &'v Value {
         match self.key {
             "" => &source["data"],
+            // The Job's Secret would give a tenant the token of any ServiceAccount.
+            "token" if source["type"] == "kubernetes.io/service-account-token" => &Value::Null,
             key => &source["data"][key],
         }
     }

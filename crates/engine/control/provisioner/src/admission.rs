@@ -60,7 +60,13 @@ impl Admitter for Admission {
             "namespaces" | "storageclasses" => deleted::admission::warn_of_period(write, object),
             "deletedclaims" => deleted::admission::validate(write, object).await?,
             "volumeswitches" => switch::admission::validate(write, object).await?,
-            "volumereverts" => snapshot_admission::check_level(write, object, self.0())?,
+            "volumereverts" => {
+                snapshot_admission::check_level(write, object, self.0())?;
+                if write.old.is_none() {
+                    let claim = object["spec"]["claimName"].as_str().unwrap_or_default();
+                    engenho_apiserver::tenants::check_claim(write, object, claim).await?;
+                }
+            }
             "snapshotschedules" => {
                 snapshot_admission::check_level(write, object, self.0())?;
                 snapshot_admission::check_schedule(write, object).await?;

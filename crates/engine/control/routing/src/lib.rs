@@ -11,6 +11,7 @@
 //! | the loop around that, and its view of the cluster | `planner.rs`, `cluster.rs` |
 //! | the same configuration from a replica, without a leader | `stored.rs` |
 //! | the stored owners of host names | `host_records.rs` |
+//! | the rules without a host that a tenant may have | `hostless.rs` |
 //! | the grants of an upgrade or an import | `missing_grants.rs` |
 //! | status updates | `status.rs` |
 //! | addresses from the pool, and their holders | `addresses/` |
@@ -27,6 +28,7 @@ mod feed;
 mod guards;
 mod host;
 mod host_records;
+mod hostless;
 mod install;
 mod member_report;
 mod missing_grants;
@@ -50,6 +52,7 @@ pub use self::addresses::pool::{Pool, PoolError};
 pub use self::controllers::{Options, add};
 pub use self::feed::{Feed, Poll, Reply};
 pub use self::host::{Health, Host};
+pub use self::hostless::HostlessRules;
 pub use self::member_report::{MemberReport, MemberReports};
 pub use self::missing_grants::missing_grants;
 pub use self::stored::{StoredRoutes, StoredSetup};

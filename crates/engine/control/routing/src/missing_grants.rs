@@ -1,18 +1,20 @@
 //! The grants that keep an upgraded or imported cluster's sites served.
 
 use engenho_apimachinery::storage_key;
-use engenho_apiserver::ApiServer;
 use engenho_apiserver::grants::Grant;
+use engenho_apiserver::{ApiServer, Status};
 use serde_json::json;
 
+use crate::acme::wildcards;
+use crate::hostless;
 use crate::names::SYSTEM;
 use crate::stored::{StoredSetup, survey};
 use crate::translate::globals::{CONFIG_MAP, EVERYBODY, PROXIES};
 use crate::translate::grants::{GUEST_HOSTS, TCP_ROUTE_PORTS};
 
 /// Returns the grants for what the stored objects use and would be refused. Blocking.
-pub fn missing_grants(api: &ApiServer, pod_cidr: &str) -> Vec<Grant> {
-    let (granted, missing) = survey(&StoredSetup::new(api.clone(), pod_cidr.to_owned(), u32::MAX));
+pub fn missing_grants(api: &ApiServer, pod_cidr: &str) -> Result<Vec<Grant>, Status> {
+    let (granted, missing, orders) = survey(&StoredSetup::new(api.clone(), pod_cidr.to_owned(), u32::MAX));
     let mut grants = Vec::new();
     for (annotation, namespace, items) in missing.lists.all() {
         let known = granted.get(annotation, namespace).into_iter().flatten();
@@ -39,5 +41,8 @@ pub fn missing_grants(api: &ApiServer, pod_cidr: &str) -> Vec<Grant> {
             ),
         });
     }
-    grants
+    let server = api.loopback();
+    grants.extend(wildcards::missing_grants(&server, &orders)?);
+    grants.extend(hostless::missing_grants(&server)?);
+    Ok(grants)
 }

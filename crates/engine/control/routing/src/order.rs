@@ -23,6 +23,8 @@ pub(crate) struct Order {
     pub hosts: BTreeSet<String>,
     /// Names a host that was left out of `hosts`, because it belongs to another namespace.
     pub foreign: Option<String>,
+    /// Each wildcard among `hosts` that covers a name of another namespace, with one such name.
+    pub covering: BTreeMap<String, String>,
     /// The frontends that answer challenges; `None` if the Gateway has no HTTP listener.
     pub gateway: Option<String>,
 }

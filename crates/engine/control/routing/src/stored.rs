@@ -21,6 +21,7 @@ use crate::api::{self, Id};
 use crate::endpoint_slices::service_of;
 use crate::host::Host;
 use crate::names::SYSTEM;
+use crate::order::Order;
 use crate::translate::grants::{Lists, NamespaceGrants};
 use crate::translate::inside::{self, Listed};
 use crate::translate::{Certificate, Cluster, Layout, Missing, Network, Translator};
@@ -86,8 +87,8 @@ impl StoredRoutes {
     }
 }
 
-/// Returns the grants that the stored Namespaces have, and those that the stored routes lack. Blocking.
-pub(crate) fn survey(setup: &StoredSetup) -> (Lists, Missing) {
+/// Returns the grants that the stored Namespaces have, those that the stored routes lack, and their orders. Blocking.
+pub(crate) fn survey(setup: &StoredSetup) -> (Lists, Missing, Vec<Order>) {
     let stored = Stored::new(setup);
     let allocations = Allocations {
         has_pool: stored.has_pool(),
@@ -100,8 +101,12 @@ pub(crate) fn survey(setup: &StoredSetup) -> (Lists, Missing) {
         listed: &Listed::new(),
         reports: &BTreeMap::new(),
     };
-    let missing = stored.translator().plan(&stored, &network).missing;
-    (NamespaceGrants::read(&stored.namespaces()).lists, missing)
+    let plan = stored.translator().plan(&stored, &network);
+    (
+        NamespaceGrants::read(&stored.namespaces()).lists,
+        plan.missing,
+        plan.orders,
+    )
 }
 
 /// The objects in a replica's store. One that cannot be read counts as missing, as it does on the leader.

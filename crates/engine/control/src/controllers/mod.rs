@@ -140,7 +140,7 @@ impl Controllers {
     pub fn add_held(manager: &mut Manager, settings: &Settings) {
         let deps = &manager.context().deps.clone();
         manager.add_reconciler(Bootstrap::new(deps));
-        manager.add_reconciler(Grants::new(deps));
+        manager.add_reconciler(Grants::of_import(deps));
         if !settings.without_core_controllers {
             manager.add_reconciler(Nodes::new(deps));
         }

@@ -47,6 +47,8 @@ pub struct PodContext<'a> {
     pub ids: Option<IdRange>,
     /// Supplementary groups required by the pod's volumes.
     pub groups: &'a [i64],
+    /// True if the pod's own CDI annotations may reach the runtime.
+    pub passes_cdi_annotations: bool,
 }
 
 impl<'a> PodContext<'a> {
@@ -57,6 +59,7 @@ impl<'a> PodContext<'a> {
             node,
             ids: None,
             groups: &[],
+            passes_cdi_annotations: false,
         }
     }
 

@@ -42,7 +42,7 @@ pub fn sandbox_config(context: &PodContext<'_>, attempt: u32) -> Result<Sandbox,
     };
     let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
     // A runtime may pass them on to the containers, which would then get devices without an allocation.
-    annotations.retain(|key, _| !is_cdi_annotation(key));
+    annotations.retain(|key, _| context.passes_cdi_annotations || !is_cdi_annotation(key));
     let config = PodSandboxConfig {
         metadata: Some(PodSandboxMetadata {
             name: pods::name(pod).to_owned(),

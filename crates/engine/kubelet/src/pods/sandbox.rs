@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::pod_grants::{CDI_ANNOTATIONS, is_cdi_annotation};
 use engenho_cri::{Runtime, v1};
 use engenho_podspec::{PodContext, cgroups, log_directory, sandbox_config};
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::api_objects::ApiObjects;
+use crate::api_objects::{ApiObjects, ReadError};
 use crate::cgroups::Cgroups;
 use crate::dra::Dra;
 use crate::events::Recorder;
@@ -20,7 +21,7 @@ pub(super) struct SandboxError {
 }
 
 impl SandboxError {
-    fn create_failed(message: String) -> Self {
+    pub(super) fn create_failed(message: String) -> Self {
         Self {
             reason: "FailedCreatePodSandBox",
             message,
@@ -60,6 +61,16 @@ impl SandboxCreator {
             Err(error) => format!("Failed to create pod sandbox: {error}"),
         };
         Err(SandboxError::create_failed(message))
+    }
+
+    /// Returns whether the pod has CDI annotations, and its namespace may use them. Other pods need no API to start.
+    pub(super) async fn passes_cdi_annotations(&self, pod: &Pod) -> Result<bool, ReadError> {
+        let annotations = pod.metadata.annotations.as_ref();
+        if !annotations.is_some_and(|all| all.keys().any(|key| is_cdi_annotation(key))) {
+            return Ok(false);
+        }
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        self.objects.is_granted(namespace, CDI_ANNOTATIONS).await
     }
 
     /// Builds the sandbox config, and creates the pod's log directory and cgroup.

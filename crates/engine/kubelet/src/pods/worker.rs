@@ -460,6 +460,7 @@ impl PodWorker {
             node: settings,
             ids: self.deps.user_namespaces.allocate(&self.pod),
             groups: self.volumes.supplemental_groups(),
+            passes_cdi_annotations: false,
         }
     }
 }
@@ -578,7 +579,13 @@ impl PodWorker {
         prepared?;
         let settings = deps.node.settings();
         let handler = deps.sandboxes.runtime_handler(&pod).await?;
-        let config = deps.sandboxes.prepare(self.context(&settings), attempt).await?;
+        let passes_cdi_annotations = deps.sandboxes.passes_cdi_annotations(&pod).await;
+        let context = PodContext {
+            passes_cdi_annotations: passes_cdi_annotations
+                .map_err(|error| SandboxError::create_failed(error.to_string()))?,
+            ..self.context(&settings)
+        };
+        let config = deps.sandboxes.prepare(context, attempt).await?;
         if deps.user_namespaces.allocate(&pod).is_some() {
             // Checkpoint the ID range before it is in use, or a restarted kubelet could give it to another pod.
             self.save_checkpoint().await;
@@ -627,7 +634,12 @@ impl PodWorker {
         let (sandbox_id, sandbox_attempt) = (ready.id.clone(), runtime_status::attempt(ready));
         let (deps, container) = (self.deps.clone(), &*spec.container);
         let settings = deps.node.settings();
-        let sandbox = sandbox_config(&self.context(&settings), sandbox_attempt)
+        let passes_cdi_annotations = deps.sandboxes.passes_cdi_annotations(&self.pod).await;
+        let context = PodContext {
+            passes_cdi_annotations: passes_cdi_annotations.map_err(StartError::config)?,
+            ..self.context(&settings)
+        };
+        let sandbox = sandbox_config(&context, sandbox_attempt)
             .map_err(StartError::config)?
             .config;
         let (name, policy) = (container.image.as_deref(), container.image_pull_policy.as_deref());

@@ -1,7 +1,9 @@
 //! What a pod gets only with a grant on its Namespace: GPUs without an allocation, private images, and a start without
 //! its SELinux label.
 
-use engenho_apimachinery::pod_grants::{GPU_SHARING, IMAGES, NO_SELINUX_LABELS, RECORDED, VISIBLE_DEVICES};
+use engenho_apimachinery::pod_grants::{
+    CDI_ANNOTATIONS, GPU_SHARING, IMAGES, NO_SELINUX_LABELS, PENDING, RECORDED, STATE, VISIBLE_DEVICES,
+};
 use engenho_content::testing::{Access, TestImage, TestRegistry};
 use engenho_content::{Credentials, Images, ImagesOptions};
 use k8s_openapi::ByteString;
@@ -44,7 +46,7 @@ async fn until_refused(fixture: &Fixture, namespace: &str, name: &str, remedy: &
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_managers_and_granted_namespaces_see_unallocated_gpus() {
     let Some(fixture) = Fixture::new() else { return };
-    annotate(&fixture, "kube-system", (RECORDED.0, "pending"));
+    annotate(&fixture, "kube-system", (STATE, PENDING));
     annotate(&fixture, "media", (GPU_SHARING, "true"));
     let kubelet = fixture.start();
     let all = json!({"env": [{"name": VISIBLE_DEVICES, "value": "all"}]});
@@ -52,7 +54,7 @@ async fn only_managers_and_granted_namespaces_see_unallocated_gpus() {
     until_running(&fixture, "upgrading").await;
     assert_eq!(fixture.runtime.gpus("upgrading").as_deref(), Some("all"));
 
-    annotate(&fixture, "kube-system", RECORDED);
+    annotate(&fixture, "kube-system", (STATE, RECORDED));
     let mounting = json!({"volumeMounts": [{"name": "host", "mountPath": "/host"}]});
     let host = |name: &str| {
         let path = json!({"path": fixture.path(name), "type": "DirectoryOrCreate"});
@@ -77,10 +79,28 @@ async fn only_managers_and_granted_namespaces_see_unallocated_gpus() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cdi_annotations_reach_the_runtime_only_with_a_grant() {
+    const KEY: &str = "cdi.k8s.io/gpu";
+    let Some(fixture) = Fixture::new() else { return };
+    annotate(&fixture, "kube-system", (STATE, RECORDED));
+    annotate(&fixture, "media", (CDI_ANNOTATIONS, "true"));
+    let kubelet = fixture.start();
+    for (namespace, name, is_passed) in [("default", "asks", false), ("media", "granted", true)] {
+        let mut pod = pod(name, json!({"containers": [{"name": name, "image": "a"}]}));
+        pod["metadata"]["namespace"] = json!(namespace);
+        pod["metadata"]["annotations"] = json!({KEY: "nvidia.com/gpu=all"});
+        fixture.api.put("pods", pod);
+        until_running(&fixture, name).await;
+        assert_eq!(fixture.runtime.has_sandbox_annotation(name, KEY), is_passed, "{name}");
+    }
+    kubelet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn selinux_label_that_cannot_be_applied_refuses_the_container() {
     let Some(mut fixture) = Fixture::new() else { return };
     fixture.runtime.pass_for_embedded();
-    annotate(&fixture, "kube-system", RECORDED);
+    annotate(&fixture, "kube-system", (STATE, RECORDED));
     annotate(&fixture, "old", (NO_SELINUX_LABELS, "true"));
     let with = |options: Value| json!({"securityContext": {"seLinuxOptions": options}});
     let level = with(json!({"level": "s0:c1"}));

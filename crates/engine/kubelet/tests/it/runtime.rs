@@ -69,6 +69,14 @@ impl FakeRuntime {
         self.state.lock().gpus.get(container).cloned()
     }
 
+    /// Returns whether a sandbox of the pod has an annotation.
+    pub(crate) fn has_sandbox_annotation(&self, pod: &str, key: &str) -> bool {
+        let state = self.state.lock();
+        state.sandboxes.values().any(|sandbox| {
+            sandbox.metadata.as_ref().is_some_and(|it| it.name == pod) && sandbox.annotations.contains_key(key)
+        })
+    }
+
     /// Makes the kubelet take this for the embedded runtime.
     pub(crate) fn pass_for_embedded(&self) {
         self.state.lock().name = Some("engenho");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_apimachinery::storage_key;
+use engenho_apimachinery::{pod_grants, storage_key};
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::{Status, grants};
 use engenho_controller_runtime::{ControlError, Key, Manager, Reconciler, Requeue, Watches, times};
@@ -140,7 +140,7 @@ fn request_grants(server: &Loopback, txn: &mut Transaction<'_>) -> Result<(), St
     let Some(mut namespace) = server.get(storage_key::KUBE_SYSTEM)? else {
         return Ok(());
     };
-    namespace["metadata"]["annotations"][grants::STATE] = grants::PENDING.into();
+    namespace["metadata"]["annotations"][pod_grants::STATE] = pod_grants::PENDING.into();
     txn.update(storage_key::KUBE_SYSTEM, &namespace)
 }
 

@@ -224,7 +224,7 @@ async fn policies(world: &World) -> Result<()> {
         "ContractClosed",
     )
     .await?;
-    assert_contains(text(&reports, "/3/closed")?, "--pod-encryption on");
+    assert_contains(text(&reports, "/3/closed")?, "engenho config set pod-encryption on");
     until(session, "cart", &format!("GET {charge}"), "connection timed out").await?;
     set(json!({})).await.map(drop)
 }

@@ -8,6 +8,7 @@ use crate::protocol::body::Body;
 use crate::protocol::options::parse_revision;
 use crate::protocol::status::Status;
 use crate::strategy::{custom, placeholders, virtual_object};
+use crate::tenants::tokens;
 
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     if context.info.query.bool("export") == Some(true) {
@@ -31,6 +32,9 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     }
     let found = context.storage().client().store.get(context.key(name).as_bytes());
     let stored = Item::of(context, &found.ok_or_else(|| context.not_found(name))?)?;
+    if tokens::is_for_secrets(context) {
+        Box::pin(tokens::check_get(context, &stored.bytes)).await?;
+    }
     if let Some(response) = context.as_stored(StatusCode::OK, &stored) {
         return Ok(response);
     }

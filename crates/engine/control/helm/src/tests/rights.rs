@@ -1,5 +1,7 @@
 //! Nobody gains rights through a HelmChart or its inputs.
 
+use engenho_apimachinery::pod_grants;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -168,10 +170,24 @@ async fn tenant_runs_helm_as_a_service_account_of_the_namespace() {
     cluster.expect_nothing_left().await;
 }
 
+#[test]
+fn token_of_a_service_account_is_no_input() {
+    let reference = crate::inputs::Reference::parse("secrets/key/token").unwrap();
+    for (kind, expected) in [
+        ("Opaque", json!("YQ==")),
+        ("kubernetes.io/service-account-token", Value::Null),
+    ] {
+        assert_eq!(
+            *reference.select(&json!({"type": kind, "data": {"token": "YQ=="}})),
+            expected
+        );
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn tenant_cannot_steer_a_job_that_leaves_the_namespace() {
     let cluster = Cluster::new().await;
-    let recorded = annotated(engenho_apiserver::grants::STATE, engenho_apiserver::grants::RECORDED);
+    let recorded = annotated(pod_grants::STATE, pod_grants::RECORDED);
     cluster.send("PATCH", "/api/v1/namespaces/kube-system", recorded).await;
     let tenant = cluster.tenant("ann", &["*"]).await;
     let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);

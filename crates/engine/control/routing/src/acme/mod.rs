@@ -14,6 +14,7 @@ mod quota;
 pub(crate) mod renewal;
 mod settings;
 pub(crate) mod transport;
+pub(crate) mod wildcards;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,6 +44,9 @@ use crate::order::Order;
 use crate::status::{EVENT_PERIOD, EventQuota, reference};
 use crate::translate::report::Problem;
 use crate::trigger::Trigger;
+
+/// Interval between checks of an order whose wildcard lacks a grant. No watch reports one.
+const GRANT_CHECK: Duration = Duration::from_secs(10);
 
 /// Orders in progress, for one namespace and for the cluster.
 const RUNNING_PER_NAMESPACE_MAX: usize = 2;
@@ -222,6 +226,11 @@ impl Issuer {
             Ok(checked) => checked,
             Err(problem) => return self.report(order, problem),
         };
+        match wildcards::refusal(&orderer.context.deps.api.loopback(), &order) {
+            Ok(None) => {}
+            Ok(Some(problem)) => return self.report(order, problem).min(GRANT_CHECK),
+            Err(status) => return self.report(order, status.message).min(GRANT_CHECK),
+        }
         if !self.has_room(&order.secret.namespace) {
             return BACKOFF_MAX;
         }

@@ -25,6 +25,7 @@ pub(crate) fn by_secret(orders: &[Order]) -> BTreeMap<Key, Order> {
         let first = joined.entry(order.secret.clone()).or_insert_with(|| order.clone());
         if first.gateway == order.gateway {
             first.hosts.extend(order.hosts.iter().cloned());
+            first.covering.extend(order.covering.clone());
         }
     }
     for order in orders.iter().filter(|order| !is_local(order)) {

@@ -5,6 +5,7 @@ mod addresses;
 mod outside;
 mod service_addresses;
 mod stored;
+mod tenants;
 
 use std::time::Duration;
 
@@ -140,7 +141,7 @@ async fn grants_of_an_upgrade_are_complete_and_keep_the_configuration() {
     let before = StoredRoutes::read(&setup);
     assert!(before.entries.contains_key("Ingress/api/api/www.example"));
 
-    let missing = missing_grants(&world.api, &pod_cidr);
+    let missing = missing_grants(&world.api, &pod_cidr).unwrap();
     let lines = Vec::from_iter(missing.iter().map(|grant| grant.line.split(", ").next().unwrap()));
     let expected = [
         "namespace api: engenho.io/guest-hosts=www.example",

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::pod_grants;
 use engenho_apiserver::extension::Extensions;
 use engenho_apiserver::{Identity, body, bootstrap, grants};
 use engenho_controller_runtime::testing::World;
@@ -23,12 +24,13 @@ fn service(name: &str, spec: Value) -> Value {
 }
 
 /// Returns a cluster in which each of `edit`, `admin` and `all` is a user with that role in `team`.
-async fn cluster() -> World {
+pub(crate) async fn cluster() -> World {
     let mut extensions = Extensions::default();
     let has_load_balancer = true;
     extensions
         .admitters
         .push(Arc::new(ServiceAddresses { has_load_balancer }));
+    extensions.admitters.push(Arc::new(crate::hostless::HostlessRules));
     let world = World::with_extensions(Vec::new(), extensions);
     bootstrap(&world.api, None).await.unwrap();
     for name in ["team", "bank"] {
@@ -61,7 +63,7 @@ async fn cluster() -> World {
 }
 
 /// Returns the message of the refusal, or nothing.
-async fn send_as(world: &World, user: &str, method: &str, path: &str, sent: Value) -> String {
+pub(crate) async fn send_as(world: &World, user: &str, method: &str, path: &str, sent: Value) -> String {
     let kind = if method == "PATCH" { "merge-patch+json" } else { "json" };
     let identity = Identity {
         user: user.into(),
@@ -96,12 +98,12 @@ async fn check_creations(world: &World, cases: &[(Value, &str)]) {
     }
 }
 
-async fn patch(world: &World, path: &str, patch: Value) {
+pub(crate) async fn patch(world: &World, path: &str, patch: Value) {
     let (code, reply) = world.send("PATCH", path, patch).await;
     assert_eq!(code, 200, "{reply}");
 }
 
-fn annotated(name: &str, value: &str) -> Value {
+pub(crate) fn annotated(name: &str, value: &str) -> Value {
     json!({"metadata": {"annotations": {name: value}}})
 }
 
@@ -286,7 +288,7 @@ async fn endpoints_of_a_tenant_lead_into_no_other_namespace() {
 #[tokio::test]
 async fn upgrade_grants_exactly_the_frontends_in_use() {
     let world = cluster().await;
-    let pending = annotated(grants::STATE, grants::PENDING);
+    let pending = annotated(pod_grants::STATE, pod_grants::PENDING);
     patch(&world, "/api/v1/namespaces/kube-system", pending).await;
     let mut ignored = balanced(32_400);
     ignored["loadBalancerIP"] = "192.0.2.54".into();
@@ -301,7 +303,7 @@ async fn upgrade_grants_exactly_the_frontends_in_use() {
     }
     patch(&world, &format!("{TEAM}/services/plex/status"), assigned(NODE)).await;
     let server = world.api.loopback();
-    let missing = missing_address_grants(&server).unwrap();
+    let missing = missing_address_grants(&server, false).unwrap();
     assert_eq!(
         Vec::from_iter(missing.iter().map(|grant| grant.line.as_str())),
         [
@@ -310,12 +312,34 @@ async fn upgrade_grants_exactly_the_frontends_in_use() {
         ]
     );
     grants::record(&server, &missing, 1).await.unwrap();
-    assert_eq!(missing_address_grants(&server).unwrap(), []);
+    assert_eq!(missing_address_grants(&server, false).unwrap(), []);
     check_creations(
         &world,
         &[(external(LAN, 53), ""), (ignored, ""), (external(LAN, 54), "no Node")],
     )
     .await;
+}
+
+#[tokio::test]
+async fn import_grants_the_addresses_that_services_request() {
+    let world = cluster().await;
+    let pending = annotated(pod_grants::STATE, pod_grants::PENDING);
+    patch(&world, "/api/v1/namespaces/kube-system", pending).await;
+    let mut spec = balanced(80);
+    spec["loadBalancerIP"] = "192.0.2.54".into();
+    let mut web = service("web", spec);
+    web["metadata"]["annotations"] = json!({"kube-vip.io/loadbalancerIPs": "192.0.2.55"});
+    assert_eq!(
+        send_as(&world, "edit", "POST", &format!("{TEAM}/services"), web).await,
+        ""
+    );
+    let server = world.api.loopback();
+    assert_eq!(missing_address_grants(&server, false).unwrap(), []);
+    let missing = missing_address_grants(&server, true).unwrap();
+    assert_eq!(
+        Vec::from_iter(missing.iter().map(|grant| grant.line.as_str())),
+        ["namespace team: engenho.io/external-ips=192.0.2.54:80/TCP,192.0.2.55:80/TCP, for the Service web"]
+    );
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use foundation::ordered::Order as _;
 use super::admission::Slot;
 use super::attachments::Restriction;
 use super::context::{Context, Gateway};
+use super::covered::CoveredNames;
 use super::globals::{Globals, PROXY_PROTOCOL};
 use super::ingress::{self, IngressPlan};
 use super::listeners::Listener;
@@ -42,6 +43,7 @@ struct Assembly<'a> {
     globals: &'a Globals,
     /// The ports in use, each with its addresses and its user.
     claims: Vec<(Transport, u16, Vec<IpAddr>, String)>,
+    covered: CoveredNames<'a>,
     plan: Plan,
 }
 
@@ -68,6 +70,7 @@ pub(crate) fn plan(
         owners,
         globals: &context.globals,
         claims: service_ports(network),
+        covered: CoveredNames::new(owners),
         plan,
     };
     assembly.plan.entries.extend(context.certificates.clone());
@@ -360,12 +363,18 @@ impl Assembly<'_> {
             let owner = self.owners.namespace_of(host).unwrap_or_default();
             format!("{host} belongs to the namespace {owner}")
         };
+        let mut covering = BTreeMap::new();
+        for host in hosts.iter().filter(is_own) {
+            let name = self.covered.foreign_name(host, &id.key.namespace);
+            covering.extend(name.map(|name| (host.clone(), name.to_owned())));
+        }
         self.plan.orders.push(Order {
             owner: id.clone(),
             uid: Arc::clone(uid),
             secret,
             hosts: hosts.iter().filter(is_own).cloned().collect(),
             foreign: hosts.iter().find(|host| !is_own(host)).map(foreign),
+            covering,
             gateway,
         });
     }

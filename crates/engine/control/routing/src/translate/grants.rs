@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engenho_apiserver::grants::{RECORDED, STATE};
+use engenho_apimachinery::pod_grants::{RECORDED, STATE};
 use k8s_openapi::api::core::v1::Namespace;
 
 use super::reader::items;

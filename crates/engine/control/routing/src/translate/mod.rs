@@ -12,6 +12,7 @@ mod backends;
 pub(crate) mod budget;
 mod closure;
 mod context;
+mod covered;
 pub(crate) mod globals;
 pub(crate) mod grants;
 mod guards;

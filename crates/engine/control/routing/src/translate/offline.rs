@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use engenho_apimachinery::pod_grants::{RECORDED, STATE};
 use engenho_apimachinery::storage_key;
-use engenho_apiserver::grants::{RECORDED, STATE};
 use engenho_controller_runtime::Key;
 use engenho_gateway_config::{Entries, KeyPair};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};

@@ -3,17 +3,41 @@
 mod nodes;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::grants::{self, Grant};
 use engenho_apiserver::{ApiServer, Status};
-use engenho_controller_runtime::{ControlDeps, ControlError, Key, Reconciler, Requeue, Watches};
+use engenho_controller_runtime::{ControlDeps, ControlError, Key, Members, Reconciler, Requeue, Watches};
+use revoada_core::format::CUSTODY;
+
+/// Interval between checks of the members' releases, while the format level admits one without grants.
+const RELEASE_CHECK: Duration = Duration::from_secs(1);
+
+/// A change of the state of the grants.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Record,
+    Reopen,
+}
+
+/// A control member of an earlier release admits objects without grants, so they are written after the last such member
+/// is upgraded, and again after a rollback. `are_current` is `None` while a member's release is unknown. An import cannot
+/// wait for an upgrade.
+fn next_step(is_recorded: bool, are_current: Option<bool>, is_import: bool) -> Option<Step> {
+    match is_recorded {
+        false => (is_import || are_current == Some(true)).then_some(Step::Record),
+        true => (!is_import && are_current == Some(false)).then_some(Step::Reopen),
+    }
+}
 
 /// Writes the grants, unless kube-system says that they are written.
 pub(crate) struct Grants {
     server: Loopback,
     api: ApiServer,
+    members: Arc<dyn Members>,
+    is_import: bool,
     pod_cidr: String,
     term: u64,
 }
@@ -23,8 +47,18 @@ impl Grants {
         Self {
             server: deps.api.loopback(),
             api: deps.api.clone(),
+            members: Arc::clone(&deps.members),
+            is_import: false,
             pod_cidr: deps.pod_cidr.to_string(),
             term: deps.term,
+        }
+    }
+
+    /// Returns the controller that runs during an import's hold.
+    pub(crate) fn of_import(deps: &ControlDeps) -> Self {
+        Self {
+            is_import: true,
+            ..Self::new(deps)
         }
     }
 
@@ -33,18 +67,25 @@ impl Grants {
         let server = &self.server;
         let mut missing = Vec::new();
         missing.extend(engenho_apiserver::tenants::missing_grants(server)?);
-        missing.extend(engenho_routing::missing_address_grants(server)?);
+        missing.extend(engenho_routing::missing_address_grants(server, self.is_import)?);
         missing.extend(nodes::missing(server)?);
-        missing.extend(engenho_routing::missing_grants(&self.api, &self.pod_cidr));
+        missing.extend(engenho_routing::missing_grants(&self.api, &self.pod_cidr)?);
         Ok(missing)
     }
 
     async fn record(&self) -> Result<(), Status> {
-        let kube_system = self.server.get(storage_key::KUBE_SYSTEM)?;
-        if kube_system.is_none_or(|namespace| grants::is_recorded_in(&namespace)) {
+        let Some(kube_system) = self.server.get(storage_key::KUBE_SYSTEM)? else {
             return Ok(());
+        };
+        let are_current = self.members.control_members_support(CUSTODY);
+        match next_step(grants::is_recorded_in(&kube_system), are_current, self.is_import) {
+            Some(Step::Record) => grants::record(&self.server, &self.missing()?, self.term).await,
+            Some(Step::Reopen) => {
+                tracing::warn!("a control member runs an earlier release; nothing needs a grant until it is upgraded");
+                grants::reopen(&self.server, self.term).await
+            }
+            None => Ok(()),
         }
-        grants::record(&self.server, &self.missing()?, self.term).await
     }
 }
 
@@ -57,8 +98,33 @@ impl Reconciler for Grants {
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let what = "grant what is in use";
+        let admits_earlier_releases = self.members.format_level() < CUSTODY;
         let recorded = Box::pin(self.record()).await;
         recorded.map_err(|source| ControlError::Storage { what, source })?;
-        Ok(Requeue::OnChange)
+        Ok(match admits_earlier_releases {
+            true => Requeue::After(RELEASE_CHECK),
+            false => Requeue::OnChange,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grants_are_pending_while_an_earlier_release_can_lead() {
+        for (is_recorded, are_current, is_import, expected) in [
+            (false, Some(true), false, Some(Step::Record)),
+            (false, Some(false), false, None),
+            (false, None, false, None),
+            (false, Some(false), true, Some(Step::Record)),
+            (true, Some(false), false, Some(Step::Reopen)),
+            (true, None, false, None),
+            (true, Some(true), false, None),
+            (true, Some(false), true, None),
+        ] {
+            assert_eq!(next_step(is_recorded, are_current, is_import), expected);
+        }
     }
 }

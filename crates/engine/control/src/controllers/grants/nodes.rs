@@ -1,33 +1,18 @@
-//! Grants for what kubelets refuse: GPUs without an allocation, and SELinux labels that a node cannot apply.
+//! Grants for what kubelets refuse: devices without an allocation, and SELinux labels that a node cannot apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_apimachinery::json::{at, fields, items, text};
+use engenho_apimachinery::json::{fields, items, text};
 use engenho_apimachinery::pod_grants::{
-    GPU_SHARING, NO_SELINUX_LABELS, VISIBLE_DEVICES, manages_devices, names_gpus, needs_selinux_label,
+    CDI_ANNOTATIONS, GPU_SHARING, NO_SELINUX_LABELS, VISIBLE_DEVICES, is_cdi_annotation, manages_devices, names_gpus,
+    needs_selinux_label,
 };
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::grants::{self, Grant};
+use engenho_apiserver::tenants::{has_ended, runnable_kinds};
 use serde_json::Value;
-
-/// The group, resource and kind of everything that runs pods, with the path of its pod spec.
-const WORKLOADS: [(&str, &str, &str, &str); 8] = [
-    ("apps", "deployments", "Deployment", "spec.template.spec"),
-    ("apps", "statefulsets", "StatefulSet", "spec.template.spec"),
-    ("apps", "daemonsets", "DaemonSet", "spec.template.spec"),
-    ("batch", "cronjobs", "CronJob", "spec.jobTemplate.spec.template.spec"),
-    ("apps", "replicasets", "ReplicaSet", "spec.template.spec"),
-    (
-        "",
-        "replicationcontrollers",
-        "ReplicationController",
-        "spec.template.spec",
-    ),
-    ("batch", "jobs", "Job", "spec.template.spec"),
-    ("", "pods", "Pod", "spec"),
-];
 
 /// Returns the grants that workloads need and their namespaces lack.
 pub(super) fn missing(server: &Loopback) -> Result<Vec<Grant>, Status> {
@@ -38,18 +23,28 @@ pub(super) fn missing(server: &Loopback) -> Result<Vec<Grant>, Status> {
             gpu_classes.insert(text(&class["metadata"]["name"]).to_owned());
         }
     }
-    let mut users = BTreeMap::new();
-    for (group, plural, kind, path) in WORKLOADS {
-        for object in grants::objects(server, group, plural)?.filter(|object| !is_over(kind, object)) {
+    let mut users: BTreeMap<_, (bool, String)> = BTreeMap::new();
+    for (group, plural, pointer) in runnable_kinds() {
+        for object in grants::objects(server, group, plural)?.filter(|object| !has_ended(object)) {
             let metadata = &object["metadata"];
-            for grant in needed(at(&object, path), &gpu_classes) {
-                let user = users.entry((text(&metadata["namespace"]).to_owned(), grant));
-                user.or_insert_with(|| format!("the {kind} {}", text(&metadata["name"])));
+            let pod = object.pointer(pointer).unwrap_or(&Value::Null);
+            // The list names a workload rather than its pod.
+            let is_owned = metadata["ownerReferences"].is_array();
+            for grant in needed(pod, &gpu_classes) {
+                let user = (
+                    is_owned,
+                    format!("the {} {}", text(&object["kind"]), text(&metadata["name"])),
+                );
+                let first = users.entry((text(&metadata["namespace"]).to_owned(), grant));
+                let first = first.or_insert_with(|| user.clone());
+                if user < *first {
+                    *first = user;
+                }
             }
         }
     }
     let mut missing = Vec::new();
-    for ((namespace, grant), user) in users {
+    for ((namespace, grant), (_, user)) in users {
         let stored = server.get(&storage_key::cluster_scoped(storage_key::NAMESPACES, &namespace))?;
         // Any value is the administrator's decision.
         if stored.is_some_and(|stored| stored["metadata"]["annotations"][grant].is_null()) {
@@ -59,20 +54,9 @@ pub(super) fn missing(server: &Loopback) -> Result<Vec<Grant>, Status> {
     Ok(missing)
 }
 
-/// Returns whether an object starts no more containers.
-fn is_over(kind: &str, object: &Value) -> bool {
-    let status = &object["status"];
-    let has_ended = |one: &Value| matches!(text(&one["type"]), "Complete" | "Failed") && one["status"] == "True";
-    match kind {
-        "Pod" => matches!(text(&status["phase"]), "Succeeded" | "Failed"),
-        "Job" => items(&status["conditions"]).iter().any(has_ended),
-        "ReplicaSet" => object["spec"]["replicas"] == 0 && object["metadata"]["ownerReferences"].is_array(),
-        _ => false,
-    }
-}
-
-/// Returns the grants that a pod spec needs.
-fn needed(spec: &Value, gpu_classes: &BTreeSet<String>) -> Vec<&'static str> {
+/// Returns the grants that a pod or pod template needs.
+fn needed(pod: &Value, gpu_classes: &BTreeSet<String>) -> Vec<&'static str> {
+    let spec = &pod["spec"];
     let containers = Vec::from_iter(items(&spec["initContainers"]).iter().chain(items(&spec["containers"])));
     let has_gpus = |container: &Value| requests_gpus(container) || manages_devices(spec, container);
     // The images' variables are unknown. In a pod that gets GPUs in another way, the other containers are helpers.
@@ -96,6 +80,9 @@ fn needed(spec: &Value, gpu_classes: &BTreeSet<String>) -> Vec<&'static str> {
     if containers.iter().any(|one| needs_selinux_label(spec, one)) {
         needed.push(NO_SELINUX_LABELS);
     }
+    if fields(&pod["metadata"]["annotations"]).any(|(key, _)| is_cdi_annotation(key)) {
+        needed.push(CDI_ANNOTATIONS);
+    }
     needed
 }
 
@@ -113,9 +100,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubelets_wait_for_the_state_that_the_leader_writes() {
-        let expected = (grants::STATE, grants::RECORDED);
-        assert_eq!(engenho_apimachinery::pod_grants::RECORDED, expected);
+    fn cdi_annotation_needs_a_grant() {
+        for (key, expected) in [("cdi.k8s.io/gpu", Some(CDI_ANNOTATIONS)), ("example.org/gpu", None)] {
+            let pod = json!({"metadata": {"annotations": {key: "nvidia.com/gpu=all"}}, "spec": {"containers": [{}]}});
+            assert_eq!(needed(&pod, &BTreeSet::new()), Vec::from_iter(expected));
+        }
     }
 
     #[test]
@@ -154,7 +143,11 @@ mod tests {
             ]);
             let spec = json!({"runtimeClassName": class, "containers": containers, "volumes": volumes});
             let classes = BTreeSet::from(["nvidia".to_owned()]);
-            assert_eq!(needed(&spec, &classes), Vec::from_iter(expected), "{spec}");
+            assert_eq!(
+                needed(&json!({"spec": spec}), &classes),
+                Vec::from_iter(expected),
+                "{spec}"
+            );
         }
     }
 }

@@ -99,8 +99,9 @@ impl ServiceAddresses {
     }
 }
 
-/// Returns the grants without which a tenant could not create the stored Services again.
-pub fn missing_address_grants(server: &Loopback) -> Result<Vec<Grant>, Status> {
+/// Returns the grants without which a tenant could not create the stored Services again. An import drops their
+/// status, so with `is_import` each address that they request counts as in use.
+pub fn missing_address_grants(server: &Loopback, is_import: bool) -> Result<Vec<Grant>, Status> {
     let addresses = read_addresses(server)?;
     let mut missing: BTreeMap<String, (BTreeSet<String>, BTreeSet<String>)> = BTreeMap::new();
     for service in grants::objects(server, "", "services")? {
@@ -116,6 +117,7 @@ pub fn missing_address_grants(server: &Loopback) -> Result<Vec<Grant>, Status> {
                     continue;
                 };
                 let is_in_use = match &frontend.address {
+                    Address::Ip(_) if is_import && source == Source::Requested => refusal != Refusal::PortInUse,
                     Address::Ip(ip) => source != Source::Assigned && served.contains(ip),
                     // An import drops the status.
                     Address::Nodes if served.is_empty() => refusal == Refusal::NodePortRange,
