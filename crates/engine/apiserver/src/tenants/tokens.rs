@@ -20,15 +20,20 @@ pub(crate) async fn screen(context: &Context) -> Result<bool, Status> {
     let name = &context.info.path_name;
     match context.info.verb.as_str() {
         // A JSON patch could test the token before admission sees the result.
-        "update" | "patch" | "delete" => check(context, name, "", &|it| it.of_secret(name)).await?,
+        "update" | "patch" | "delete" => check_change(context, name).await?,
         "list" | "watch" | "deletecollection" => {
-            if let Some(tenant) = Tenant::of(context)? {
+            if let Some(tenant) = Tenant::of(context)?.filter(|tenant| !tenant.limits().are_lifted()) {
                 return tenant.is_confirmed().await;
             }
         }
         _ => {}
     }
     Ok(false)
+}
+
+/// Admits a change or a deletion of the stored Secret `name`.
+pub(crate) async fn check_change(context: &Context, name: &str) -> Result<(), Status> {
+    check(context, name, "", &|it| it.of_secret(name)).await
 }
 
 /// Admits a get of the Secret with this JSON.

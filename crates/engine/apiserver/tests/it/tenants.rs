@@ -293,9 +293,7 @@ async fn tenant_cannot_read_the_token_of_a_privileged_account() {
         seen += str::from_utf8(&chunk).unwrap();
     }
     assert!(seen.contains("b3du") && !seen.contains(TOKEN), "{seen}");
-    let path = format!("{SECRETS}?dryRun=All");
-    let deleted = world.must(&ann, "DELETE", &path, Value::Null).await;
-    assert_eq!(deleted["items"][0]["data"], json!({}));
+    assert_eq!(world.ask(&ann, "DELETE", SECRETS, Value::Null).await.0, 403);
 
     world.set("team", "annotations", ACCOUNTS, "bot").await;
     assert_eq!(world.must(&ann, "GET", &key, Value::Null).await["data"]["token"], TOKEN);

@@ -15,6 +15,7 @@ use engenho_apiserver::{Status, object};
 use serde_json::Value;
 
 use crate::api::GROUP;
+use crate::names::CONTROLLER;
 
 /// The annotation of a Namespace that lets its tenants share the site, with the value `true`.
 const GRANT: &str = "engenho.io/allow-rules-without-host";
@@ -102,6 +103,16 @@ fn users(server: &Loopback) -> Result<BTreeMap<Site, BTreeSet<String>>, Status> 
     Ok(users)
 }
 
+/// Returns whether an Ingress names the IngressClass of another controller.
+fn has_other_controller(server: &Loopback, ingress: &Value) -> Result<bool, Status> {
+    let annotated = ingress["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str();
+    let Some(name) = ingress["spec"]["ingressClassName"].as_str().or(annotated) else {
+        return Ok(false);
+    };
+    let class = server.get(&storage_key::object("networking.k8s.io", "ingressclasses", None, name))?;
+    Ok(class.is_some_and(|class| class["spec"]["controller"] != CONTROLLER))
+}
+
 /// Returns the sites on which an Ingress or a route has rules without a host.
 fn sites_of(server: &Loopback, plural: &str, object: &Value) -> Result<Vec<Site>, Status> {
     let spec = &object["spec"];
@@ -109,7 +120,8 @@ fn sites_of(server: &Loopback, plural: &str, object: &Value) -> Result<Vec<Site>
         let rules = items(&spec["rules"]);
         // One without rules has a default backend.
         let is_hostless = rules.is_empty() || rules.iter().any(|rule| text(&rule["host"]).is_empty());
-        return Ok(Vec::from_iter(is_hostless.then_some(None)));
+        let is_site = is_hostless && !has_other_controller(server, object)?;
+        return Ok(Vec::from_iter(is_site.then_some(None)));
     }
     let mut sites = Vec::new();
     if !items(&spec["hostnames"]).is_empty() {
@@ -123,11 +135,15 @@ fn sites_of(server: &Loopback, plural: &str, object: &Value) -> Result<Vec<Site>
         };
         let namespace = reference["namespace"].as_str().unwrap_or(object::namespace(object));
         let key = storage_key::object(GROUP, parents, Some(namespace), text(&reference["name"]));
-        // A route gets its listener's host name. A missing parent may come with a listener that has none.
-        let is_hostless = server.get(&key)?.is_none_or(|parent| {
+        let is_own = namespace == object::namespace(object);
+        // A route gets its listener's host name.
+        let is_hostless = server.get(&key)?.is_some_and(|parent| {
             let section = &reference["sectionName"];
             let mut listeners = items(&parent["spec"]["listeners"]).iter();
-            listeners.any(|it| it["hostname"].is_null() && (section.is_null() || it["name"] == *section))
+            listeners.any(|it| {
+                let admits = is_own || matches!(text(&it["allowedRoutes"]["namespaces"]["from"]), "All" | "Selector");
+                admits && it["hostname"].is_null() && (section.is_null() || it["name"] == *section)
+            })
         });
         sites.extend(is_hostless.then_some(Some(key)));
     }

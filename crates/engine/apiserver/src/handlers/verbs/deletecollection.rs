@@ -10,6 +10,7 @@ use crate::protocol::options::ListOptions;
 use crate::protocol::status::Status;
 use crate::registry::delete::{self, Reason};
 use crate::registry::delete_options::DeleteOptions;
+use crate::tenants::tokens;
 
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let listing = ListOptions::read(&context.info.query, false)?;
@@ -21,6 +22,9 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     let mut deleted = Vec::new();
     for item in std::mem::take(&mut page.items) {
         let value = item.value(context)?;
+        if context.withholds_tokens {
+            Box::pin(tokens::check_change(context, object::name(&value))).await?;
+        }
         match delete::delete(context, object::name(&value), &options, Reason::Delete).await {
             Err(status) if status.code != 404 => return Err(status),
             // As upstream, the response has the objects as they were listed.

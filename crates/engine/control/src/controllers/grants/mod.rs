@@ -2,7 +2,7 @@
 
 mod nodes;
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
@@ -38,6 +38,7 @@ pub(crate) struct Grants {
     api: ApiServer,
     members: Arc<dyn Members>,
     is_import: bool,
+    warned: Once,
     pod_cidr: String,
     term: u64,
 }
@@ -49,6 +50,7 @@ impl Grants {
             api: deps.api.clone(),
             members: Arc::clone(&deps.members),
             is_import: false,
+            warned: Once::new(),
             pod_cidr: deps.pod_cidr.to_string(),
             term: deps.term,
         }
@@ -78,13 +80,23 @@ impl Grants {
             return Ok(());
         };
         let are_current = self.members.control_members_support(CUSTODY);
-        match next_step(grants::is_recorded_in(&kube_system), are_current, self.is_import) {
+        let is_recorded = grants::is_recorded_in(&kube_system);
+        match next_step(is_recorded, are_current, self.is_import) {
             Some(Step::Record) => grants::record(&self.server, &self.missing()?, self.term).await,
             Some(Step::Reopen) => {
                 tracing::warn!("a control member runs an earlier release; nothing needs a grant until it is upgraded");
                 grants::reopen(&self.server, self.term).await
             }
-            None => Ok(()),
+            None if is_recorded => Ok(()),
+            None => {
+                self.warned.call_once(|| {
+                    tracing::warn!(
+                        "nothing needs a grant while a control member runs an earlier release, or is down; upgrade or \
+                         expel each one that `engenho status` shows as such"
+                    );
+                });
+                Ok(())
+            }
         }
     }
 }
