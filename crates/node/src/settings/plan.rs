@@ -221,6 +221,16 @@ mod tests {
     }
 
     #[test]
+    fn node_may_have_the_founders_backup_flags() {
+        let mut own = flags(keys::REPOSITORY, text("s3://shared"));
+        own.extend([keys::PASSPHRASE, keys::S3_CREDENTIALS].map(|key| (key.to_owned(), Ok(file("secret")))));
+        let values = Values::from_iter(own.clone().into_iter().map(|(key, value)| (key, value.unwrap())));
+        let part = Record::seed(&values, FOUNDER).for_class(Class::Node);
+        assert!(conflicts(&part, &own).is_empty());
+        assert!(InUse::of(&part, &own).stored.keys().eq([keys::REPOSITORY]));
+    }
+
+    #[test]
     fn removed_flag_of_credentials_is_reported_until_a_command_confirms_them() {
         let none = OwnValues::new();
         let mut record = complete(TOKENS, file("a"));

@@ -111,7 +111,11 @@ fn relayed_backup_is_incremental_and_restores_with_and_without_the_relay() {
     fastrand::Rng::with_seed(1).fill(&mut content);
     let volume = directory(&fixture.home, "own", &content);
     let back_up = |client: &Repository| {
-        let saved = client.backup(&volume, &request("own")).unwrap().snapshot;
+        let request = BackupRequest {
+            parent: client.list().unwrap().pop().map(|parent| parent.id),
+            ..request("own")
+        };
+        let saved = client.backup(&volume, &request).unwrap().snapshot;
         client.label(&saved.id).unwrap();
         saved
     };
