@@ -17,7 +17,7 @@ use crate::run::config::Mode;
 use crate::run::reload;
 
 /// Runs the command.
-pub fn config(
+pub(crate) fn config(
     command: ConfigCommand,
     effective: &EffectiveConfig,
     data_dir: &Path,

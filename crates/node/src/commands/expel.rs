@@ -15,7 +15,7 @@ use crate::cli::ExpelArgs;
 use crate::output::{CommandError, clean};
 
 /// Runs the command.
-pub async fn expel(args: ExpelArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn expel(args: ExpelArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let keys = KeyExposure::of(&client.call(&GetChain).await?, &args.member);
     let request = ExpelRequest {

@@ -21,7 +21,7 @@ const ID_DIGITS: usize = 12;
 const BAR_WIDTH: usize = 20;
 
 /// Runs a subcommand of `image`.
-pub async fn image(command: ImageCommand, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn image(command: ImageCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     match command {
         ImageCommand::List(output) => list(&client.call(&ListImages).await?, output),

@@ -21,7 +21,7 @@ const DIGITS_MIN: usize = 8;
 const DIGITS_SHOWN: usize = 16;
 
 /// Runs the command.
-pub async fn run(command: &ReleaseKeysCommand, client: &Client) -> Result<(), CommandError> {
+pub(crate) async fn run(command: &ReleaseKeysCommand, client: &Client) -> Result<(), CommandError> {
     let output = match command {
         ReleaseKeysCommand::List(output) => output,
         ReleaseKeysCommand::Add { file, output } => {

@@ -15,7 +15,7 @@ use crate::output::{CommandError, print};
 /// Removes all pods with their images, mounts and network. With `--data`, also removes the member's state. With
 /// `--archive`, moves that state into a subdirectory and keeps the images. Otherwise the images stay
 /// if some may exist nowhere else.
-pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub(crate) fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
     if args.after_stdin {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         wait_for_exit(data_dir);

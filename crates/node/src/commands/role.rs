@@ -65,7 +65,7 @@ async fn request_role(
 }
 
 /// Removes this member from the cluster.
-pub async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     client.call(&Leave(Some(LeaveOptions { force: args.force }))).await?;
     print_result(

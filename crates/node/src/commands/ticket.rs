@@ -13,7 +13,7 @@ use crate::cli::{Output, TicketArgs};
 use crate::output::{CommandError, plural, print, rfc3339};
 
 /// Creates a ticket and prints it, or runs a subcommand.
-pub async fn ticket(args: TicketArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn ticket(args: TicketArgs, target: &Target) -> Result<(), CommandError> {
     if let Some(command) = args.command {
         return super::access::tickets(command, target).await;
     }

@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(500);
 const UNREACHABLE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Runs the command.
-pub async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandError> {
+pub(crate) async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let output = match args.command {
         None => return roll_out(&client, args).await,

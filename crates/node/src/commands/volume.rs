@@ -23,7 +23,7 @@ use crate::output::{CommandError, clean, print, table};
 const DISK_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Runs a subcommand of `volume`.
-pub fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
+pub(crate) fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
     if matches!(
         command,
         VolumeCommand::List(_) | VolumeCommand::Delete { .. } | VolumeCommand::Backup(_) | VolumeCommand::Restore(_)

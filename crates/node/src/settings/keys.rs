@@ -81,7 +81,7 @@ pub(crate) fn without_userinfo(name: &str, values: &[String]) -> Vec<String> {
 }
 
 /// Returns whether a setting opens the repository of volume backups. A node uses that through a control member.
-pub fn opens_backups(name: &str) -> bool {
+pub(crate) fn opens_backups(name: &str) -> bool {
     [PASSPHRASE, S3_CREDENTIALS].contains(&name)
 }
 

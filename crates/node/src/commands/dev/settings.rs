@@ -20,7 +20,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Collects the settings from the command line, the environment and the configuration file.
-    pub fn new(args: &DevArgs, given: &EffectiveConfig, is_named: bool) -> Result<Self, CommandError> {
+    pub(crate) fn new(args: &DevArgs, given: &EffectiveConfig, is_named: bool) -> Result<Self, CommandError> {
         let unusable = Vec::from_iter(dev::unusable(given));
         // A foreground cluster only warns about a variable or a key, which may be meant for this machine's member.
         let is_refused = |origin: Origin| origin == Origin::Flag || is_named;

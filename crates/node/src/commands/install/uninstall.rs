@@ -15,7 +15,7 @@ use crate::output::{CommandError, print};
 use crate::run::install_guard::SavedFile;
 
 /// Runs the command. It can be retried after a failure, because the configuration and the binary are removed last.
-pub fn uninstall(args: &UninstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
+pub(crate) fn uninstall(args: &UninstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
     let root = super::as_root(args.root.clone())?;
     let installed = root.read(CONFIG_FILE)?;
     let data_dir = data_dir(installed.as_deref(), given)?;

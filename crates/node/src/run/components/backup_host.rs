@@ -35,7 +35,7 @@ pub(super) fn gets_credentials(member: Member) -> GetsCredentials {
 }
 
 /// Starts relaying the backups of nodes. It needs no kubelet, and is called only while this member is a control member.
-pub fn start_backup_relay(cx: &super::Context<'_>, calls: &MeshCallHandler, endpoint: &Endpoint) {
+pub(crate) fn start_backup_relay(cx: &super::Context<'_>, calls: &MeshCallHandler, endpoint: &Endpoint) {
     let (user, group) = CONTROLLER;
     let client = Arc::clone(&endpoint.router).client(Identity {
         user: user.into(),

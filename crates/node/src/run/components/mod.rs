@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::admin_socket::AdminSocket;
 pub(crate) use self::api_listener::ApiListener;
-pub use self::backup_host::start_backup_relay;
+pub(crate) use self::backup_host::start_backup_relay;
 pub(crate) use self::control_plane::{ControlPlane, ReloadableConfig, version_info};
 pub(crate) use self::credentials::{Credentials, ServingIdentity};
 pub(crate) use self::endpoint::Endpoint;
