@@ -118,6 +118,8 @@ pub(crate) struct SecretSettings {
 pub(crate) fn without_comments(saved: &[u8]) -> String {
     // A comment can be in a legacy encoding.
     let text = foundation::text::decode_lossy(saved);
+    // Neither contains these, which a damaged or mixed encoding leaves. Both have a checksum.
+    let text = text.replace(['\0', char::REPLACEMENT_CHARACTER], "");
     let lines = text.split(['\r', '\n']);
     lines
         .map(|line| line.split_once('#').map_or(line, |(content, _)| content))
@@ -232,6 +234,7 @@ mod tests {
         for saved in [
             [b"# Jos\xe9\n", text.as_bytes()].concat(),
             windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             windows.into_bytes(),
         ] {
             assert_eq!(parse(&saved, "f").unwrap().id(), secret.id());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use dotenv::{EnvLoader, EnvSequence};
 
 use super::Server;
@@ -79,10 +79,11 @@ fn parse_line(line: &str) -> Result<Option<(String, String)>> {
     // The parser decodes escapes, but a backslash in a secret is none.
     let escaped = line.replace('\\', r"\\");
     let loader = EnvLoader::with_reader(escaped.as_bytes()).sequence(EnvSequence::InputOnly);
-    let Ok(assignments) = loader.substitution(false).load() else {
-        bail!("use NAME=VALUE, and quotes that the value does not contain");
+    let assignment = match loader.substitution(false).load() {
+        Ok(assignments) => assignments.into_iter().next(),
+        Err(_) => Some(with_inner_quotes(line).context("use NAME=VALUE, and close the value's quotes")?),
     };
-    let Some((name, value)) = assignments.into_iter().next() else {
+    let Some((name, value)) = assignment else {
         return Ok(None);
     };
     let name = name.to_ascii_uppercase();
@@ -105,11 +106,23 @@ fn parse_line(line: &str) -> Result<Option<(String, String)>> {
     Ok(Some((name, value)))
 }
 
+/// Parses `NAME="a"b"`, in which stored settings hold a secret that contains a quote.
+fn with_inner_quotes(line: &str) -> Option<(String, String)> {
+    let (name, quoted) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
+    let unquote = |quote: char| quoted.trim_start().strip_prefix(quote)?.strip_suffix(quote);
+    Some((name.trim().to_owned(), QUOTES.into_iter().find_map(unquote)?.to_owned()))
+}
+
 /// Returns the text that [`parse`] reads as these variables, if they are a result of it.
 pub fn render(variables: &BTreeMap<String, String>) -> String {
-    let line = |(name, value): (&String, &String)| match QUOTES.into_iter().find(|quote| !value.contains(*quote)) {
-        Some(quote) => format!("{name}={quote}{value}{quote}\n"),
-        None => format!("{name}={value}\n"),
+    let line = |(name, value): (&String, &String)| {
+        let quoted = QUOTES.map(|quote| format!("{name}={quote}{value}{quote}"));
+        let is_exact = |line: &String| matches!(parse_line(line), Ok(Some((_, parsed))) if parsed == *value);
+        quoted
+            .into_iter()
+            .find(is_exact)
+            .unwrap_or_else(|| format!("{name}={value}"))
+            + "\n"
     };
     variables.iter().map(line).collect()
 }
@@ -191,6 +204,7 @@ mod tests {
             ("'a # b' # c", "a # b"),
             ("\"#a ;b\"", "#a ;b"),
             ("two words", "two words"),
+            ("\"a\"b\"", "a\"b"),
         ] {
             assert_eq!(secret(written).unwrap(), value);
         }
@@ -204,7 +218,7 @@ mod tests {
             "hunter2 ; old",
             "hunter2' # old",
             "\"hunter2",
-            "\"hunter2\"x\"",
+            "\"hunter2\"x",
             "x\nhunter2",
             "x\nhunter2=x",
             "x\nAWS_CONFIG_FILE=hunter2",
