@@ -72,12 +72,16 @@ fn is_relayed(record: &Record, members: &[Source], node: &Source, key: &str) -> 
         return false;
     }
     let location = node.values.get(keys::REPOSITORY);
-    if location.is_none() || location == record.value(keys::REPOSITORY) {
+    let is_from_command = |key: &str| {
+        let entry = record.entries.get(key).filter(|entry| entry.seeded_by.is_none());
+        entry.is_some_and(|entry| entry.value.is_some() && entry.value.as_ref() == node.values.get(key))
+    };
+    let uses_cluster_secret = is_from_command(keys::PASSPHRASE) || is_from_command(keys::S3_CREDENTIALS);
+    if location.is_none() || location == record.value(keys::REPOSITORY) || uses_cluster_secret {
         return key == keys::REPOSITORY || key == keys::PASSPHRASE || key.starts_with("s3-");
     }
     let mut controls = members.iter().filter(|member| member.class == Class::Control);
-    let is_from_command = record.entries.get(key).is_some_and(|entry| entry.seeded_by.is_none());
-    keys::opens_backups(key) && (is_from_command || controls.any(|it| it.values.get(keys::REPOSITORY) == location))
+    keys::opens_backups(key) && controls.any(|it| it.values.get(keys::REPOSITORY) == location)
 }
 
 /// Completes the record so that each member keeps its values. One that differs from the reference gets an exception, so

@@ -14,8 +14,9 @@ use crate::reader::Reader;
 use crate::storage::{Storage, file_name, hash};
 use crate::{cipher, index};
 
-/// Maximum size of a client's blob after decompression.
-const PLAIN_BYTES_MAX: usize = 256 << 20;
+/// Maximum sizes of a client's blobs after decompression. A tree has all entries of a directory.
+const TREE_BYTES_MAX: usize = 256 << 20;
+const DATA_BYTES_MAX: usize = 32 << 20;
 
 type BlobKey = (BlobType, Id);
 
@@ -140,11 +141,15 @@ pub(super) fn accept(
     let invalid = || refusal("an invalid pack");
     let blobs = pack::parse_header(client_key, content, content.len() as u64).ok_or_else(invalid)?;
     let kind = blobs.first().ok_or_else(invalid)?.kind;
+    let plain_bytes_max = match kind {
+        BlobType::Tree => TREE_BYTES_MAX,
+        BlobType::Data => DATA_BYTES_MAX,
+    };
     let mut converted = Vec::with_capacity(content.len());
     for blob in &blobs {
         let is_valid = blob.kind == kind
             && (allows_compression || blob.uncompressed_length.is_none())
-            && blob.plain_bytes() <= PLAIN_BYTES_MAX
+            && blob.plain_bytes() <= plain_bytes_max
             && blob.open(client_key, content, 0).is_some();
         let sealed = content.get(blob.range()).filter(|_| is_valid);
         let plain = sealed.and_then(|sealed| cipher::open(client_key, sealed));

@@ -22,6 +22,18 @@ use crate::{cipher, index};
 /// Size of a client's packs, whatever the repository's configuration says.
 const PACK_BYTES: u32 = 8 << 20;
 const SNAPSHOT_BYTES_MAX: usize = 64 << 10;
+/// Limits of a backup. A few trees that name each other twice could otherwise occupy every later check for ever.
+const ENTRIES_MAX: u64 = 1 << 27;
+const HEIGHT_MAX: usize = 2 * crate::metadata::DEPTH_MAX;
+/// Number of blobs that a client may add. The relay keeps an entry for each in memory.
+const ADDED_BLOBS_MAX: usize = 1 << 24;
+
+/// The size of a tree, with each subtree as often as it is named.
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    entries: u64,
+    height: usize,
+}
 
 /// A client's right to a snapshot. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +79,7 @@ pub struct Relay<'a> {
     /// `None` if the client may not write, or has made its snapshot.
     room: Option<u64>,
     is_over_limit: bool,
+    added_blobs: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -128,6 +141,7 @@ impl<'a> Relay<'a> {
             data: None,
             room: scope.room(),
             is_over_limit: false,
+            added_blobs: 0,
         })
     }
 
@@ -297,6 +311,10 @@ impl<'a> Relay<'a> {
         let repository = self.repository;
         let keys = [&repository.key, &self.client_key];
         let (pack, converted) = packs::accept(keys, content, self.config.version > 1)?;
+        self.added_blobs += pack.blobs.len();
+        if self.added_blobs > ADDED_BLOBS_MAX {
+            return Err(refusal("a backup of that many new files: split the volume"));
+        }
         self.room = Some(left);
         let data = self.data()?;
         repository.storage.write(&pack.name(), converted)?;
@@ -327,7 +345,7 @@ impl<'a> Relay<'a> {
         let repository = self.repository;
         let data = self.data()?;
         data.store_index(repository)?;
-        data.require_own_blobs(file.tree.into_inner())?;
+        data.verify_tree(file.tree.into_inner(), 0, &mut BTreeMap::new())?;
         let content = cipher::encrypt(&repository.key, &file)?;
         let id = hash(&content);
         let lease = &data.lock.as_ref().ok_or(Error::LockLost)?.lease;
@@ -356,19 +374,41 @@ impl Data {
     }
 
     /// Fails unless the client has sent, or could read, every blob below a tree. It could otherwise read another's blob,
-    /// by naming it in a backup of its own.
-    fn require_own_blobs(&self, root: Id) -> Result<()> {
-        let require = |kind, id| match self.packs.has(kind, id) {
-            true => Ok(()),
-            false => Err(refusal("a backup whose data it has not received")),
-        };
-        require(BlobType::Tree, root)?;
-        self.reader.walk(root, &mut |node| {
-            if let Some(tree) = node.subtree {
-                require(BlobType::Tree, tree.into_inner())?;
+    /// by naming it in a backup of its own. `seen` has the extents of the trees that have passed.
+    fn verify_tree(&self, id: Id, depth: usize, seen: &mut BTreeMap<Id, Extent>) -> Result<Extent> {
+        let foreign = || refusal("a backup whose data it has not received");
+        let malformed = || refusal("a backup with malformed or too many directories");
+        if let Some(extent) = seen.get(&id) {
+            return Ok(*extent);
+        }
+        if !self.packs.has(BlobType::Tree, id) {
+            return Err(foreign());
+        }
+        if depth > HEIGHT_MAX {
+            return Err(malformed());
+        }
+        let mut extent = Extent::default();
+        let mut subtrees = Vec::new();
+        for node in self.reader.tree(id)?.nodes {
+            if node.is_dir() != node.subtree.is_some() {
+                return Err(malformed());
             }
             let mut content = node.content.iter().flatten();
-            content.try_for_each(|id| require(BlobType::Data, id.into_inner()))
-        })
+            if !content.all(|id| self.packs.has(BlobType::Data, id.into_inner())) {
+                return Err(foreign());
+            }
+            subtrees.extend(node.subtree.map(|tree| tree.into_inner()));
+            extent.entries += 1;
+        }
+        for subtree in subtrees {
+            let below = self.verify_tree(subtree, depth + 1, seen)?;
+            extent.entries += below.entries;
+            extent.height = extent.height.max(below.height + 1);
+        }
+        if extent.entries > ENTRIES_MAX || extent.height > HEIGHT_MAX {
+            return Err(malformed());
+        }
+        seen.insert(id, extent);
+        Ok(extent)
     }
 }

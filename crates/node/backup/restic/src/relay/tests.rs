@@ -174,21 +174,56 @@ fn client_neither_reads_nor_deletes_nor_adopts_the_backup_of_another() {
     real.verify(&fixture.other).unwrap();
 }
 
+/// Writes a pack with one blob, under the ID of `claimed`.
+fn write_blob(client: &Repository, kind: BlobType, content: &[u8], claimed: &[u8]) -> Result<()> {
+    let sealed = cipher::seal(&client.key, content).unwrap();
+    let blob = Blob {
+        id: hash(claimed),
+        kind,
+        offset: 0,
+        length: sealed.len() as u32,
+        uncompressed_length: None,
+    };
+    let (pack, content) = pack::repack(&client.key, &sealed, &[blob]).unwrap();
+    client.storage.write(&pack.name(), content)
+}
+
+#[test]
+fn backup_with_a_foreign_blob_a_hidden_subtree_or_endless_directories_is_refused() {
+    let fixture = Fixture::new();
+    fixture.session(Some(u64::MAX), |client| {
+        let tree = |nodes: serde_json::Value| {
+            let content = serde_json::json!({ "nodes": nodes }).to_string().into_bytes();
+            write_blob(client, BlobType::Tree, &content, &content).unwrap();
+            hash(&content)
+        };
+        let parent = |kind: &str, below: Id| {
+            let nodes = ["a", "b"].map(|name| serde_json::json!({"name": name, "type": kind, "subtree": below}));
+            tree(nodes.to_vec().into())
+        };
+        let foreign = tree(serde_json::json!([{"name": "a", "type": "file", "content": [hash(b"secret")]}]));
+        let endless = (0..60).fold(tree(serde_json::json!([])), |below, _| parent("dir", below));
+        for (root, expected) in [
+            (parent("dir", foreign), "has not received"),
+            (parent("file", foreign), "malformed"),
+            (endless, "too many directories"),
+        ] {
+            let mut snapshot = rustic_core::repofile::SnapshotFile {
+                tree: root.into(),
+                ..Default::default()
+            };
+            snapshot.tags.add("own".to_owned());
+            let content = cipher::encrypt(&client.key, &snapshot).unwrap();
+            let error = client.storage.write_snapshot(hash(&content), content).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    });
+}
+
 #[test]
 fn relay_stores_only_verified_blobs_within_the_room() {
     let fixture = Fixture::new();
-    let write = |client: &Repository, claimed: &[u8]| {
-        let sealed = cipher::seal(&client.key, b"poison").unwrap();
-        let blob = Blob {
-            id: hash(claimed),
-            kind: BlobType::Data,
-            offset: 0,
-            length: sealed.len() as u32,
-            uncompressed_length: None,
-        };
-        let (pack, content) = pack::repack(&client.key, &sealed, &[blob]).unwrap();
-        client.storage.write(&pack.name(), content)
-    };
+    let write = |client: &Repository, claimed: &[u8]| write_blob(client, BlobType::Data, b"poison", claimed);
     fixture.session(Some(150), |client| {
         assert!(matches!(write(client, b"secret"), Err(Error::Relay(_))));
         write(client, b"poison").unwrap();

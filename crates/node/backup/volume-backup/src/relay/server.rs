@@ -1,5 +1,6 @@
 //! The control member's end of a relay. It checks each request against the cluster's objects, and never the node's word.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,8 @@ use engenho_volume_api::{Volume, handle_of};
 use http::Method;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
 use kube::ResourceExt;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::child::{Order, Origin};
 use super::plan::{self, Permit};
@@ -33,6 +36,10 @@ const GRANT_MS_MAX: u64 = 2 * 3_600_000;
 /// Time limit of an administrator's restore, which can be of many claims.
 const RESTORE_LIFETIME: Duration = Duration::from_secs(48 * 3600);
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is not bound to a volume on node {1}: back it up on its own node")]
+struct NotHeld(ClaimName, String);
+
 /// Uses the cluster's repositories for the members of the class node.
 pub struct Relay {
     cluster: String,
@@ -42,6 +49,9 @@ pub struct Relay {
     client: Client,
     host: Arc<dyn Host>,
     sessions: Sessions,
+    /// The earliest start of the next prune or check that a node asks for. They delay the backups of others, so each is
+    /// followed by a rest of its own length.
+    rests: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Relay {
@@ -62,14 +72,22 @@ impl Relay {
             client,
             host,
             sessions: Sessions::default(),
+            rests: Mutex::default(),
         }
     }
 
-    /// Ends abandoned sessions. Never returns.
+    /// Ends abandoned sessions, and those whose volume has left the node. Never returns.
     pub async fn expire_sessions(self: Arc<Self>) {
         loop {
             tokio::time::sleep(PING_PERIOD).await;
-            self.sessions.expire().await;
+            let mut revoked = Vec::new();
+            for (id, node, claim) in self.sessions.backups() {
+                let permit = Box::pin(self.permit_backup(&node, &claim, None)).await;
+                if permit.is_err_and(|error| error.is::<NotHeld>()) {
+                    revoked.push(id);
+                }
+            }
+            self.sessions.expire(&revoked).await;
         }
     }
 
@@ -115,8 +133,29 @@ impl Relay {
         let config = config.filter(|config| config.location == location && !config.is_relayed());
         let config = config.with_context(|| format!("it has no backup schedule for {location}"))?;
         let run = async |job: Job| {
-            let report = self.sessions.runner.run(&job, &writer, config, self.config.timeout);
-            anyhow::Ok(Opened::Done(Box::new(report.await?)))
+            let started = Instant::now();
+            let is_resting = {
+                let mut rests = self.rests.lock();
+                rests.retain(|_, end| *end > started);
+                let is_resting = rests.contains_key(node.as_str());
+                // This stays if the call is cancelled, and the node waits it out.
+                rests
+                    .entry(String::clone(&node))
+                    .or_insert(started + QUEUE_DEADLINE / 2);
+                is_resting
+            };
+            if is_resting {
+                return Ok(Opened::Busy);
+            }
+            let report = self
+                .sessions
+                .runner
+                .run(&job, &writer, config, self.config.timeout)
+                .await;
+            self.rests
+                .lock()
+                .insert(String::clone(&node), Instant::now() + started.elapsed());
+            anyhow::Ok(Opened::Done(Box::new(report?)))
         };
         let (permit, expected, may_create, lifetime) = match errand {
             Errand::Prune(id) => return run(Job::Prune(config.clone(), id)).await,
@@ -190,15 +229,15 @@ impl Relay {
 
     /// Fails unless the claim is bound to a volume that the node holds.
     async fn permit_backup(&self, node: &str, name: &ClaimName, object_tags: Option<Vec<String>>) -> Result<Permit> {
-        let refusal = || format!("{name} is not bound to a volume on node {node}: back it up on its own node");
+        let refusal = || NotHeld(name.clone(), node.to_owned());
         let claims = self.client.namespaced::<PersistentVolumeClaim>(&name.namespace);
         let claim = api::call("read the claim", claims.get_opt(&name.name)).await?;
-        let claim = Box::new(claim.with_context(refusal)?);
+        let claim = Box::new(claim.ok_or_else(refusal)?);
         let volume_name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
-        let volume_name = volume_name.filter(|name| !name.is_empty()).with_context(refusal)?;
+        let volume_name = volume_name.filter(|name| !name.is_empty()).ok_or_else(refusal)?;
         let volumes = self.client.all::<PersistentVolume>();
         let volume = api::call("read the PersistentVolume", volumes.get_opt(volume_name)).await?;
-        let volume = Box::new(volume.with_context(refusal)?);
+        let volume = Box::new(volume.ok_or_else(refusal)?);
         let replicated = match handle_of(&volume) {
             Some(handle) => api::call("read the Volume", self.client.custom::<Volume>("").get_opt(handle)).await?,
             None => None,
@@ -207,7 +246,7 @@ impl Relay {
             .filter(|source| claim.metadata.uid.as_ref() == Some(&source.claim_uid))
             .filter(|_| plan::holds(node, &volume, replicated.as_ref()));
         Ok(Permit::Backup {
-            source: Box::new(source.with_context(refusal)?),
+            source: Box::new(source.ok_or_else(refusal)?),
             line: lineage::line_of(&claim, Some(&volume)),
             object_tags,
         })

@@ -13,7 +13,9 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::time::{Instant, timeout};
 
 use super::child::Order;
+use super::plan::Permit;
 use super::{IDLE_MAX, Opened, parse, receive_frame, send_frame};
+use crate::ClaimName;
 use crate::job::{Launch, Runner};
 use crate::share::Room;
 
@@ -37,6 +39,8 @@ struct Process {
 struct Session {
     node: Slot,
     launch: Launch,
+    /// The claim of a backup.
+    claim: Option<ClaimName>,
     ends: Instant,
     heard: Instant,
     /// `None` during an exchange. If that is cancelled, the process is killed.
@@ -91,7 +95,12 @@ impl Sessions {
                 return Err(error);
             }
         };
+        let claim = match &order.permit {
+            Permit::Backup { source, .. } => Some(source.claim.clone()),
+            Permit::Restore(..) | Permit::ReadAll => None,
+        };
         let session = Session {
+            claim,
             node,
             launch,
             ends,
@@ -146,10 +155,21 @@ impl Sessions {
         }
     }
 
-    /// Ends the sessions that are too old, or whose node is gone.
-    pub(crate) async fn expire(&self) {
+    /// Returns the sessions of backups, each with its node and claim.
+    pub(super) fn backups(&self) -> Vec<(u64, Slot, ClaimName)> {
+        let open = self.open.lock();
+        let backups = open
+            .iter()
+            .filter_map(|(id, session)| Some((*id, Arc::clone(&session.node), session.claim.clone()?)));
+        backups.collect()
+    }
+
+    /// Ends the sessions that are too old, whose node is gone, or that are `revoked`.
+    pub(crate) async fn expire(&self, revoked: &[u64]) {
         let now = Instant::now();
-        let is_over = |_: &u64, session: &mut Session| now > session.ends || now > session.heard + IDLE_MAX;
+        let is_over = |id: &u64, session: &mut Session| {
+            revoked.contains(id) || now > session.ends || now > session.heard + IDLE_MAX
+        };
         let expired = Vec::from_iter(self.open.lock().extract_if(.., is_over));
         for (_, session) in expired {
             if let Some(process) = session.process {
