@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use super::{Binding, Caller, Policy, Rule, Subject, SubjectKind, Visit};
+use crate::RBAC_GROUP;
 use crate::attributes::{Attributes, Identity};
 use crate::authn::{SERVICE_ACCOUNTS, service_account_of, service_account_user};
 use crate::privilege::{atoms, covers};
@@ -36,6 +37,24 @@ pub fn administration(identity: Identity) -> Attributes {
 }
 
 impl Policy {
+    /// Returns whether a user is a cluster administrator in effect: she may make the request of [`administration`], or
+    /// give herself any ClusterRole, as Longhorn's manager may.
+    pub fn is_administrator(&self, user: &Identity) -> bool {
+        let may = |verb: &str, resource: &str| {
+            let request = Attributes {
+                identity: user.clone(),
+                resource_request: true,
+                verb: verb.to_owned(),
+                group: RBAC_GROUP.to_owned(),
+                resource: resource.to_owned(),
+                ..Attributes::default()
+            };
+            self.authorize(&request).allowed()
+        };
+        self.authorize(&administration(user.clone())).allowed()
+            || may("bind", "clusterroles") && may("create", "clusterrolebindings")
+    }
+
     /// Returns whether a RoleBinding of the namespace has a tenant: a user or group with more than read access, or a
     /// ServiceAccount with the rights of `edit`. Administrators are no tenants.
     pub fn has_tenants(&self, namespace: &str) -> bool {
@@ -67,7 +86,7 @@ impl Policy {
                 };
                 has_rights
                     && !COMPONENTS.iter().any(|prefix| name.starts_with(prefix))
-                    && !self.authorize(&administration(self.identity_of(subject))).allowed()
+                    && !self.is_administrator(&self.identity_of(subject))
             })
         })
     }
@@ -80,7 +99,7 @@ impl Policy {
         bindings.flat_map(|binding| binding.subjects.iter()).any(|subject| {
             let mut creation = administration(self.identity_of(subject));
             let home = service_account_of(&creation.identity.user);
-            if !home.is_some_and(|(home, _)| homes.contains(home)) || self.authorize(&creation).allowed() {
+            if !home.is_some_and(|(home, _)| homes.contains(home)) || self.is_administrator(&creation.identity) {
                 return false;
             }
             namespace.clone_into(&mut creation.namespace);
