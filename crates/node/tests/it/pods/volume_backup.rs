@@ -179,6 +179,7 @@ async fn schedule_on_node(world: &World) -> anyhow::Result<()> {
         format!("volume-backup-passphrase-file={}", path(world, "passphrase")),
         "volume-backup-interval=3s".to_owned(),
         "volume-backup-keep=1".to_owned(),
+        "--no-wait".to_owned(),
     ];
     set_config(control, &schedule.each_ref().map(String::as_str)).await?;
     let scheduled = async || {
@@ -199,7 +200,7 @@ async fn schedule_on_node(world: &World) -> anyhow::Result<()> {
     ensure!(has_passphrase(control)? && !has_passphrase(node)?);
 
     let on_n1 = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});
-    let annotations = json!({"pv.kubernetes.io/provisioned-by": "rancher.io/local-path"});
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": "engenho.io/local-path"});
     let objects = [
         json!({"apiVersion": "v1", "kind": "PersistentVolume",
             "metadata": {"name": "foreign", "annotations": annotations},
@@ -249,7 +250,7 @@ async fn command_on_node(world: &World) -> anyhow::Result<()> {
     let id = saved["backups"][0]["id"].as_str().unwrap_or_default();
     shell(world, "echo newer >/data/file").await?;
     scale(world, 0).await?;
-    let kubeconfig = node.kubeconfig().display().to_string();
+    let kubeconfig = world.cluster.members[0].kubeconfig().display().to_string();
     let line = format!("volume restore default/copy --yes --backup {id} --kubeconfig {kubeconfig}");
     eventually("the claim is restored", SOON, async || on_node(&line).await).await?;
     scale(world, 1).await?;

@@ -208,7 +208,7 @@ mod tests {
     fn only_the_node_of_a_directory_or_of_a_current_replica_holds_it() {
         let on_n1 = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});
         let directory = json!({
-            "metadata": {"name": "pvc-u", "annotations": {"pv.kubernetes.io/provisioned-by": "rancher.io/local-path"}},
+            "metadata": {"name": "pvc-u", "annotations": {"pv.kubernetes.io/provisioned-by": "engenho.io/local-path"}},
             "spec": {
                 "local": {"path": "/volumes/pvc-u"},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_n1]}]}},
