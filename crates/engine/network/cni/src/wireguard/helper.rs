@@ -33,6 +33,9 @@ const TICK: Duration = Duration::from_millis(250);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Time that the helper waits for the daemon. No packets are forwarded meanwhile.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(2);
+/// Number of times that the daemon asks a helper to stop, and the pause between them.
+const STOP_ATTEMPTS: u32 = 50;
+const STOP_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum size of a request, in bytes.
 const MESSAGE_BYTES_MAX: u64 = 16 << 20;
 
@@ -77,7 +80,8 @@ impl HelperClient {
     /// binary. An outdated helper's peers are returned too, because only it has the endpoints of members behind NAT.
     pub(crate) async fn read(&self) -> Result<(Device, Vec<ObservedPeer>), Error> {
         let mut answer = self.ask(&Request::Read).await;
-        if answer.as_ref().is_err_and(helper::is_unanswered) {
+        // A live helper also hangs up on a daemon that was too slow with its request.
+        if answer.as_ref().is_err_and(|error| !helper::is_absent(error)) {
             Watchdog::new(HELPER, &self.socket)
                 .kill_if_hung()
                 .await
@@ -112,11 +116,17 @@ impl HelperClient {
     /// Stops the helper, if there is one. Its port and device are free afterwards.
     pub(crate) async fn stop(&self) -> Result<(), Error> {
         let request = serde_json::to_vec(&Request::Stop).map_err(|error| failed(error.into()))?;
-        Watchdog::new(HELPER, &self.socket)
-            .stop(&request, CALL_DEADLINE)
-            .await
-            .map_err(failed)?;
-        self.socket.remove().map_err(Error::file(&self.socket.path()))
+        let mut watchdog = Watchdog::new(HELPER, &self.socket);
+        for _ in 0..STOP_ATTEMPTS {
+            watchdog.stop(&request, CALL_DEADLINE).await.map_err(failed)?;
+            // A closed connection is no proof of an exit, and without its socket a helper keeps the port for good.
+            let probe = self.socket.connect(CALL_DEADLINE);
+            if probe.is_err_and(|error| helper::is_absent(&error)) {
+                return self.socket.remove().map_err(Error::file(&self.socket.path()));
+            }
+            tokio::time::sleep(STOP_PAUSE).await;
+        }
+        Err(refused("it does not stop".to_owned()))
     }
 
     fn spawn(&self) -> Result<(), Error> {
@@ -214,4 +224,43 @@ fn configure(device: &mut Option<Userspace>, private_key: Key, port: u16, update
     });
     device.update(update);
     Ok(device.state())
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods)]
+mod tests {
+    use std::thread::JoinHandle;
+
+    use super::*;
+
+    /// Starts a helper that hangs up on its first client.
+    fn impatient_helper(dir: &Path) -> (HelperClient, JoinHandle<io::Result<()>>) {
+        let client = HelperClient::new(dir, dir.join("no-such-program"));
+        let listener = client.socket.bind().unwrap();
+        let helper = std::thread::spawn(move || {
+            drop(listener.accept()?);
+            serve_wireguard(&listener)
+        });
+        (client, helper)
+    }
+
+    #[tokio::test]
+    async fn helper_that_hangs_up_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (client, helper) = impatient_helper(dir.path());
+        client.read().await.unwrap();
+        assert!(!helper.is_finished());
+        client.stop().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn helper_keeps_its_socket_until_it_has_exited() {
+        let dir = tempfile::tempdir().unwrap();
+        let (client, helper) = impatient_helper(dir.path());
+        let second_name = dir.path().join("second.sock");
+        std::fs::hard_link(client.socket.path(), &second_name).unwrap();
+        client.stop().await.unwrap();
+        assert!(helper::is_absent(&UnixStream::connect(second_name).unwrap_err()));
+        helper.join().unwrap().unwrap();
+    }
 }
