@@ -128,7 +128,7 @@ impl Way {
             true => api.merge_patch(&path, &self.body).await?,
             false => api.post(&path, &self.body).await?,
         };
-        Ok((reply.status, reply.text()))
+        Ok((reply.status, String::from_utf8_lossy(&reply.body).into_owned()))
     }
 }
 
