@@ -69,6 +69,12 @@ fn leader_with_a_hung_disk_is_replaced_and_forwards_requests() {
         ensure!(chain.contains("has a disk that does not finish writes"), "{chain}");
         // The watch ends, so that its client does not keep an old state.
         while watch.next(HANG).await?.is_some() {}
+        // A former replica has keys to delete, which must not stop its forwarding.
+        eventually("n1 closes its replica", HANG, async || {
+            ensure!(std::fs::read_to_string(hung.log())?.contains("closing the replica"));
+            Ok(())
+        })
+        .await?;
         create(&through_hung, "forwarded").await?;
         ensure!(value(&through_hung, "during").await? == "during");
 
