@@ -72,6 +72,7 @@ const ROWS: &[(&str, Reach)] = &[
     ("engenho.io/share-hosts engenho.io/acme", Own),
     ("engenho.io/ignore-annotations engenho.io/proxy-protocol", Own),
     ("engenho.io/hosts engenho.io/guest-hosts engenho.io/tcp-route-ports engenho.io/unverified-servers", Administrator),
+    ("engenho.io/allow-rules-without-host engenho.io/wildcard-certificates", Administrator),
     ("engenho.io/login-namespaces engenho.io/gateway engenho.io/bundled", Administrator),
     ("engenho.io/acme-secret", Administrator),
 ];
