@@ -14,7 +14,7 @@ use tatara_lisp_eval::{
 
 use crate::watchdog::watch;
 
-pub const ENGINE: Engine = Engine {
+pub(crate) const ENGINE: Engine = Engine {
     handler: "tlisp",
     extensions: &["tlisp", "lisp"],
     compile: None,

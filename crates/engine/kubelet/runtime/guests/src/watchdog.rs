@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const STACK_BYTES: usize = 16 << 20;
 
-pub fn runtime() -> std::io::Result<Runtime> {
+pub(crate) fn runtime() -> std::io::Result<Runtime> {
     Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(16)
@@ -18,7 +18,7 @@ pub fn runtime() -> std::io::Result<Runtime> {
 }
 
 /// Waits for a stop signal, and returns a shell's exit code for it. PID 1 ignores signals that have no handler.
-pub async fn stopped() -> Result<i32> {
+pub(crate) async fn stopped() -> Result<i32> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     tokio::select! {
         _ = terminate.recv() => Ok(143),
@@ -27,7 +27,7 @@ pub async fn stopped() -> Result<i32> {
 }
 
 /// Fails if `work` takes longer than `limit`.
-pub async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
     match tokio::time::timeout(limit, work).await {
         Ok(result) => result,
         Err(_) => bail!("the wall-clock limit of {limit:?} is exceeded"),
@@ -35,7 +35,7 @@ pub async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -
 }
 
 /// Runs a program on another thread, which may still run when this returns.
-pub fn watch(limit: Option<Duration>, program: impl FnOnce() -> Result<i32> + Send + 'static) -> Result<i32> {
+pub(crate) fn watch(limit: Option<Duration>, program: impl FnOnce() -> Result<i32> + Send + 'static) -> Result<i32> {
     let (result, ended) = tokio::sync::oneshot::channel();
     Thread::isolated("guest program")
         .stack_size(STACK_BYTES)

@@ -11,13 +11,13 @@ use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
 use super::memory::{Budget, Share};
 
-pub struct Host {
+pub(crate) struct Host {
     pub engine: Engine,
     pub program: Program,
     memory: Arc<Budget>,
 }
 
-pub struct State {
+pub(crate) struct State {
     /// Also has the context of preview 2.
     pub wasi: WasiP1Ctx,
     http: WasiHttpCtx,
@@ -41,7 +41,7 @@ impl WasiHttpView for State {
 }
 
 impl Host {
-    pub fn new(engine: Engine, program: Program) -> Self {
+    pub(crate) fn new(engine: Engine, program: Program) -> Self {
         Self {
             engine,
             memory: Budget::new(program.memory_bytes),
@@ -50,7 +50,7 @@ impl Host {
     }
 
     /// Returns the store for one run or request.
-    pub fn store(&self) -> wasmtime::Result<Store<State>> {
+    pub(crate) fn store(&self) -> wasmtime::Result<Store<State>> {
         let mut wasi = WasiCtx::builder();
         wasi.inherit_stdio().args(&self.program.args).envs(&self.program.env);
         wasi.inherit_network()
@@ -76,7 +76,7 @@ impl Host {
     }
 
     /// Describes a guest's failure, with the cause before the backtrace.
-    pub fn explain(&self, error: wasmtime::Error) -> anyhow::Error {
+    pub(crate) fn explain(&self, error: wasmtime::Error) -> anyhow::Error {
         match (
             error.downcast_ref::<Trap>(),
             self.program.fuel,

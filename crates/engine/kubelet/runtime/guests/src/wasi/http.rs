@@ -43,7 +43,7 @@ struct Server {
 }
 
 /// Serves until a stop signal, and then finishes the open requests.
-pub async fn serve(host: Host, proxy: ProxyPre<State>) -> Result<i32> {
+pub(crate) async fn serve(host: Host, proxy: ProxyPre<State>) -> Result<i32> {
     let port = host
         .program
         .env

@@ -11,13 +11,13 @@ const DEFAULT_BYTES: u64 = 1 << 30;
 /// The part of the limit that is left for the engine.
 const ENGINE_BYTES: u64 = 8 << 20;
 
-pub struct Budget {
+pub(crate) struct Budget {
     bytes: usize,
     used: AtomicUsize,
 }
 
 impl Budget {
-    pub fn new(limit: Option<u64>) -> Arc<Self> {
+    pub(crate) fn new(limit: Option<u64>) -> Arc<Self> {
         let bytes = limit.map_or(DEFAULT_BYTES, |limit| limit - ENGINE_BYTES.min(limit / 2));
         Arc::new(Self {
             bytes: bytes.try_into().unwrap_or(usize::MAX),
@@ -25,7 +25,7 @@ impl Budget {
         })
     }
 
-    pub fn share(self: &Arc<Self>) -> Share {
+    pub(crate) fn share(self: &Arc<Self>) -> Share {
         Share {
             budget: Arc::clone(self),
             bytes: 0,
@@ -34,7 +34,7 @@ impl Budget {
 }
 
 /// The memories and tables of one store.
-pub struct Share {
+pub(crate) struct Share {
     budget: Arc<Budget>,
     bytes: usize,
 }

@@ -17,7 +17,7 @@ use wasmtime_wasi_http::p2::bindings::ProxyPre;
 use self::host::{Host, State};
 use crate::watchdog::{runtime, watch};
 
-pub const ENGINE: guest::Engine = guest::Engine {
+pub(crate) const ENGINE: guest::Engine = guest::Engine {
     handler: "wasi",
     extensions: &["wasm", "wat"],
     compile: Some(|source, is_metered| precompile(source, is_metered).map_err(|error| error.to_string())),

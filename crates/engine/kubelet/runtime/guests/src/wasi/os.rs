@@ -8,7 +8,7 @@ use wasmtime::{Engine, Module};
 use super::Code;
 
 /// Maps the program's compiled form, if it has one that fits this engine.
-pub fn load_compiled(engine: &Engine, program: &Program) -> Option<Code> {
+pub(crate) fn load_compiled(engine: &Engine, program: &Program) -> Option<Code> {
     let file = program.compiled?;
     // SAFETY: the file is the output of `precompile` on this node, and is never changed. wasmtime checks its kind,
     // version and settings.
