@@ -48,7 +48,7 @@ fuzz_target!(init: engenho_fuzz::seed_corpus(seeds()), |data: &[u8]| {
             assert!(work.is_none() || input.starts_with(b"age-encryption.org/v1\n-> scrypt "));
         }
         1 => {
-            if let Ok(page) = engenho_backup::s3::parse_listing(&String::from_utf8_lossy(input), "b", "f/") {
+            if let Ok(page) = engenho_s3::parse_listing(&String::from_utf8_lossy(input), "b", "f/", "snapshot") {
                 assert!(page.objects.len() <= input.len() / 20);
                 assert!(page.objects.iter().all(|object| !object.name.contains('/') && object.name.len() <= 1024));
             }

@@ -20,6 +20,8 @@ pub mod fake;
 mod informer;
 #[cfg(feature = "kube")]
 mod kube_client;
+#[cfg(feature = "kube")]
+mod kubeconfig;
 #[cfg(test)]
 mod tests;
 
@@ -30,3 +32,5 @@ pub use engenho_typed::{Key, Kind};
 pub use error::{Error, Result, Status};
 pub use informer::{Listed, Subscription, Watch, WatchEvent, skip_on_panic};
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+#[cfg(feature = "kube")]
+pub use kubeconfig::KubeContext;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use engenho_client::Api;
-use engenho_host::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE};
 use foundation::file;
+use foundation::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE};
 use k8s_openapi::api::core::v1::Secret;
 
 use crate::folder::{CONFLICT, Folder, Listing, REMOVED, Stamp};

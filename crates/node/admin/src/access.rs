@@ -1,6 +1,6 @@
 //! The calls of access control: member classes, join tickets and kubeconfigs.
 
-use engenho_host::failure::{Failure, FailureKind};
+use foundation::failure::{Failure, FailureKind};
 use revoada_core::rotation::KeyKinds;
 use revoada_core::{Class, format};
 use serde::{Deserialize, Serialize};

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-pub use engenho_host::failure::{Failure, FailureKind};
 pub use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use engenho_snapshot::{LastSnapshot, Manifest, Passphrase};
+pub use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
+use foundation::failure::{Failure, FailureKind};
 use revoada::member::{HealthStatus, LinkStatus};
 use revoada_core::chain::Build;
 use revoada_core::formation::Formation;
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use crate::kubernetes::KubernetesStatus;
 use crate::release::ReleaseStatus;
 use crate::replicas::VolumeRow;
-use crate::volumes::{BackupVerification, VolumeBackup};
 use crate::{Reach, Route, Timeout, call};
 
 /// Returns the status.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_client::KubeContext;
+use foundation::unix_socket::ShortPath;
 use futures_util::future::LocalBoxFuture;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -13,8 +15,8 @@ use tokio::net::UnixStream;
 
 use crate::api::{Failure, FailureKind, GetStatus, ImageEvent, ImageRequest, ImageUpdate};
 use crate::call::RESPONSE_BYTES_MAX;
-use crate::remote::{self, KubeContext};
-use crate::socket::{SOCKET_NAME, ShortPath};
+use crate::remote;
+use crate::socket::SOCKET_NAME;
 use crate::{Call, Route, caller, images, router};
 
 /// Timeout for connecting to the socket.

@@ -1,51 +1,17 @@
 //! The admin API through the Kubernetes API: its routes are non-resource URLs under [`PREFIX`], which RBAC decides.
 
-use std::path::PathBuf;
-
-use anyhow::Context;
 use bytes::Bytes;
-use engenho_host::failure::{Failure, FailureKind};
+use foundation::failure::{Failure, FailureKind};
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
-use kube::config::KubeConfigOptions;
 
 use crate::call::RESPONSE_BYTES_MAX;
 use crate::router::{Origin, local_only, usage};
-use crate::{Reach, Router, caller, kubeconfig, server};
+use crate::{Reach, Router, caller, server};
 
 /// The start of every route's URL path.
 pub const PREFIX: &str = "/engenho";
-
-/// A context of a kubeconfig file.
-#[derive(Debug, Clone)]
-pub struct KubeContext {
-    /// The file.
-    pub path: PathBuf,
-    /// The context's name; `None` for the current one.
-    pub name: Option<String>,
-}
-
-impl KubeContext {
-    /// Reads the file. Certificates, tokens and exec plugins work as in kubectl.
-    pub async fn load(&self) -> anyhow::Result<kube::Config> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let load = async {
-            let file = kubeconfig::read(&self.path, self.name.as_deref())?;
-            let options = KubeConfigOptions {
-                context: self.name.clone(),
-                ..Default::default()
-            };
-            anyhow::Ok(kube::Config::from_custom_kubeconfig(file, &options).await?)
-        };
-        let mut config = load
-            .await
-            .with_context(|| format!("failed to use the kubeconfig {}", self.path.display()))?;
-        // Commands are not idempotent, and a lost quorum must be reported at once.
-        config.default_retry = false;
-        Ok(config)
-    }
-}
 
 /// Sends one request. An error of the API server itself is returned as a [`Failure`].
 pub(crate) async fn exchange(

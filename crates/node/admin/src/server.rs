@@ -2,14 +2,14 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_host::failure::{Failure, FailureKind};
-use foundation::task;
+use foundation::failure::{Failure, FailureKind};
+use foundation::{task, unix_socket};
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::router::{Origin, ResponseBody, full_body, usage};
-use crate::socket::{SOCKET_NAME, ShortPath};
+use crate::socket::SOCKET_NAME;
 use crate::{REQUEST_BYTES_MAX, Router, caller};
 
 /// Maximum number of concurrent connections. Further ones wait in the backlog.
@@ -83,15 +83,16 @@ fn listen(
 ) -> BoxFuture<'_, Result<BoxFuture<'static, ()>, ServeError>> {
     Box::pin(async move {
         let path = data_dir.join(SOCKET_NAME);
-        let (listener, inode) = open(data_dir, SOCKET_NAME)
-            .await
-            .map_err(|source| match source.kind() {
-                io::ErrorKind::AddrInUse => ServeError::InUse { path: path.clone() },
-                _ => ServeError::Io {
-                    path: path.clone(),
-                    source,
-                },
-            })?;
+        let (listener, inode) =
+            unix_socket::bind(data_dir, SOCKET_NAME)
+                .await
+                .map_err(|source| match source.kind() {
+                    io::ErrorKind::AddrInUse => ServeError::InUse { path: path.clone() },
+                    _ => ServeError::Io {
+                        path: path.clone(),
+                        source,
+                    },
+                })?;
         let serving: BoxFuture<'static, ()> = Box::pin(async move {
             accept(listener, api, stop).await;
             // Keep the socket if a newer process has already replaced it.
@@ -101,32 +102,6 @@ fn listen(
         });
         Ok(serving)
     })
-}
-
-/// Binds the Unix socket `name` and returns it with its inode. It is bound under a temporary name and renamed, so that
-/// it appears with its final mode and atomically replaces a stale socket.
-pub async fn open(data_dir: &Path, name: &str) -> io::Result<(UnixListener, u64)> {
-    let place = ShortPath::new(data_dir, name)?;
-    if UnixStream::connect(place.path()).await.is_ok() {
-        return Err(io::ErrorKind::AddrInUse.into());
-    }
-    let name = format!(".{name}.{}", std::process::id());
-    let temporary = ShortPath::new(data_dir, &name)?;
-    match std::fs::remove_file(temporary.path()) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let listener = UnixListener::bind(temporary.path())?;
-    let placed = std::fs::set_permissions(temporary.path(), std::fs::Permissions::from_mode(0o600))
-        .and_then(|()| std::fs::symlink_metadata(temporary.path()))
-        .and_then(|metadata| std::fs::rename(temporary.path(), place.path()).map(|()| metadata.ino()));
-    match placed {
-        Ok(inode) => Ok((listener, inode)),
-        Err(error) => {
-            let _ = std::fs::remove_file(temporary.path());
-            Err(error)
-        }
-    }
 }
 
 async fn accept(listener: UnixListener, api: Backend, stop: CancellationToken) {

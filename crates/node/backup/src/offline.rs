@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use engenho_host::data_dir::DataDir;
-use engenho_host::failure::refused;
 use engenho_host::identity;
 use engenho_member::keys::{KeyStore, Protection, WRAPPED_PASSPHRASES_FILE};
 use engenho_store::{Op, Store, StoreCommand, StoreOptions};
+use foundation::failure::refused;
 use futures_util::future::LocalBoxFuture;
 use revoada::backup::Salvaged;
 use revoada_log::{Disk, OsDisk};

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use engenho_host::data_dir::DataDir;
-use engenho_host::failure::refused;
 use engenho_host::identity;
-use engenho_host::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE, ADDONS_DIR};
 use engenho_member::keys::{
     DataKey, KeyStore, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE, WRAPPED_PASSPHRASES_FILE,
 };
 use engenho_member::os::OsClock;
 use engenho_member::settings::ClusterSettings;
+use foundation::failure::refused;
 use foundation::file::{PRIVATE, sync_directory};
+use foundation::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE, ADDONS_DIR};
 use futures_util::future::LocalBoxFuture;
 use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
 use revoada_core::MemberId;

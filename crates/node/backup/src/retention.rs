@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use engenho_host::text::rfc3339;
 use engenho_snapshot::{EXTENSION, SnapshotFile};
+use foundation::human::rfc3339;
 use revoada::MembershipView;
 use revoada_core::{ClusterId, Hash32};
 

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-pub use engenho_s3::{Bucket, Object, Page, Server, parse_listing, split_url};
+pub use engenho_s3::{Bucket, Server, split_url};
 use engenho_s3::{Existing, Overwrite};
+use engenho_snapshot::{EXTENSION, SnapshotFile};
 use futures_util::future::BoxFuture;
 use revoada_core::ClusterId;
 use tokio::io::AsyncWriteExt;
@@ -32,8 +33,16 @@ impl S3 {
     }
 
     /// Returns the snapshots whose names begin with `prefix`, oldest first.
-    pub fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Object>>> {
-        self.0.list_snapshots(prefix)
+    pub fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<SnapshotFile>>> {
+        Box::pin(async move {
+            let objects = self.0.list_files(prefix, EXTENSION).await?;
+            let files = objects.into_iter().map(|object| SnapshotFile {
+                path: object.url,
+                created_ms: object.modified_ms,
+                bytes: object.bytes,
+            });
+            Ok(files.collect())
+        })
     }
 
     /// Uploads a file. The object appears only once it is complete.

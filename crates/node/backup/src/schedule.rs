@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use engenho_host::failure::refused;
 use engenho_member::api::{Stores, member_name};
 use engenho_member::keys::KeyStore;
 use engenho_member::settings;
 use engenho_snapshot::{LastSnapshot, Manifest, SnapshotSaver};
 use foundation::Backoff;
+use foundation::failure::refused;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
@@ -221,20 +221,20 @@ impl Snapshots {
             false => series.prefix(),
         };
         let mut older = s3.list(&prefix).await?;
-        if older.extract_if(.., |object| object.name == name).count() == 0 {
+        if older.extract_if(.., |object| object.name() == name).count() == 0 {
             if series.is_restored() {
                 let all = s3.list(retention::AUTOMATIC).await?;
-                self.ensure_abandoned(Vec::from_iter(all.into_iter().map(|object| object.saved)))?;
+                self.ensure_abandoned(all)?;
             }
             s3.upload(&name, path).await?;
             tracing::info!(url = s3.url(&name), "uploaded a snapshot");
         }
-        older.retain(|object| self.is_own(&series, &object.name));
+        older.retain(|object| self.is_own(&series, object.name()));
         // Oldest first, because those are the ones that a bucket no longer locks.
         for object in older.iter().rev().skip(self.config.keep - 1).rev() {
             // The local retention has spared it, to undo an upgrade.
-            if !self.config.dir.join(&object.name).exists() {
-                let deleted = s3.delete(&object.name).await;
+            if !self.config.dir.join(object.name()).exists() {
+                let deleted = s3.delete(object.name()).await;
                 deleted.map_err(|error| anyhow!("the snapshot is uploaded, but expired ones remain ({error:#})"))?;
             }
         }

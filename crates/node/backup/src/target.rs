@@ -4,8 +4,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use engenho_host::text;
 use engenho_snapshot::Input;
+use foundation::human;
 use revoada_core::{ClusterId, MemberId};
 
 use super::envelope::{self, AGE_MAGIC};
@@ -49,8 +49,8 @@ pub(super) fn check(path: &Path, bytes: u64) -> Result<&Path> {
         free >= bytes,
         "{} has {} free, and the snapshot needs {}: free some space, or choose another directory",
         dir.display(),
-        text::bytes(free.saturating_add(RESERVE_BYTES)),
-        text::bytes(bytes + RESERVE_BYTES)
+        human::bytes(free.saturating_add(RESERVE_BYTES)),
+        human::bytes(bytes + RESERVE_BYTES)
     );
     Ok(dir)
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use foundation::task;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::{HeaderValue, Request, Response, StatusCode, header};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use engenho_admin::REQUEST_BYTES_MAX;
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use futures_util::StreamExt;
 use futures_util::future::select_ok;
 use http::{Request, Response, StatusCode, Uri, header};

@@ -6,11 +6,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use engenho_admin::{SOCKET_NAME, ShortPath};
+use engenho_admin::SOCKET_NAME;
 use engenho_cni::{self as network, Options};
 use engenho_host::addresses;
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
 use engenho_pods::OpenPorts;
+use foundation::unix_socket::ShortPath;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 

@@ -113,12 +113,12 @@ fn receive_buffer() -> Check {
     match text.trim().parse::<u64>() {
         Ok(bytes) if bytes >= RECEIVE_BUFFER_WARN_BYTES => Check::ok(
             "receive buffer",
-            format!("net.core.rmem_max is {}", engenho_host::text::bytes(bytes)),
+            format!("net.core.rmem_max is {}", foundation::human::bytes(bytes)),
         ),
         Ok(bytes) => Check::new(
             "receive buffer",
             Level::Warn,
-            format!("net.core.rmem_max is {}", engenho_host::text::bytes(bytes)),
+            format!("net.core.rmem_max is {}", foundation::human::bytes(bytes)),
             "raise it with `sysctl -w net.core.rmem_max=2500000`",
         ),
         // The sysctl is not visible outside the initial network namespace.

@@ -9,10 +9,10 @@ use std::time::Duration;
 use engenho_cni as network;
 use engenho_cni::{Encryption, ExternalCni, Options};
 use engenho_cri::{Client, Runtime as _, RuntimeError};
-use engenho_host::paths::Paths;
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
 use engenho_proxy as proxy;
 use engenho_runtime as runtime;
+use foundation::paths::Paths;
 
 use super::{Check, CheckOptions, Level, firewall};
 

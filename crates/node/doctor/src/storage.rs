@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use engenho_host::text::bytes;
 use engenho_kubelet::{Signal, Thresholds};
+use foundation::human::bytes;
 
 use super::{Check, Level};
 

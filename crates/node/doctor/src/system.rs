@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use engenho_host::text::{bytes, duration};
+use foundation::human::{bytes, duration};
 use rustix::process::{Pid, Resource, getrlimit, test_kill_process};
 
 use super::{Check, Level};
@@ -117,7 +117,7 @@ fn clock() -> Check {
     let now_s = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs());
-    let found = engenho_host::text::rfc3339(now_s.saturating_mul(1000));
+    let found = foundation::human::rfc3339(now_s.saturating_mul(1000));
     match now_s {
         0..CLOCK_MIN_S => Check::new(
             "clock",

@@ -3,9 +3,9 @@
 use std::net::TcpListener;
 
 use engenho_host::runtime::Runtime;
-use engenho_host::text::bytes;
 use engenho_replica_store::Store;
 use engenho_volume_agent::{Directories, PORT, hung_devices, missing_disk, missing_programs};
+use foundation::human::bytes;
 
 use super::{Check, CheckOptions, Level};
 

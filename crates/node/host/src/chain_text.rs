@@ -9,7 +9,7 @@ use revoada_core::formation::{Formation, Spread};
 use revoada_core::release::{ReleaseKey, ReleaseRecord};
 use revoada_core::rotation::Step;
 
-use crate::escape::clean;
+use foundation::escape::clean;
 
 /// Member names, as recorded in the chain.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use revoada_log::{Disk, OsDisk, ReserveDisk};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::failure::refused;
+use foundation::failure::refused;
 
 /// Name of the file that holds the reserved space.
 const RESERVE_FILE: &str = "reserve";
@@ -55,7 +55,7 @@ pub fn require_persistent(path: &Path) -> Result<()> {
         let roots = [std::env::temp_dir(), PathBuf::from("/tmp")];
         let mut roots = roots.iter().filter_map(|root| root.canonicalize().ok());
         roots.any(|root| path.starts_with(root))
-            || path.join(crate::paths::INSTANCE_FILE).exists()
+            || path.join(foundation::paths::INSTANCE_FILE).exists()
             || device(&path) != path.parent().and_then(device)
     };
     match is_in_memory(&path) && !is_temporary() {

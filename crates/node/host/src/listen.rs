@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::failure::{Failure, FailureKind};
+use foundation::failure::{Failure, FailureKind};
 
 /// Maximum number of connections per listener. Further ones wait in the backlog.
 const CONNECTIONS_MAX: usize = 4096;

@@ -31,7 +31,7 @@ impl Warnings {
             .insert(source, warnings.clone())
             .unwrap_or_default();
         for warning in warnings.iter().filter(|warning| !before.contains(warning)) {
-            tracing::warn!(source, "{}", crate::escape::clean(warning));
+            tracing::warn!(source, "{}", foundation::escape::clean(warning));
         }
     }
 
@@ -39,7 +39,12 @@ impl Warnings {
     pub fn set_alarms(&self, source: &'static str, alarms: Vec<Alarm>) {
         let before = self.alarms.lock().insert(source, alarms.clone()).unwrap_or_default();
         for alarm in alarms.iter().filter(|alarm| !before.contains(alarm)) {
-            tracing::warn!(source, alarm = alarm.kind, "{}", crate::escape::clean(&alarm.message));
+            tracing::warn!(
+                source,
+                alarm = alarm.kind,
+                "{}",
+                foundation::escape::clean(&alarm.message)
+            );
         }
     }
 

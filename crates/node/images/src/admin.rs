@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use engenho_content::{ContentError, Image, Progress, TagSource};
 use engenho_cri::{Runtime as PodRuntime, v1};
-use engenho_host::failure::{Failure, FailureKind};
 use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
 use engenho_peers::{Binary, Exchange};
+use foundation::failure::{Failure, FailureKind};
 use foundation::task;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;

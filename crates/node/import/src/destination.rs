@@ -1,11 +1,11 @@
 //! The engenho cluster that receives an import.
 
-use engenho_admin::remote::KubeContext;
-use engenho_host::failure::{Failure, FailureKind, refused};
+use engenho_client::KubeContext;
 use engenho_import_plan::Target;
 use engenho_import_target::{Client, Error, Facts, Phase};
 use engenho_import_volumes::{Member, Outcome, Pass, Progress, Stage, move_adopted, transfer};
 use engenho_mounts::local_path::Inventory;
+use foundation::failure::{Failure, FailureKind, refused};
 use futures_util::future::LocalBoxFuture;
 
 use crate::reader::Reader;

@@ -6,10 +6,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use anyhow::Context;
-use engenho_admin::remote::KubeContext;
-use engenho_host::failure::refused;
+use engenho_client::KubeContext;
 use engenho_import_plan::{Decision, Export, Report};
 use engenho_import_volumes::{Progress, prepare_export};
+use foundation::failure::refused;
 use foundation::file::{self, Staged};
 use futures_util::future::LocalBoxFuture;
 

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use engenho_admin::remote::KubeContext;
-use engenho_host::failure::refused;
+use engenho_client::KubeContext;
 use engenho_import_plan::{Decision, Finding, Plan, Report, Resource, Severity};
 use engenho_import_target::{Begin, Written};
 use engenho_import_volumes::{PlacementFlags, Progress, Volumes};
+use foundation::failure::refused;
 use futures_util::future::{LocalBoxFuture, try_join};
 use serde::Serialize;
 use serde_json::Value;

@@ -63,7 +63,7 @@ pub(crate) fn patch(node: &Node, problems: &[String]) -> Option<Value> {
     {
         return None;
     }
-    let now = engenho_host::text::rfc3339(OsClock.unix_ms());
+    let now = foundation::human::rfc3339(OsClock.unix_ms());
     let condition = match problems {
         [] => json!({"type": TYPE, "$patch": "delete"}),
         _ => json!({"type": TYPE, "status": "True", "reason": "HostMisconfigured", "message": message,

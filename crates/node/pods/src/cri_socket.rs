@@ -10,11 +10,11 @@ use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
 use engenho_cni::Network;
 use engenho_content::{Images, ImagesOptions, read_registries};
-use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use engenho_runtime::{Embedded, EmbeddedOptions, NetworkError, PodNetwork, SandboxNetwork};
 use engenho_streaming::CriServer;
 use foundation::input;
+use foundation::paths::Paths;
 use foundation::task;
 use tokio_util::sync::CancellationToken;
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use engenho_cni::{CNI_CHAINED, CniInstall, ExternalCni, Options};
-use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use foundation::file;
 use foundation::input;
+use foundation::paths::Paths;
 use serde::{Deserialize, Serialize};
 
 /// The components that are not built into engenho.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_client::Client;
-use engenho_host::paths::Paths;
 use engenho_host::uninstallers::{self, MemberData};
 use engenho_host::warnings::Warnings;
 use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory};
 use engenho_mounts::{self as volumes, Protected};
+use foundation::paths::Paths;
 use foundation::task;
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;

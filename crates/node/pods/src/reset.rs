@@ -8,7 +8,6 @@ use engenho_cni as network;
 use engenho_cri::v1::CgroupDriver;
 use engenho_cri::{Client, Runtime as _};
 use engenho_dns::StandIn;
-use engenho_host::paths::Paths;
 use engenho_host::uninstallers::{self, MemberData};
 use engenho_kubelet as kubelet;
 use engenho_mounts as volumes;
@@ -17,6 +16,7 @@ use engenho_proxy as proxy;
 use engenho_runtime as runtime;
 use engenho_volume_agent::{Directories, Reset};
 use foundation::input;
+use foundation::paths::Paths;
 use futures_util::future::LocalBoxFuture;
 
 use super::{ExternalComponents, protected_paths, volume_inventory};

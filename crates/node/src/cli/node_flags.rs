@@ -11,10 +11,10 @@ use engenho_apiconfig::authentication::AuthenticationFiles;
 use engenho_apiconfig::file::read_text;
 use engenho_content::{InvalidReference, Reference};
 use engenho_control::{FakeNodes, SchedulerConfig, Settings};
-use engenho_host::failure::FailureKind;
 use engenho_host::runtime::Runtime;
 use engenho_kubelet::{CredentialProvider, KubeletConfig};
 use engenho_pods::{EncryptionSetting, NetworkConfig};
+use foundation::failure::FailureKind;
 use ipnet::IpNet;
 
 use super::data_flags::{ImageFlags, StoreFlags};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use engenho_admin::{Client, ClientError, Target};
-use engenho_host::failure::FailureKind;
+use foundation::failure::FailureKind;
 use revoada_core::Class;
 use serde_json::json;
 

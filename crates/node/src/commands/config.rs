@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use engenho_admin::Target;
-use engenho_host::failure::FailureKind;
+use foundation::failure::FailureKind;
 use serde_json::{Map, Value, json};
 
 use super::snapshot::note;

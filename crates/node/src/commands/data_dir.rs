@@ -10,9 +10,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use engenho_host::paths::Paths;
 use engenho_mounts::Protected;
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
+use foundation::paths::Paths;
 
 use crate::output::clean;
 
@@ -57,7 +57,7 @@ const STATE_FILES: &[&str] = &[
     "engenho.sock",
     "etcd.sock",
     "founding",
-    engenho_host::paths::INSTANCE_FILE,
+    foundation::paths::INSTANCE_FILE,
     "ipv6",
     "join-wait",
     "material.json",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use engenho_admin::Target;
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use engenho_http::{Client, Identity, Options, Proxies, Trust, pem};
 use engenho_pki::Kubeconfig;
 use foundation::task;

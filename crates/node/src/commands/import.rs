@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use engenho_admin::api::GetStatus;
-use engenho_admin::remote::KubeContext;
 use engenho_admin::{Client, Target};
-use engenho_host::paths::Paths;
+use engenho_client::KubeContext;
 use engenho_import::{
     CarriedImages, Destination, Finding, Finish, ImageOptions, Import, LocalMember, Outcome, Pass, RecordOptions,
     Report, Stage, Verdict, Verification, VerifyOptions,
 };
+use foundation::paths::Paths;
 use serde_json::{Value, json};
 
 use super::{confirm, print_json};

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use engenho_content::irreplaceable_images;
-use engenho_host::paths::Paths;
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
+use foundation::paths::Paths;
 
 use super::data_dir::is_data_dir;
 use crate::output::{CommandError, clean};

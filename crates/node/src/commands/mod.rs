@@ -57,8 +57,8 @@ mod volume_usage;
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};
 
-use engenho_host::failure::FailureKind;
 use foundation::clock::now_ms;
+use foundation::failure::FailureKind;
 use serde_json::{Value, json};
 
 use crate::cli::{Cli, Command, LogFormat, Origin, Output, VersionArgs, command};

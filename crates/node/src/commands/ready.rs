@@ -2,7 +2,7 @@
 
 use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, Target};
-use engenho_host::failure::FailureKind;
+use foundation::failure::FailureKind;
 use revoada_core::Class;
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use engenho_admin::is_answered;
 use engenho_host::identity::{self, Identity};
-use engenho_host::paths::Paths;
+use foundation::paths::Paths;
 use revoada::member::Departure;
 
 use super::data_dir::{archive, describe_kept, is_data_dir, remove};

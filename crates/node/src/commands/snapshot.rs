@@ -322,7 +322,7 @@ fn describe_restored(restored: &Restored) -> String {
 async fn list(dir: &Path, s3: Option<S3>, output: Output) -> Result<(), CommandError> {
     let location = s3.as_ref().map_or_else(|| dir.display().to_string(), |s3| s3.url(""));
     let all = match s3 {
-        Some(s3) => s3.list("").await?.into_iter().map(|object| object.saved).collect(),
+        Some(s3) => s3.list("").await?,
         None => {
             engenho_backup::list(dir).with_context(|| format!("failed to read {location}: check --snapshot-dir"))?
         }

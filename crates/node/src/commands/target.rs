@@ -1,7 +1,7 @@
 //! The choice between the local member and a cluster in a kubeconfig.
 
 use engenho_admin::Target;
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 
 use crate::cli::{Cli, Origin, Scope};
 use crate::output::CommandError;

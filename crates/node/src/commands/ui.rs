@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::Stdio;
 
 use engenho_admin::Target;
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use engenho_console::Console;
 use tempfile::NamedTempFile;
 use tokio::net::TcpListener;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use engenho_admin::Client;
 use engenho_admin::api::GetStatus;
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesUpgrade, ObjectChange};
-use engenho_host::failure::FailureKind;
 use engenho_upgrade::kubernetes::{is_unreported, stops_pods};
+use foundation::failure::FailureKind;
 use serde_json::json;
 
 use super::{confirm, print_json};

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use engenho_admin::Target;
-use engenho_admin::volumes::VolumeBackup;
-use engenho_host::failure::FailureKind;
-use engenho_host::paths::Paths;
 use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, VolumeState};
+use engenho_volume_api::backups::VolumeBackup;
+use foundation::failure::FailureKind;
+use foundation::paths::Paths;
 use foundation::task::Thread;
 use serde_json::json;
 

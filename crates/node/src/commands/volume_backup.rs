@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use engenho_admin::api::{FullStatus, GetStatus};
-use engenho_admin::remote::KubeContext;
-use engenho_admin::volumes::{BackupVerification, VolumeBackup};
 use engenho_admin::{Client, Target};
+use engenho_client::KubeContext;
 use engenho_mounts::local_path::Inventory;
+use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
 use engenho_volume_backup::catalog::Backup;
 use engenho_volume_backup::lineage::Catalog;
 use engenho_volume_backup::restore::{Kept, Recovery, is_damage, later_record};
@@ -383,7 +383,7 @@ pub(super) fn status_table(records: &[VolumeBackup], verifications: &[BackupVeri
 
 #[cfg(test)]
 mod tests {
-    use engenho_admin::volumes::LastBackup;
+    use engenho_volume_api::backups::LastBackup;
 
     use super::*;
 

@@ -1,9 +1,9 @@
 //! `engenho volume deleted`, `undelete`, `erase` and `revert`.
 
 use engenho_admin::Target;
-use engenho_host::failure::FailureKind;
 use engenho_volume_backup::ClaimName;
 use engenho_volume_backup::lifecycle::{Claims, DeletedClaim, Occupant, find};
+use foundation::failure::FailureKind;
 use serde_json::{Value, json};
 
 use super::confirm;

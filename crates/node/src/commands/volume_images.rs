@@ -6,12 +6,12 @@ use anyhow::Context;
 use engenho_admin::api::GetStatus;
 use engenho_admin::replicas::{ListVolumes, VolumeRow, describe_last_copies};
 use engenho_admin::{Client, Target};
-use engenho_host::failure::FailureKind;
-use engenho_host::paths::Paths;
 use engenho_mounts::local_path::{LocalVolume, VolumeState};
 use engenho_replica_store::{Entry, Store};
 use engenho_replication::{Phase, Record, ReplicaState, SnapshotState};
 use engenho_volume_agent::{Directories, datapath};
+use foundation::failure::FailureKind;
+use foundation::paths::Paths;
 use serde_json::{Value, json};
 
 use super::block_on;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use engenho_admin::Target;
-use engenho_host::paths::Paths;
 use engenho_volume_backup::restore::{Destination, LocalNode, Rebound};
+use foundation::paths::Paths;
 use serde_json::json;
 
 use super::volume_backup::{kubeconfig, own_member};

@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use engenho_doctor::{Check, Level};
-use engenho_host::failure::FailureKind;
 use engenho_host::identity;
-use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use engenho_volume_agent::Directories;
+use foundation::failure::FailureKind;
+use foundation::paths::Paths;
 use foundation::task::Thread;
 
 pub(crate) use self::main_process::{boot_id, is_main_process};

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use engenho_host::paths::Paths;
 use foundation::mountinfo::{self, Mount};
+use foundation::paths::Paths;
 use nix::mount::{MsFlags, mount};
 
 use super::main_process::has_inherited_processes;

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use engenho_admin::ClientError;
-use engenho_host::failure::{Failure, FailureKind};
+use foundation::failure::{Failure, FailureKind};
 
 use super::escape_line;
 

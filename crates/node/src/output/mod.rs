@@ -10,10 +10,10 @@ mod status;
 mod text;
 
 pub use chain::{ChainNames, block_view, formation_words, log_table, show_block, show_genesis};
-pub use engenho_host::escape::{clean, escape, escape_line};
-pub use engenho_host::text::{bytes, duration, rfc3339};
 pub use error::CommandError;
 pub(crate) use formation::{LAST_KNOWN, NO_QUORUM, quorum_warning};
+pub use foundation::escape::{clean, escape, escape_line};
+pub use foundation::human::{bytes, duration, rfc3339};
 pub(crate) use status::link_changes;
 pub use status::{changes, status_json, status_table, upgrade_words};
 pub(crate) use text::shell_quoted;

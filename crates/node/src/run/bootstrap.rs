@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
-use engenho_host::failure::{Failure, FailureKind, refused};
 use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings};
 use engenho_pki::CLOCK_MIN_MS;
+use foundation::failure::{Failure, FailureKind, refused};
 use foundation::{file, input};
 use revoada::member::{Arrival, Departure, JoinCheck, JoinError, Joined};
 use revoada::quic::{Invited, QuicJoinDialer, is_invitation};

@@ -38,7 +38,7 @@ pub async fn listen(
     tls: Option<(TlsAcceptor, ChainRevocations)>,
     stop: &CancellationToken,
 ) -> Result<()> {
-    let opened = engenho_admin::open_socket(data_dir, SOCKET_NAME).await;
+    let opened = foundation::unix_socket::bind(data_dir, SOCKET_NAME).await;
     let (socket, _) = opened.with_context(|| {
         format!(
             "failed to create the etcd socket {}",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use engenho_admin_service::LeaveState;
-use engenho_host::failure::{Failure, FailureKind, refused};
+use foundation::failure::{Failure, FailureKind, refused};
 use revoada::Member;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use engenho_host::data_dir::DataDir;
-use engenho_host::failure::refused;
 use engenho_host::warnings::Warnings;
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::RequestedSettings;
+use foundation::failure::refused;
 use foundation::task;
 use revoada::member::{Arrival, Rendezvous};
 use revoada::quic::QuicJoinDialer;

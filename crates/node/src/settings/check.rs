@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use engenho_host::failure::FailureKind;
 use engenho_host::identity;
+use foundation::failure::FailureKind;
 
 use super::cache::{Cache, has_copy};
 use super::record::Record;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use engenho_host::failure::Failure;
 use engenho_host::warnings::Warnings;
 use engenho_member::api::{ApiRouter, Stores};
 use engenho_member::keys::KeyStore;
+use foundation::failure::Failure;
 use futures_util::future::{BoxFuture, join4};
 use parking_lot::Mutex;
 use revoada::Member;

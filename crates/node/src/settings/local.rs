@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use engenho_host::failure::Failure;
+use foundation::failure::Failure;
 use revoada::Alarm;
 use revoada_core::format;
 

@@ -21,7 +21,7 @@ mod start;
 mod upgrade;
 pub(crate) mod wire;
 
-use engenho_host::failure::{Failure, FailureKind};
+use foundation::failure::{Failure, FailureKind};
 
 pub(crate) use self::cache::{delete_copy, has_copy};
 pub(crate) use self::check::check_flags;

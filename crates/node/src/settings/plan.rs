@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_host::failure::Failure;
+use foundation::failure::Failure;
 use revoada_core::MemberId;
 
 use super::document::Document;

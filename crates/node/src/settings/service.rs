@@ -5,9 +5,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engenho_admin::Handlers;
-use engenho_host::failure::{Failure, FailureKind};
 use engenho_member::api::member_name;
 use engenho_member::keys::replicas;
+use foundation::failure::{Failure, FailureKind};
 use foundation::ordered::Order;
 use futures_util::future::join_all;
 use revoada::calls::{CallTable, Callers, Deferred, Json};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_host::failure::Failure;
 use engenho_member::api::member_name;
+use foundation::failure::Failure;
 use futures_util::future::try_join_all;
 use revoada::calls::{CallError, Callers, Empty, Json};
 use revoada::mesh_call;

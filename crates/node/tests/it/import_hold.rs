@@ -1,7 +1,7 @@
 //! An unfinished import through the life of a cluster.
 
 use anyhow::{Context, Result, ensure};
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use engenho_harness::{Cluster, MemberProcess, eventually};
 use engenho_import_target::{Begin, Client};
 use serde_json::{Value, json};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use engenho_admin::release::{ReleaseStatus, VerifiedBinary};
-use engenho_host::failure::refused;
 use engenho_member::api::member_name;
 use engenho_member::settings::minor_version;
+use foundation::failure::refused;
 use revoada::Member;
 use revoada_core::chain::{Event, UpgradeStep};
 use revoada_core::release::{Approval, ReleaseHistory, ReleaseKey, ReleaseRecord};

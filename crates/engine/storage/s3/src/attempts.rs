@@ -158,7 +158,7 @@ impl Drop for Attempts<'_> {
 /// Logs a warning. A command has no log, so there it goes to standard error.
 pub(super) fn warn(text: &str) {
     if tracing::dispatcher::get_default(|log| log.is::<NoSubscriber>()) {
-        let _ = writeln!(std::io::stderr(), "warning: {}", engenho_host::escape::clean(text));
+        let _ = writeln!(std::io::stderr(), "warning: {}", foundation::escape::clean(text));
     } else {
         tracing::warn!("{text}");
     }

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use engenho_host::escape::clean;
 use engenho_http::header::{CONTENT_LENGTH, ETAG, HeaderMap};
 use engenho_http::{Client, Method, Options, Remedies, Response, StatusCode, Trust, Url};
+use foundation::escape::clean;
 use futures_util::future::BoxFuture;
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
@@ -172,13 +172,13 @@ impl Bucket {
         format!("{}{name}", self.folder)
     }
 
-    /// Returns the snapshots whose names begin with `prefix`, oldest first.
-    pub fn list_snapshots<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Object>>> {
+    /// Returns the objects whose names begin with `prefix` and have a file name extension, oldest first.
+    pub fn list_files<'a>(&'a self, prefix: &'a str, extension: &'a str) -> BoxFuture<'a, Result<Vec<Object>>> {
         Box::pin(async move {
             let (mut objects, mut cursor) = (Vec::<Object>::new(), None);
             for _ in 0..PAGES_MAX {
                 let entries = self.next_page(prefix, Some("/"), &mut cursor).await?;
-                objects.extend(listing::snapshots(entries, self.bucket.name(), &self.folder));
+                objects.extend(listing::files(entries, self.bucket.name(), &self.folder, extension));
                 if objects.len() > OBJECTS_MAX {
                     break;
                 }
@@ -186,7 +186,7 @@ impl Bucket {
                     // An object that is listed twice would count twice towards the number to keep.
                     objects.sort_by(|a, b| a.name.cmp(&b.name));
                     objects.dedup_by(|a, b| a.name == b.name);
-                    objects.sort_by(|a, b| (a.saved.created_ms, &a.name).cmp(&(b.saved.created_ms, &b.name)));
+                    objects.sort_by(|a, b| (a.modified_ms, &a.name).cmp(&(b.modified_ms, &b.name)));
                     return Ok(objects);
                 }
             }

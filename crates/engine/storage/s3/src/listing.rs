@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use engenho_snapshot::{EXTENSION, SnapshotFile};
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
 
@@ -12,17 +11,21 @@ use super::{SCHEME, not_s3, xml};
 /// Maximum length of an object key, as in S3.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// A snapshot in the folder.
+/// An object in the folder.
 pub struct Object {
     /// Name within the folder.
     pub name: String,
-    /// URL, modification time and size.
-    pub saved: SnapshotFile,
+    /// The object's `s3://` URL.
+    pub url: PathBuf,
+    /// Modification time, in milliseconds since the Unix epoch.
+    pub modified_ms: u64,
+    /// Size of the object.
+    pub bytes: u64,
 }
 
 /// One page of a listing.
 pub struct Page {
-    /// The snapshots that are directly in the folder.
+    /// The objects that are directly in the folder.
     pub objects: Vec<Object>,
     /// The token of the next page, if there is one.
     pub next: Option<String>,
@@ -43,11 +46,11 @@ pub(super) struct Listing {
     pub marker: Option<String>,
 }
 
-/// Parses a `ListObjectsV2` response. `folder` is empty, or ends with a slash.
-pub fn parse_listing(document: &str, bucket: &str, folder: &str) -> Result<Page> {
+/// Parses a `ListObjectsV2` response, for the objects with a file name extension. `folder` is empty, or ends with a slash.
+pub fn parse_listing(document: &str, bucket: &str, folder: &str, extension: &str) -> Result<Page> {
     let listing = parse(document)?;
     Ok(Page {
-        objects: snapshots(listing.entries, bucket, folder),
+        objects: files(listing.entries, bucket, folder, extension),
         next: listing.token,
     })
 }
@@ -98,8 +101,8 @@ pub(super) fn parse(document: &str) -> Result<Listing> {
     })
 }
 
-/// Returns the snapshots that are directly in `folder`.
-pub(super) fn snapshots(entries: Vec<Entry>, bucket: &str, folder: &str) -> Vec<Object> {
+/// Returns the objects with a file name extension that are directly in `folder`.
+pub(super) fn files(entries: Vec<Entry>, bucket: &str, folder: &str, extension: &str) -> Vec<Object> {
     let objects = entries.into_iter().filter_map(|found| {
         let key = found.key;
         // A name from a listing is deleted later, so it must not lead out of the folder.
@@ -107,12 +110,13 @@ pub(super) fn snapshots(entries: Vec<Entry>, bucket: &str, folder: &str) -> Vec<
             .strip_prefix(folder)
             .filter(|name| !name.contains(['/', '\\']))?
             .to_owned();
-        let saved = SnapshotFile {
-            path: PathBuf::from(format!("{SCHEME}{bucket}/{key}")),
-            created_ms: u64::try_from(found.modified?.as_millisecond()).ok()?,
+        let object = Object {
+            name,
+            url: PathBuf::from(format!("{SCHEME}{bucket}/{key}")),
+            modified_ms: u64::try_from(found.modified?.as_millisecond()).ok()?,
             bytes: found.bytes?,
         };
-        (key.len() <= KEY_BYTES_MAX && saved.path.extension()? == EXTENSION).then_some(Object { name, saved })
+        (key.len() <= KEY_BYTES_MAX && object.url.extension()? == extension).then_some(object)
     });
     objects.collect()
 }
@@ -144,8 +148,8 @@ mod tests {
             "f/sub/a.snapshot",
             &long,
         ];
-        let page = parse_listing(&listing(&keys.map(object).concat()), "b", "f/").unwrap();
-        let paths = Vec::from_iter(page.objects.iter().map(|object| &object.saved.path));
+        let page = parse_listing(&listing(&keys.map(object).concat()), "b", "f/", "snapshot").unwrap();
+        let paths = Vec::from_iter(page.objects.iter().map(|object| &object.url));
         assert_eq!(paths, [Path::new("s3://b/f/a.snapshot")]);
     }
 
@@ -154,7 +158,7 @@ mod tests {
         let nested = listing(&("<a>".repeat(200_000) + &"</a>".repeat(200_000)));
         let entities = format!(r#"<!DOCTYPE a [<!ENTITY a "&a;&a;">]>{}"#, listing(&object("&a;")));
         for document in [nested, entities] {
-            assert!(!parse_listing(&document, "b", "").is_ok_and(|page| !page.objects.is_empty()));
+            assert!(!parse_listing(&document, "b", "", "snapshot").is_ok_and(|page| !page.objects.is_empty()));
         }
     }
 
@@ -165,7 +169,7 @@ mod tests {
                <NextContinuationToken>a+%2F&amp;</NextContinuationToken>";
         for namespace in ["", " xmlns='http://doc.s3.amazonaws.com/2006-03-01'"] {
             let document = format!("<?xml version='1.0'?><ListBucketResult{namespace}>{content}</ListBucketResult>");
-            let page = parse_listing(&document, "b", "a b/").unwrap();
+            let page = parse_listing(&document, "b", "a b/", "snapshot").unwrap();
             assert_eq!(page.objects[0].name, "c+.snapshot");
             assert_eq!(page.next.as_deref(), Some("a+%2F&"));
         }
@@ -181,7 +185,7 @@ mod tests {
             "<ListBucketResult>",
             partial.as_str(),
         ] {
-            assert!(parse_listing(document, "b", "").is_err(), "{document}");
+            assert!(parse_listing(document, "b", "", "snapshot").is_err(), "{document}");
         }
     }
 
@@ -196,7 +200,7 @@ mod tests {
             repeats in 1_usize..200,
         ) {
             let document = listing(&parts.concat().repeat(repeats));
-            let used = allocation_counter::measure(|| match parse_listing(&document, "b", "") {
+            let used = allocation_counter::measure(|| match parse_listing(&document, "b", "", "snapshot") {
                 Ok(page) => assert!(page.objects.iter().all(|object| !object.name.contains('/'))),
                 Err(error) => assert!(error.to_string().len() < 4096),
             });

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use engenho_host::escape::clean;
 use engenho_http::header::HeaderMap;
 use engenho_http::{StatusCode, Url, retry};
+use foundation::escape::clean;
 
 use super::attempts::Fault;
 use super::settings::is_region;

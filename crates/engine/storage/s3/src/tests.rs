@@ -56,7 +56,7 @@ async fn listing_survives_throttling_and_keeps_the_servers_region() {
         EMPTY,
     ];
     let seen = requests("", &responses, async |s3: Bucket| {
-        assert!(s3.list_snapshots("").await.unwrap().is_empty())
+        assert!(s3.list_files("", "snapshot").await.unwrap().is_empty())
     })
     .await;
     assert!(seen[1].contains("us-east-1") && seen[3].contains("garage") && seen[3].contains("marker=m"));
@@ -123,7 +123,7 @@ async fn bucket_moves_into_the_host_name_if_the_server_asks() {
         (204, ""),
     ];
     let client = async |s3: Bucket| {
-        assert!(s3.list_snapshots("").await.unwrap().is_empty());
+        assert!(s3.list_files("", "snapshot").await.unwrap().is_empty());
         s3.delete("a").await.unwrap();
     };
     let seen = requests("AWS_DEFAULT_REGION=ap-tokyo", &responses, client).await;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use engenho_datapath::{Client, Users};
-use engenho_host::paths::Paths;
 use engenho_replica_store::Store;
+use foundation::paths::Paths;
 
 /// Time allowed for the data path to report its devices.
 const STATUS_MAX: Duration = Duration::from_secs(2);

@@ -11,6 +11,7 @@
 //! a new Volume from an imported [`Source`], and then replaces the PersistentVolume. Pods wait meanwhile, because a
 //! Volume that has lost all its copies never starts again empty.
 
+pub mod backups;
 mod class;
 mod copies;
 mod deleted;

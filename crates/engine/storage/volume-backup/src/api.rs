@@ -33,7 +33,7 @@ pub(crate) fn call<'a, T: Send + 'a>(
 
 /// Returns the start of a text, without control characters.
 pub(crate) fn shorten(text: &str) -> String {
-    engenho_host::escape::clean(text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)].trim())
+    foundation::escape::clean(text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)].trim())
 }
 
 /// Recorder of the Events of one claim.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_restic::{Bucket, Error, Location, Repository, Server};
-use engenho_snapshot::Passphrase;
+use foundation::passphrase::Passphrase;
 use serde::{Deserialize, Serialize};
 
 use crate::fstab;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use engenho_client::{Api, Client, DeleteOptions, Patch, Preconditions, Selector};
-use engenho_host::failure::refused;
 pub use engenho_volume_api::DeletedClaim;
 use engenho_volume_api::{Undeletion, Volume, VolumeRevert, handle_of};
+use foundation::failure::refused;
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
-use engenho_host::text::rfc3339;
 use engenho_restic::{Repository, Unreadable};
 use engenho_volume_api::former_claims;
+use foundation::human::rfc3339;
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use engenho_admin::volumes::LastBackup;
 use engenho_restic::Pause;
+use engenho_volume_api::backups::LastBackup;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
-use engenho_host::failure::refused;
 use engenho_restic::{Repository, Retention, Snapshot};
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
+use foundation::failure::refused;
 use foundation::ordered::Order;
 
 use crate::Keep;

@@ -1,8 +1,8 @@
 //! A namespace's share of a repository, so that its backups leave room for those of the others.
 
 use anyhow::Result;
-use engenho_host::text::bytes;
 use engenho_restic::{Repository, Snapshot};
+use foundation::human::bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::Backup;

@@ -9,10 +9,10 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_admin::ShortPath;
-use engenho_admin::volumes::LastBackup;
 use engenho_restic::{BackupRequest, Error, Pause, Repository, Unsteady, Writers};
+use engenho_volume_api::backups::LastBackup;
 use foundation::task::Thread;
+use foundation::unix_socket::ShortPath;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

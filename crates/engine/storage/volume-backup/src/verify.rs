@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Result;
-use engenho_host::text::{bytes, rfc3339};
 pub use engenho_restic::ReadData;
 use engenho_restic::{CheckOptions, CheckReport, Error, RepairReport, Repository};
+use foundation::human::{bytes, rfc3339};
 use foundation::ordered::Order;
 use serde::{Deserialize, Serialize};
 

@@ -32,7 +32,6 @@ use engenho_admin::keys::{GetKeys, GetPassphrase, KeysRequest, KeysStatus, ListP
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesUpgrade};
 use engenho_admin::release::ReleaseRequest;
 use engenho_admin::replicas::Removal;
-use engenho_admin::volumes::{VolumeBackup, latest_by_claim};
 use engenho_apiserver::grants;
 use engenho_backup::{Manifest, Snapshots};
 use engenho_host::announcer::Announcer;
@@ -44,6 +43,7 @@ use engenho_member::os::OsClock;
 use engenho_pki::ClientSubject;
 use engenho_tameshi::Attachments;
 use engenho_upgrade::Upgrades;
+use engenho_volume_api::backups::{VolumeBackup, latest_by_claim};
 use revoada::member::AbsentMembers;
 use revoada::{AdminError, Member, RecoverError};
 use revoada_core::chain::Bundle;

@@ -1,6 +1,6 @@
 //! Warnings about the access that a restore or a recovery may have made valid again.
 
-use engenho_host::text::rfc3339;
+use foundation::human::rfc3339;
 use revoada::Member;
 use revoada::member::RecoveryReport;
 

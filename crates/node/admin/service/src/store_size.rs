@@ -1,9 +1,9 @@
 //! Warnings of `engenho status` about a store that is outgrowing its quota, or the memory of a control member.
 
 use engenho_host::machine_info;
-use engenho_host::text::bytes;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::{QUOTA_MEMORY_DIVISOR, member_name};
+use foundation::human::bytes;
 use revoada_core::Class;
 
 use crate::AdminService;

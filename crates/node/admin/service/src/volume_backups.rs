@@ -1,8 +1,8 @@
 //! The backup state of other members' claims, from the Nodes in the local replica. It needs no quorum.
 
-use engenho_admin::volumes::{BackupVerification, NODE_ANNOTATION, STATE_ANNOTATION, VolumeBackup};
 use engenho_apimachinery::storage_key;
 use engenho_member::api::{LocalApi, Stores};
+use engenho_volume_api::backups::{BackupVerification, NODE_ANNOTATION, STATE_ANNOTATION, VolumeBackup};
 use engenho_volume_backup::cluster::Report;
 use revoada::Member;
 use serde_json::Value;

@@ -2,7 +2,6 @@
 //! upgrades use them, and `engenho-backup` saves and restores.
 
 mod manifest;
-mod passphrase;
 mod saved;
 
 use std::path::PathBuf;
@@ -10,8 +9,8 @@ use std::path::PathBuf;
 use futures_util::future::BoxFuture;
 
 pub use foundation::input::Input;
+pub use foundation::passphrase::{Passphrase, read_passphrase_file};
 pub use manifest::{LostWrites, Manifest};
-pub use passphrase::{Passphrase, read_passphrase_file};
 pub use saved::{LastSnapshot, SnapshotFile};
 
 /// File name extension of snapshots.

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use engenho_host::failure::Failure;
+use foundation::failure::Failure;
 use revoada_core::Hash32;
 use serde::{Deserialize, Serialize};
 

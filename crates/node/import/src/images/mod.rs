@@ -14,11 +14,11 @@ use engenho_admin::Client;
 use engenho_admin::api::ImageRequest;
 use engenho_admin::images::ListImages;
 use engenho_content::{Carried, Digest, Reference, Version};
-use engenho_host::failure::refused;
-use engenho_host::paths::Paths;
 use engenho_import_plan::Finding;
 use engenho_import_target::Phase;
 use engenho_import_volumes::Progress;
+use foundation::failure::refused;
+use foundation::paths::Paths;
 use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 

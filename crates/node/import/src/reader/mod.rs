@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
-use engenho_admin::remote::KubeContext;
-use engenho_host::failure::refused;
+use engenho_client::KubeContext;
 use foundation::Backoff;
+use foundation::failure::refused;
 use http::{Response, header};
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use data_encoding::BASE64_MIME;
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use engenho_client::{BoxError, Client, read_body};
 use engenho_http::{Identity, Options, Proxies, Trust};
 use foundation::input;

@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use engenho_host::failure::refused;
 use engenho_import_plan::{Finding, Severity};
 use engenho_import_target::Phase;
 use engenho_import_volumes::Progress;
+use foundation::failure::refused;
 use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use engenho_import::Reader;
 use http::{Request, Response};
 use http_body_util::Full;

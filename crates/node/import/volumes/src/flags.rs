@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
 use clap::Args;
-use engenho_host::failure::{Failure, FailureKind};
+use foundation::failure::{Failure, FailureKind};
 
 /// Flags that decide the place of each volume.
 #[derive(Debug, Clone, Default, Args)]

@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use engenho_apimachinery::json::text;
-use engenho_host::failure::refused;
 use engenho_mounts::local_path::{container_of, recreate_volume, saved_volume};
+use foundation::failure::refused;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 

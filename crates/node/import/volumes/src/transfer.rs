@@ -5,9 +5,9 @@ use std::fmt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use engenho_host::escape::clean;
-use engenho_host::text::bytes;
 use engenho_import_plan::Severity;
+use foundation::escape::clean;
+use foundation::human::bytes;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use engenho_cni::Lan;
-use engenho_host::paths::Paths;
 use engenho_mounts::Protected;
 use foundation::Wait;
+use foundation::paths::Paths;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use engenho_host::failure::FailureKind;
 use engenho_host::identity::latest_epoch;
-use engenho_host::paths::INSTANCE_FILE;
+use foundation::failure::FailureKind;
 use foundation::file;
+use foundation::paths::INSTANCE_FILE;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 

@@ -5,11 +5,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context;
-use engenho_host::failure::FailureKind;
 use engenho_host::identity::has_been_member;
-use engenho_host::paths::Paths;
 use engenho_member::settings::{ClusterSettings, RequestedSettings};
 use engenho_volume_agent::{Directories, datapath};
+use foundation::failure::FailureKind;
+use foundation::paths::Paths;
 use revoada::member::TrustFileError;
 use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
 

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, ClientError};
-use engenho_host::failure::FailureKind;
 use engenho_host::identity::has_been_member;
+use foundation::failure::FailureKind;
 use serde::Serialize;
 
 use super::running::{is_alive, last_pid};

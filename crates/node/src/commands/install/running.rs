@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, is_answered};
-use engenho_host::failure::FailureKind;
+use foundation::failure::FailureKind;
 use foundation::input;
 use revoada::MembershipView;
 

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use engenho_host::failure::FailureKind;
+use foundation::failure::FailureKind;
 use foundation::input;
 use revoada::MembershipView;
 use revoada_core::join_secret::JoinSecret;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use engenho_admin::{Client, ClientError};
-use engenho_host::failure::FailureKind;
+use foundation::failure::FailureKind;
 use revoada::MembershipView;
 
 use super::data_check::load_view;

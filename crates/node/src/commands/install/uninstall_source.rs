@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use engenho_admin::{Target, is_answered};
-use engenho_host::paths::Paths;
 use engenho_host::uninstallers::{Uninstaller, mount_points};
+use foundation::paths::Paths;
 
 use super::files::{DATA_DIR, Root};
 use super::settings::Configuration;

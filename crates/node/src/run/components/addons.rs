@@ -11,7 +11,7 @@ pub(crate) fn start(cx: &Context<'_>, endpoint: &Endpoint) {
         cx.member.clone(),
         router,
         cx.kubelet.watches().clone(),
-        cx.data_dir.join(engenho_host::paths::ADDONS_DIR),
+        cx.data_dir.join(foundation::paths::ADDONS_DIR),
         warnings,
     );
     cx.supervise("add-ons", task);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_host::text::bytes;
+use foundation::human::bytes;
 
 use super::Context;
 

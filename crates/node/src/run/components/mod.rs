@@ -20,11 +20,11 @@ pub(crate) mod traffic;
 use std::sync::Arc;
 
 use engenho_host::data_dir::DataDir;
-use engenho_host::paths::Paths;
 use engenho_host::warnings::Warnings;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
 use engenho_pods::KubeletSlot;
+use foundation::paths::Paths;
 use futures_util::future::BoxFuture;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;

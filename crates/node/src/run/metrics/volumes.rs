@@ -1,6 +1,6 @@
 //! Metrics of volume backups.
 
-use engenho_admin::volumes::VolumeBackup;
+use engenho_volume_api::backups::VolumeBackup;
 use engenho_volume_backup::cluster::{Ledger, Report};
 use prometheus::proto::MetricType;
 

@@ -123,11 +123,7 @@ fn commands_work_through_a_kubeconfig_under_rbac() {
         let blocks = cli_json(member, "chain log").await?;
         let before = blocks["genesis"]["createdMs"].as_u64().context("no time")?;
         for (ms, role) in [(before, "voter"), (before + 3_600_000, "worker")] {
-            let roles = cli_json(
-                member,
-                &format!("chain verify --at {}", engenho_host::text::rfc3339(ms)),
-            )
-            .await?;
+            let roles = cli_json(member, &format!("chain verify --at {}", foundation::human::rfc3339(ms))).await?;
             assert_eq!(roles["at"]["members"][0]["role"], role);
         }
         assert_contains(

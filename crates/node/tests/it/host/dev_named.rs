@@ -207,7 +207,7 @@ fn killed_supervisor_leaves_no_pods_and_no_network() {
             runs()?.then_some(()).context("it does not")
         })
         .await?;
-        let paths = engenho_host::paths::Paths::new(&path(&created, "dir")?.join("n1"));
+        let paths = foundation::paths::Paths::new(&path(&created, "dir")?.join("n1"));
         assert!(paths.run.exists());
 
         let supervisor = created["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));

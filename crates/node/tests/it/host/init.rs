@@ -7,7 +7,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, bail, ensure};
 use engenho_harness::{eventually, run};
 use engenho_host::data_dir::DataDir;
-use engenho_host::paths::Paths;
+use foundation::paths::Paths;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::sockopt::PassCred;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, UnixCredentials, recvmsg, setsockopt};

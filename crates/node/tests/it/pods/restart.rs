@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use engenho_cri::{self as cri, Runtime as _};
 use engenho_harness::images::{PROGRAM, SERVER_NEXT};
 use engenho_harness::{eventually, eventually_every};
-use engenho_host::paths::Paths;
+use foundation::paths::Paths;
 use serde_json::{Value, json};
 
 use super::SOON;

@@ -226,7 +226,7 @@ async fn schedule_on_node(world: &World) -> anyhow::Result<()> {
         (backup("default/foreign"), "not bound to a volume on node n2"),
         (json!({"Restore": "x"}), "no administrator has allowed"),
     ] {
-        let socket = engenho_admin::ShortPath::new(node.data_dir(), "volume-backup.sock")?;
+        let socket = foundation::unix_socket::ShortPath::new(node.data_dir(), "volume-backup.sock")?;
         let mut stream = BufReader::new(UnixStream::connect(socket.path()).await?);
         let request = json!({"relay": {"Schedule": [location, errand]}});
         stream.write_all(format!("{request}\n").as_bytes()).await?;

@@ -1,8 +1,8 @@
 //! The leader's record of a claim's scheduled backups. It is an annotation of the PersistentVolume, which the claim's
 //! users cannot write, and which outlives both the leader and the nodes that made the backups.
 
-use engenho_admin::volumes::{BackupVerification, LastBackup};
-use engenho_host::text::{duration, rfc3339};
+use engenho_volume_api::backups::{BackupVerification, LastBackup};
+use foundation::human::{duration, rfc3339};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};

@@ -2,10 +2,10 @@
 //!
 //! An alarm follows from a stored deadline and this member's clock, so it is also raised if the leader has stopped.
 
-use engenho_admin::volumes::{BackupVerification, VolumeBackup};
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_client::Kind;
+use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume};
 use kube::ResourceExt;

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use anyhow::Result;
 use bytes::Bytes;
-use engenho_admin::remote::KubeContext;
 use engenho_client::Client;
+use engenho_client::KubeContext;
 use engenho_restic::Repository;
 use engenho_restic::relay::Link;
 use k8s_openapi::api::core::v1::Secret;

@@ -452,7 +452,7 @@ impl LocalNode {
 fn check_unused(name: &str, persistent_volumes: &[PersistentVolume]) -> Result<()> {
     match persistent_volumes.iter().find(|volume| !is_retained(volume)) {
         None => Ok(()),
-        Some(volume) => Err(engenho_host::failure::refused(format!(
+        Some(volume) => Err(foundation::failure::refused(format!(
             "refusing to adopt {name}, which is not orphaned or retained: see `kubectl get pv {}`",
             volume.name_any()
         ))),

@@ -5,9 +5,9 @@ use std::io;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_host::text::bytes;
 use engenho_volume_api::{SIZE_BYTES_MAX, quantity};
 use foundation::file;
+use foundation::human::bytes;
 
 use crate::mount::MountedImage;
 use crate::tree::Usage;

@@ -91,7 +91,7 @@ impl LocalNode {
         // The journals and the new image would land below the mount point, and vanish when the disk returns.
         let directories = self.directories.clone();
         if let Some(missing) = blocking(move || missing_disk(&directories)).await? {
-            return Err(engenho_host::failure::refused(missing.to_string()));
+            return Err(foundation::failure::refused(missing.to_string()));
         }
         let lock = ImportLock::take(self.store.restore_directory()?)?
             .context("another restore, adoption or move is running on this machine: wait for it to finish")?;

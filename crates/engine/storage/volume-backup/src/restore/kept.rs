@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use engenho_host::text::bytes;
 use engenho_volume_api::DeletedClaim;
 use foundation::Wait;
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
+use foundation::human::bytes;
 use serde::Serialize;
 
 use super::{LocalNode, filesystem};

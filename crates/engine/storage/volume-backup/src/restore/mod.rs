@@ -22,15 +22,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
-use engenho_admin::remote::KubeContext;
-use engenho_admin::volumes::VolumeBackup;
+use engenho_client::KubeContext;
 use engenho_client::{Api, Client, Kind as _, Selector};
-use engenho_host::text::rfc3339;
 use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, Restorer, directory_of};
 use engenho_replica_store::Store;
 use engenho_restic::{Repository, SnapshotSize};
 use engenho_volume_agent::Directories;
+use engenho_volume_api::backups::VolumeBackup;
 use engenho_volume_api::{Volume, handle_of, is_ours, record_restored_claims};
+use foundation::human::rfc3339;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
@@ -528,7 +528,7 @@ fn new_volume_name() -> String {
 const HAS_DATA: &str = "its volume has data; pass --yes to replace that data, which is then kept for a day";
 
 fn refusal(verb: &str, claim: &ClaimName, reason: &str) -> anyhow::Error {
-    engenho_host::failure::refused(format!("refusing to {verb} {claim}: {reason}"))
+    foundation::failure::refused(format!("refusing to {verb} {claim}: {reason}"))
 }
 
 fn foreign(binding: &Binding) -> anyhow::Error {

@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use engenho_client::Selector;
-use engenho_host::text::rfc3339;
 use engenho_mounts::local_path::{VolumeState, directory_of, is_on};
 use engenho_volume_api::{DeletedClaim, Volume, handle_of};
+use foundation::human::rfc3339;
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

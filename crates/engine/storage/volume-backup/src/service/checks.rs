@@ -41,7 +41,7 @@ impl Service {
     async fn check(&self, schedule: &Schedule, peers: &[Peer], done: u32) -> Result<()> {
         let sharing = sharing(&self.node.name, peers);
         let records = sharing.iter().flat_map(|peer| peer.records.iter().cloned());
-        let records = engenho_admin::volumes::latest_by_claim(records.filter(|it| it.last.is_some()).collect());
+        let records = engenho_volume_api::backups::latest_by_claim(records.filter(|it| it.last.is_some()).collect());
         let newest = Vec::from_iter(records.into_iter().filter_map(|it| Some((it.claim, it.last?.id))));
         let verified_ms = |claim: &str| {
             let all = peers.iter().flat_map(|peer| &peer.notice.verified);

@@ -1,6 +1,6 @@
 //! The choice of the member that makes a claim's scheduled backups. It does no I/O.
 
-use engenho_admin::volumes::{NODE_ANNOTATION, VolumeBackup};
+use engenho_volume_api::backups::{NODE_ANNOTATION, VolumeBackup};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 

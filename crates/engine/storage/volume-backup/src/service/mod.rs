@@ -22,11 +22,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
-use engenho_admin::volumes::{LastBackup, NODE_ANNOTATION, VolumeBackup};
 use engenho_client::{Client, Patch};
 use engenho_cri::Runtime;
 use engenho_host::warnings::Warnings;
 use engenho_mounts::local_path::Inventory;
+use engenho_volume_api::backups::{LastBackup, NODE_ANNOTATION, VolumeBackup};
 use futures_util::future::{BoxFuture, join_all};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;

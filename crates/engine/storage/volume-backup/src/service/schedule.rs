@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use engenho_admin::volumes::VolumeBackup;
+use engenho_volume_api::backups::VolumeBackup;
 
 use super::duty::{Peer, scheduled_node};
 use super::state::FairQueue;

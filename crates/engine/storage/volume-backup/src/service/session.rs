@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_admin::volumes::LastBackup;
 use engenho_restic::Pause;
+use engenho_volume_api::backups::LastBackup;
 use foundation::task;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -64,7 +64,7 @@ impl Service {
     }
 
     async fn accept(self: &Arc<Self>, sessions: &mut JoinSet<()>) -> std::io::Result<()> {
-        let (listener, _) = engenho_admin::open_socket(&self.backups.data_dir, SOCKET_NAME).await?;
+        let (listener, _) = foundation::unix_socket::bind(&self.backups.data_dir, SOCKET_NAME).await?;
         loop {
             let (stream, _) = listener.accept().await?;
             // Finished sessions count until they are joined, and are joined first.
@@ -168,7 +168,7 @@ impl Service {
                 let mut message = format!(
                     "Saved backup {:.8} of {}",
                     last.id,
-                    engenho_host::text::bytes(last.bytes)
+                    foundation::human::bytes(last.bytes)
                 );
                 if !paused.is_zero() {
                     message.push_str(&format!("; its pods were paused for {} ms", paused.as_millis()));

@@ -134,7 +134,7 @@ impl Service {
         };
         if choice.snapshot.is_none() {
             let records = self.peers().await?.into_iter().flat_map(|peer| peer.records);
-            let records = engenho_admin::volumes::latest_by_claim(records.collect());
+            let records = engenho_volume_api::backups::latest_by_claim(records.collect());
             if let Some(cause) = crate::restore::later_record(&records, backup) {
                 bail!(
                     "{cause}: create the Restore again with the snapshotId {:.8}, or with another repository",

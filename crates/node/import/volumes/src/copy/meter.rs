@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use engenho_host::escape::clean;
-use engenho_host::text::bytes;
+use foundation::escape::clean;
+use foundation::human::bytes;
 
 use crate::Progress;
 

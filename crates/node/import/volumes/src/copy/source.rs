@@ -5,8 +5,8 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use engenho_host::text::bytes;
 use engenho_mounts::local_path::{container_mounts, container_of};
+use foundation::human::bytes;
 use foundation::mountinfo;
 
 use super::meter::{Meter, require_space};

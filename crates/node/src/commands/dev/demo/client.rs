@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::api::ImageRequest;
-use engenho_admin::remote::KubeContext;
+use engenho_client::KubeContext;
 use engenho_console::Console;
 use foundation::{Wait, input};
 use serde_json::{Value, json};

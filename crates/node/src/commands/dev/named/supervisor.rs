@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
-use engenho_host::failure::FailureKind;
+use foundation::failure::FailureKind;
 use foundation::{Wait, file};
 use futures_util::FutureExt;
 use rustix::process::{Signal, kill_process};

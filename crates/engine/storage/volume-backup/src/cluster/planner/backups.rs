@@ -1,7 +1,7 @@
 //! Backups: the choice of their node, their outcome, the findings of checks, and their deletion.
 
 use engenho_controller_runtime::reference;
-use engenho_host::text::bytes;
+use foundation::human::bytes;
 
 use super::super::objects::{Backup, Phase, Repository, Schedule, time, unix_ms};
 use super::super::view::Bound;

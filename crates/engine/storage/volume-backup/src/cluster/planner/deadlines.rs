@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use engenho_admin::volumes::{BackupVerification, LastBackup, VolumeBackup};
 use engenho_controller_runtime::reference;
+use engenho_volume_api::backups::{BackupVerification, LastBackup, VolumeBackup};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use serde_json::json;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use engenho_controller_runtime::{EventKind, reference};
-use engenho_host::text::rfc3339;
 use engenho_volume_api::{NodeStorage, Source, Volume, persistent_volume, record_restored_claims};
+use foundation::human::rfc3339;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use engenho_admin::volumes::LastBackup;
 use engenho_apimachinery::json_selector;
+use engenho_volume_api::backups::LastBackup;
 use foundation::ordered::Order;
 use kube::ResourceExt;
 use serde_json::json;

@@ -1,16 +1,46 @@
 //! Size-limited loading of a kubeconfig and of the files that it names.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
 use data_encoding::BASE64;
 use foundation::input::{self, MIB};
-use kube::config::Kubeconfig;
+use kube::config::{KubeConfigOptions, Kubeconfig};
 
 const FILE_BYTES_MAX: u64 = 16 * MIB;
 
+/// A context of a kubeconfig file.
+#[derive(Debug, Clone)]
+pub struct KubeContext {
+    /// The file.
+    pub path: PathBuf,
+    /// The context's name; `None` for the current one.
+    pub name: Option<String>,
+}
+
+impl KubeContext {
+    /// Reads the file. Certificates, tokens and exec plugins work as in kubectl.
+    pub async fn load(&self) -> Result<kube::Config> {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let load = async {
+            let file = read(&self.path, self.name.as_deref())?;
+            let options = KubeConfigOptions {
+                context: self.name.clone(),
+                ..Default::default()
+            };
+            anyhow::Ok(kube::Config::from_custom_kubeconfig(file, &options).await?)
+        };
+        let mut config = load
+            .await
+            .with_context(|| format!("failed to use the kubeconfig {}", self.path.display()))?;
+        // Commands are not idempotent, and a lost quorum must be reported at once.
+        config.default_retry = false;
+        Ok(config)
+    }
+}
+
 /// Reads a kubeconfig for the use of `context`, or of the current one.
-pub(crate) fn read(path: &Path, context: Option<&str>) -> Result<Kubeconfig> {
+fn read(path: &Path, context: Option<&str>) -> Result<Kubeconfig> {
     let content = input::read(path, FILE_BYTES_MAX)?;
     // kube resolves relative paths only in a file that it reads itself.
     let parsed = match path.is_file() {

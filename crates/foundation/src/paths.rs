@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use foundation::{file, input};
-
 use crate::failure::refused;
+use crate::{file, input};
 
 /// The default data directory, used by a member that has the host to itself.
 const DEFAULT_DATA_DIR: &str = "/var/lib/engenho";

@@ -1,4 +1,4 @@
-//! The passphrase of a snapshot, and the file that an operator gives it in.
+//! The passphrase of a snapshot or a backup repository, and the file that an operator gives it in.
 
 use std::io::Read;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::Input;
+use crate::input::Input;
 
 /// Maximum size of a passphrase file, in bytes.
 const FILE_BYTES_MAX: u64 = 4096;
@@ -37,7 +37,7 @@ impl Passphrase {
 
     /// Parses the content of a passphrase file. `path` names it in errors.
     pub fn parse(raw: &[u8], path: &Path) -> Result<Self> {
-        let text = foundation::text::decode(raw).ok().filter(|text| !text.contains('\0'));
+        let text = crate::text::decode(raw).ok().filter(|text| !text.contains('\0'));
         let text = text
             .as_deref()
             .map(|text| text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
