@@ -11,6 +11,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use tokio::runtime::{Handle, RuntimeFlavor};
+
 /// Mode of a file that only its owner can read.
 pub const PRIVATE: u32 = 0o600;
 /// Mode of a file that everybody can read.
@@ -26,7 +28,17 @@ const WRITERS_MAX: u32 = 256;
 ///
 /// `mode` is not subject to the umask. The directory must exist. A symlink at `path` is replaced: see [`resolve`].
 pub fn replace(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
-    Staged::with_content(path, content.as_ref(), mode)?.commit()
+    let content = content.as_ref();
+    may_hang(|| Staged::with_content(path, content, mode)?.commit())
+}
+
+/// Runs `work`, which waits for a disk. A worker thread of Tokio first hands its other tasks to another thread, so that
+/// a hung disk stops only the calling task.
+pub fn may_hang<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
 }
 
 /// [`replace`] without fsync, for files that mean nothing after a reboot. A power cut can leave the file empty.
@@ -244,6 +256,17 @@ mod tests {
             .collect();
         names.sort();
         names
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[allow(clippy::disallowed_methods)]
+    async fn other_tasks_run_while_one_hangs() {
+        let (release, released) = std::sync::mpsc::channel();
+        let hung = tokio::spawn(async move {
+            tokio::spawn(async move { release.send(()) });
+            may_hang(|| released.recv_timeout(std::time::Duration::from_secs(60)))
+        });
+        assert_eq!(hung.await.unwrap(), Ok(()));
     }
 
     #[test]

@@ -39,7 +39,6 @@ use parking_lot::{Mutex, RwLock};
 use revoada::{ApplicationFactory, Member, ReplicaPhase};
 use revoada_core::MemberId;
 use revoada_core::consensus::Application;
-use revoada_core::health::{Cause, Verdict};
 use revoada_mesh::StreamClass;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -295,8 +294,7 @@ pub async fn run_local(
         let is_retired = now == ReplicaPhase::None
             && !member.membership_view().config().contains(&member.id())
             && !becoming(&member);
-        // On a hung disk, the deletion would block a thread that forwards requests.
-        if is_retired && !has_stalled_disk(&member) {
+        if is_retired {
             key_store.release_keys(&member);
         }
         tokio::select! {
@@ -333,11 +331,6 @@ fn becoming(member: &Member) -> bool {
         .state()
         .in_flight()
         .is_some_and(|transition| transition.spec.member == member.id())
-}
-
-fn has_stalled_disk(member: &Member) -> bool {
-    let is_stalled = |verdict: &Verdict| verdict.cause() == Cause::DiskStalled && !verdict.finding.is_recovering;
-    member.health().of(&member.id()).iter().any(is_stalled)
 }
 
 async fn open(

@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_authn::Issuer;
 use engenho_keywrap::{DataKey, Envelope, Provider};
+use foundation::file::may_hang;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use revoada::Member;
 use revoada::calls::{CallError, CallTable};
 use revoada_core::MemberId;
@@ -89,6 +90,11 @@ impl KeyStore {
         Ok(copy::read(&self.public, self.owner.as_bytes()).and_then(|raw| serde_json::from_slice(&raw).ok()))
     }
 
+    /// Locks the key file. Another holder of the lock may be waiting for a hung disk.
+    fn file(&self) -> MutexGuard<'_, KeyFile> {
+        self.file.try_lock().unwrap_or_else(|| may_hang(|| self.file.lock()))
+    }
+
     /// Returns the path of the key file.
     pub fn path(&self) -> &Path {
         &self.secret
@@ -112,7 +118,7 @@ impl KeyStore {
 
     /// Returns the provider that wraps the keys on this member's disk.
     pub fn provider(&self) -> Option<Provider> {
-        self.file.lock().data_key().map(|key| key.provider().clone())
+        self.file().data_key().map(|key| key.provider().clone())
     }
 
     /// Returns how the keys in `data_dir` are protected, without unwrapping them; `None` if it has no readable key file.
@@ -134,27 +140,27 @@ impl KeyStore {
 
     /// Wraps the keys with `data_key` from now on.
     pub fn wrap_with(&self, data_key: DataKey) -> Result<()> {
-        self.file.lock().rewrap(data_key)
+        may_hang(|| self.file().rewrap(data_key))
     }
 
     /// Returns the snapshot passphrases that the key provider wraps, newest first.
     pub fn wrapped_passphrases(&self) -> Vec<String> {
-        self.file.lock().passphrases().to_vec()
+        self.file().passphrases().to_vec()
     }
 
     /// Adds snapshot passphrases, newest first, to the wrapped ones. Does nothing without a key provider.
     pub fn wrap_passphrases(&self, passphrases: &[String]) -> Result<()> {
-        self.file.lock().add_passphrases(passphrases)
+        may_hang(|| self.file().add_passphrases(passphrases))
     }
 
     /// Rewraps the keys if the key provider's key has changed.
     pub async fn follow_provider(&self) -> Result<()> {
-        let Some(key) = self.file.lock().data_key().cloned() else {
+        let Some(key) = self.file().data_key().cloned() else {
             return Ok(());
         };
         if key.is_stale().await? {
             let key = DataKey::generate(key.provider()).await?;
-            self.file.lock().rewrap(key)?;
+            may_hang(|| self.file().rewrap(key))?;
             tracing::info!("rewrapped the cluster's keys with the key provider's new key");
         }
         Ok(())
@@ -173,12 +179,12 @@ impl KeyStore {
 
     /// Validates the keys, writes them to disk and starts using them.
     pub fn save(&self, keys: ClusterKeys) -> Result<()> {
-        self.store(&mut self.file.lock(), keys)
+        self.store(&mut self.file(), keys)
     }
 
     /// Replaces the keys with the result of `change`. Does nothing if this member has no keys.
     pub(crate) fn update(&self, change: impl FnOnce(&ClusterKeys) -> Result<Option<ClusterKeys>>) -> Result<()> {
-        let mut file = self.file.lock();
+        let mut file = self.file();
         match self.keys().map(|opened| change(&opened.stored)).transpose()?.flatten() {
             Some(keys) => self.store(&mut file, keys),
             None => Ok(()),
@@ -187,7 +193,7 @@ impl KeyStore {
 
     /// Replaces the public part, unless this member has the keys.
     pub(crate) fn update_info(&self, info: ClusterInfo) {
-        let _file = self.file.lock();
+        let _file = self.file();
         if self.keys().is_none() {
             self.save_info(info);
         }
@@ -197,7 +203,7 @@ impl KeyStore {
         let raw = serde_json::to_vec(&keys)?;
         let info = keys.info.clone();
         let opened = keys.open().context("failed to parse the cluster's keys")?;
-        file.write(&raw)?;
+        may_hang(|| file.write(&raw))?;
         let token_keys = opened.token_keys.clone();
         *self.opened.lock() = Some(Arc::new(opened));
         if let Some(issuer) = self.issuer.lock().upgrade() {
@@ -211,7 +217,7 @@ impl KeyStore {
     /// again.
     fn save_info(&self, info: ClusterInfo) {
         let raw = serde_json::to_vec(&info).map_err(std::io::Error::from);
-        if let Err(error) = raw.and_then(|raw| copy::write(&self.public, self.owner.as_bytes(), &raw)) {
+        if let Err(error) = raw.and_then(|raw| may_hang(|| copy::write(&self.public, self.owner.as_bytes(), &raw))) {
             tracing::error!(
                 path = %self.public.display(),
                 %error,
@@ -244,17 +250,17 @@ impl KeyStore {
         if is_control {
             self.may_have_passphrases.store(true, Ordering::Relaxed);
         } else if self.may_have_passphrases.swap(false, Ordering::Relaxed)
-            && let Err(error) = self.file.lock().remove_passphrases()
+            && let Err(error) = may_hang(|| self.file().remove_passphrases())
         {
             tracing::error!(%error, "failed to delete the snapshot passphrases from this member");
         }
     }
 
     fn delete(&self, with_passphrases: bool) {
-        let mut file = self.file.lock();
+        let mut file = self.file();
         if self.opened.lock().take().is_some() {
-            let passphrases = with_passphrases.then(|| file.remove_passphrases());
-            if let Err(error) = file.remove().and(passphrases.unwrap_or(Ok(()))) {
+            let passphrases = with_passphrases.then(|| may_hang(|| file.remove_passphrases()));
+            if let Err(error) = may_hang(|| file.remove()).and(passphrases.unwrap_or(Ok(()))) {
                 tracing::error!(
                     path = %self.secret.display(),
                     %error,
