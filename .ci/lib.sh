@@ -147,7 +147,8 @@ deny_warnings() {
 cargo_test() {
   linting_cargo test --workspace "$@" --show-output 2>&1 | report_skips "$skips" | tee "$(mktemp -p "$scratch" tests.XXXXXX)"
 }
-xtask() { CARGO_MANIFEST_DIR=$PWD/xtask "$built/xtask" "$@"; }
+xtask_program=$built/xtask
+xtask() { CARGO_MANIFEST_DIR=$PWD/xtask "$xtask_program" "$@"; }
 
 # Prints the skips, the failed tests and the totals, and fails if a stage did.
 finish() {

@@ -16,7 +16,7 @@ use crate::upstream::{TOKEN, write_token_file};
 
 /// Arguments of `golden`.
 #[derive(clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Directory that contains record.py, scenarios/ and recorded/
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
@@ -44,12 +44,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         println!("skipped: there are no recordings at {}", from.display());
         return Ok(());
     }
-    let binary = match &args.binary {
-        Some(path) => path
-            .canonicalize()
-            .with_context(|| format!("failed to find {}", path.display()))?,
-        None => crate::bench::build("dev")?,
-    };
+    let binary = crate::binary::given_or_built(args.binary.as_deref(), "dev")?;
     let (equal, total) = tokio::runtime::Runtime::new()?.block_on(replay(&args, &from, &binary))?;
     let differing = total - equal;
     println!("golden: {equal} of {total} steps equal, {differing} differ");

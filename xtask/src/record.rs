@@ -7,10 +7,10 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 /// Figures by name.
-pub(crate) type Figures = BTreeMap<String, u64>;
+pub type Figures = BTreeMap<String, u64>;
 
 /// A record in the repository.
-pub(crate) struct Record {
+pub struct Record {
     /// The file, relative to the workspace.
     pub path: &'static str,
     /// The command that rewrites it.
@@ -19,7 +19,7 @@ pub(crate) struct Record {
 
 impl Record {
     /// Returns the figures. Fails if they are from another compiler or architecture.
-    pub(crate) fn read(&self) -> anyhow::Result<Figures> {
+    pub fn read(&self) -> anyhow::Result<Figures> {
         let Self { path, command } = self;
         let text = std::fs::read_to_string(crate::workspace().join(path));
         let text = text.with_context(|| format!("failed to read {path}"))?;
@@ -31,7 +31,7 @@ impl Record {
     }
 
     /// Replaces the figures.
-    pub(crate) fn write(&self, figures: &Figures) -> anyhow::Result<()> {
+    pub fn write(&self, figures: &Figures) -> anyhow::Result<()> {
         std::fs::write(crate::workspace().join(self.path), render(&header()?, figures))
             .with_context(|| format!("failed to write {}", self.path))
     }

@@ -15,9 +15,9 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 /// Bearer token of the administrator.
-pub(crate) const TOKEN: &str = "xtask-admin";
+pub const TOKEN: &str = "xtask-admin";
 /// Service CIDR.
-pub(crate) const SERVICE_CIDR: &str = "10.96.0.0/16";
+pub const SERVICE_CIDR: &str = "10.96.0.0/16";
 
 /// Startup timeout, generous enough for a busy machine.
 const READY: Duration = Duration::from_secs(180);
@@ -31,7 +31,7 @@ const FLAGS: &str = "--bind-address=127.0.0.1 --advertise-address=127.0.0.1 --en
     --authorization-mode=Node,RBAC --allow-privileged=true --feature-gates=ImageVolume=true";
 
 /// Running upstream programs. They are killed when this is dropped.
-pub(crate) struct Upstream {
+pub struct Upstream {
     /// A client of the first kube-apiserver, in `system:masters`.
     pub client: ApiClient,
     /// Each process with the name of its log.
@@ -41,12 +41,12 @@ pub(crate) struct Upstream {
 
 impl Upstream {
     /// Starts one kube-apiserver and its etcd, and waits for `/readyz`.
-    pub(crate) async fn start(kube_apiserver: &Path, etcd: &Path) -> anyhow::Result<Self> {
+    pub async fn start(kube_apiserver: &Path, etcd: &Path) -> anyhow::Result<Self> {
         Self::replicated(kube_apiserver, etcd, 1).await
     }
 
     /// Starts an etcd cluster of `replicas` members, each with a kube-apiserver, and waits until the first is ready.
-    pub(crate) async fn replicated(kube_apiserver: &Path, etcd: &Path, replicas: usize) -> anyhow::Result<Self> {
+    pub async fn replicated(kube_apiserver: &Path, etcd: &Path, replicas: usize) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("kube-apiserver-").tempdir()?;
         let addresses: Vec<[String; 3]> = (0..replicas).map(|_| std::array::from_fn(|_| free_address())).collect();
         let mut upstream = Self {
@@ -88,7 +88,7 @@ impl Upstream {
     }
 
     /// Starts kube-controller-manager and kube-scheduler from the directory of `kube_apiserver`.
-    pub(crate) fn start_controllers(&mut self, kube_apiserver: &Path) -> anyhow::Result<()> {
+    pub fn start_controllers(&mut self, kube_apiserver: &Path) -> anyhow::Result<()> {
         for name in ["kube-controller-manager", "kube-scheduler"] {
             let flags = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0";
             self.spawn(&kube_apiserver.with_file_name(name), flags, "kube-apiserver")?;
@@ -97,17 +97,17 @@ impl Upstream {
     }
 
     /// Returns the administrator's kubeconfig.
-    pub(crate) fn kubeconfig(&self) -> PathBuf {
+    pub fn kubeconfig(&self) -> PathBuf {
         self.folder.path().join("kubeconfig")
     }
 
     /// Returns the ids of all processes.
-    pub(crate) fn pids(&self) -> Vec<u32> {
+    pub fn pids(&self) -> Vec<u32> {
         self.processes.iter().filter_map(|(_, process)| process.id()).collect()
     }
 
     /// Returns the server's Kubernetes version.
-    pub(crate) async fn version(&self) -> anyhow::Result<KubernetesVersion> {
+    pub async fn version(&self) -> anyhow::Result<KubernetesVersion> {
         let info = self.client.get("/version").await?.want(200)?.json()?;
         let version = info["gitVersion"].as_str().context("/version has no gitVersion")?;
         let minor = version.split('.').take(2).collect::<Vec<_>>().join(".");
@@ -117,7 +117,7 @@ impl Upstream {
     }
 
     /// Kills the processes and removes their files. Fails if one has already exited.
-    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+    pub async fn stop(mut self) -> anyhow::Result<()> {
         ensure!(!self.has_exited(), "an upstream program exited\n{}", self.log_tails());
         for (_, process) in self.processes.iter_mut().rev() {
             process.kill().await?;
@@ -167,7 +167,7 @@ impl Upstream {
 }
 
 /// Writes a static token file in which [`TOKEN`] is an administrator, and returns its path.
-pub(crate) fn write_token_file(folder: &Path) -> anyhow::Result<PathBuf> {
+pub fn write_token_file(folder: &Path) -> anyhow::Result<PathBuf> {
     let path = folder.join("tokens.csv");
     fs::write(&path, format!("{TOKEN},admin,admin-uid,\"system:masters\"\n"))?;
     Ok(path)

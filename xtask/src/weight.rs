@@ -27,7 +27,7 @@ type Sizes = BTreeMap<String, u64>;
 
 /// Arguments of `weight`.
 #[derive(clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Measure the release build with all features, which has no record, instead of the dev build of .ci/run
     #[arg(long)]
     release: bool,

@@ -8,11 +8,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Candidate values by `Definition.field`, definition, format, field name or JSON type.
-pub(crate) type Candidates = BTreeMap<String, Vec<Value>>;
+pub type Candidates = BTreeMap<String, Vec<Value>>;
 
 /// Contents of `values.yaml`.
 #[derive(Deserialize, Default)]
-pub(crate) struct Values {
+pub struct Values {
     /// Values that pass validation, for fields whose schema does not define the valid values.
     pub valid: Candidates,
     /// Values at and beyond the limits of validation.
@@ -21,7 +21,7 @@ pub(crate) struct Values {
 
 /// Contents of `samples.yaml` and `values.yaml`.
 #[derive(Deserialize)]
-pub(crate) struct Corpus {
+pub struct Corpus {
     /// Objects that admission plugins depend on. Created once, in order.
     pub fixtures: Vec<Value>,
     /// Webhook configurations and policies. Created last, because they disable shortcuts in the write path.
@@ -38,7 +38,7 @@ pub(crate) struct Corpus {
 
 impl Corpus {
     /// Reads both files.
-    pub(crate) fn load() -> anyhow::Result<Self> {
+    pub fn load() -> anyhow::Result<Self> {
         Ok(Self {
             values: read("values.yaml")?,
             ..read("samples.yaml")?

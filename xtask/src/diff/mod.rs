@@ -8,7 +8,7 @@
 mod admission;
 mod case;
 mod compare;
-pub(crate) mod corpus;
+pub mod corpus;
 mod generate;
 mod manifests;
 mod mutate;
@@ -26,7 +26,7 @@ mod webhook;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 
@@ -43,7 +43,7 @@ const CONCURRENCY: usize = 4;
 
 /// Arguments of `diff`.
 #[derive(clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
@@ -126,12 +126,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let report = Report::load()?;
     let documents = args.manifests.as_deref().map(manifests::read).transpose()?;
-    let binary = match &args.binary {
-        Some(path) => path
-            .canonicalize()
-            .with_context(|| format!("failed to find {}", path.display()))?,
-        None => crate::bench::build("dev")?,
-    };
+    let binary = crate::binary::given_or_built(args.binary.as_deref(), "dev")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let servers = Box::pin(Servers::start(&binary, &args.kube_apiserver, &args.etcd)).await?;

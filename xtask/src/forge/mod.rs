@@ -22,7 +22,7 @@ use source::Source;
 
 /// Arguments of `forge`.
 #[derive(clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Directory with the reference data (openapi/, discovery/, tables/, boot/)
     #[arg(long)]
     from: Option<PathBuf>,

@@ -18,7 +18,7 @@ use golang::Package;
 
 /// Arguments of `forge-protobuf`.
 #[derive(clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Directory with `k8s.io/api`, `k8s.io/apimachinery`, `k8s.io/apiextensions-apiserver` and
     /// `k8s.io/kube-aggregator`
     #[arg(long)]

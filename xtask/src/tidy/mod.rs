@@ -22,7 +22,7 @@ use anyhow::{Context, bail};
 
 /// Arguments of `tidy`.
 #[derive(clap::Args)]
-pub(crate) struct Args {}
+pub struct Args {}
 
 /// A rule violation.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
