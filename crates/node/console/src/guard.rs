@@ -12,6 +12,7 @@ use regex::Regex;
 const ALLOWED: &str = r"(?x)^(
     GET\ /engenho/v1/(status|chain|compliance)
   | POST\ /engenho/v1/explain
+  | GET\ /(context|apis/status\.engenho\.io/workloads)
   | GET\ /api/v1/namespaces/[a-z0-9-]+/pods/[a-z0-9][a-z0-9.-]*/log
   | GET\ /api/v1/nodes/[a-z0-9][a-z0-9.-]*/proxy/stats/summary
   | GET\ /apis/snapshot\.storage\.k8s\.io/v1/volumesnapshotcontents
@@ -104,6 +105,8 @@ mod tests {
             ("GET /apis/metrics.k8s.io/v1beta1/nodes", ("a", ""), 200),
             ("GET /api/v1/namespaces/pods/secrets", ("a", ""), 403),
             ("GET /api/v1/namespaces/a/secrets/pods", ("a", ""), 403),
+            ("GET /apis/status.engenho.io/workloads", ("a", ""), 200),
+            ("GET /context", ("authorization", "Bearer "), 401),
             ("GET /api/v1/nodes/a/proxy", ("a", ""), 403),
             ("GET /api/v1/nodes/a/proxy/stats/summary", ("a", ""), 200),
             ("GET /api/v1/nodes/a/proxy/stats/summary/../../pods", ("a", ""), 403),

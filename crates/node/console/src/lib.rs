@@ -57,8 +57,9 @@ fn asset(path: &str) -> Option<(&'static str, &'static str)> {
         };
     }
     Some(assets!(
-        "api" "applications" "backups" "blake3" "borsh" "chain" "compliance" "dom" "health" "images" "kinds" "main"
-        "members" "metrics" "object" "pod" "problems" "resources" "table" "usage" "verify" "volumes"
+        "api" "applications" "backups" "blake3" "borsh" "chain" "cluster" "compliance" "dom" "health" "images" "kinds"
+        "main" "members" "metrics" "object" "overview" "place" "pod" "problems" "resources" "table" "usage" "verify"
+        "volumes"
     ))
 }
 
@@ -114,6 +115,10 @@ impl Console {
         let mut response = match (self.guard.check(&request, asset.is_some()), asset) {
             (Err((status, message)), _) => error(status, message),
             (Ok(()), Some((content_type, content))) => full(StatusCode::OK, content_type, content.into()),
+            (Ok(()), None) if request.uri().path() == "/context" => {
+                let context = serde_json::json!({"namespace": self.upstream.namespace()});
+                full(StatusCode::OK, "application/json", context.to_string().into())
+            }
             (Ok(()), None) => self.upstream.forward(request).await.unwrap_or_else(|cause| {
                 error(
                     StatusCode::BAD_GATEWAY,

@@ -75,6 +75,11 @@ impl Upstream {
         })
     }
 
+    /// Returns the namespace of the kubeconfig's context.
+    pub(crate) fn namespace(&self) -> String {
+        self.current.borrow().default_namespace().to_owned()
+    }
+
     /// Checks the current member, and replaces it when it fails. Never returns.
     pub(crate) async fn follow(&self) {
         let mut known = Vec::new();

@@ -7,14 +7,16 @@ import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
 
 import { backupProblems } from "../web/backups.js";
-import { diagnose, isSuperseded } from "../web/health.js";
+import { diagnose } from "../web/health.js";
 import { quantity } from "../web/metrics.js";
+import { failedRun } from "../web/pod.js";
 import { blockHash } from "../web/verify.js";
 
 const [scenario, url, input] = process.argv.slice(2);
 const executablePath = process.env.PATH.split(delimiter).map((dir) => join(dir, "chromium")).find(existsSync);
 const browser = await chromium.launch({ executablePath });
-const page = await browser.newPage({ viewport: { width: 1280, height: 720 } });
+const context = await browser.newContext({ viewport: { width: 1280, height: 720 } });
+const page = await context.newPage();
 page.setDefaultTimeout(60_000);
 const problems = [];
 page.on("pageerror", (error) => problems.push(error.message));
@@ -85,8 +87,20 @@ async function pods(markup) {
     await sees("101–200 of 5000");
     assert.equal(await page.locator("tbody tr").count(), 100);
     await fits("pods");
+    await page.mouse.wheel(0, 900);
+    await page.waitForFunction(() => history.state.scroll === 900);
+    for (const leaveAndReturn of [() => page.reload(), () => page.goto(new URL("#/members", url).href).then(() => sees("Last snapshot")).then(() => page.goBack())]) {
+      await leaveAndReturn();
+      await sees("101–200 of 5000");
+      await page.waitForFunction(() => scrollY === 900);
+    }
   });
   await page.getByLabel("Filter").fill("waiting");
+  const [tab] = await Promise.all([context.waitForEvent("page"), page.getByRole("link", { name: "waiting", exact: true }).click({ modifiers: ["Control"] })]);
+  await tab.bringToFront();
+  await tab.getByText("Why it is Pending").waitFor();
+  assert.ok(!tab.url().includes("token"));
+  await tab.close();
   await open("waiting");
   await sees("Why it is Pending");
   await row(/^n2 \w+ node/);
@@ -128,8 +142,14 @@ function rules() {
     assert.deepEqual(backupProblems(records).flatMap(({ reasons }) => reasons), expected);
   }
   assert.deepEqual(diagnose("Deployment", { spec: { replicas: 0 } }).reasons, []);
-  for (const [deletionTimestamp, expected] of [["2999-01-01T00:00:00Z", true], ["2001-01-01T00:00:00Z", false], [undefined, false]]) {
-    assert.equal(isSuperseded("Pod", { metadata: { deletionTimestamp } }, []), expected);
+  const [fine, crashed] = [{ name: "fine", ready: true, state: { running: {} } }, { terminated: { exitCode: 1 } }];
+  for (const [status, name, isPrevious] of [
+    [{ containerStatuses: [fine] }, undefined, false],
+    [{ containerStatuses: [fine, { name: "b", state: { waiting: { reason: "CrashLoopBackOff" } } }] }, "b", false],
+    [{ containerStatuses: [fine, { name: "b", state: { running: {} }, lastState: crashed }] }, "b", true],
+    [{ containerStatuses: [{ name: "a", state: { waiting: { reason: "PodInitializing" } } }], initContainerStatuses: [{ name: "init", state: crashed }] }, "init", false],
+  ]) {
+    assert.deepEqual(failedRun({ metadata: {}, status }), { name, isPrevious });
   }
 }
 
@@ -156,12 +176,18 @@ async function trouble(markup) {
   await open("Members");
   const loseVoter = (status) => (status.members.find(({ role }) => role === "voter").state = "dead");
   await withEdited("**/v1/status", loseVoter, async () => {
-    await Promise.all([sees("Degraded"), warns("This voter is dead: 2 of 3 voters alive")]);
+    await sees("Degraded");
     await fits("degraded");
   });
+  await page.reload();
+  await sees("Last snapshot");
+  await page.route("**/v1/status", () => {});
+  await sees("No answer");
+  assert.doesNotMatch(await page.locator("main").innerText(), /Healthy|alive/);
+  await page.unrouteAll({ behavior: "ignoreErrors" });
   await open("Problems");
-  await row(/Pod default\/waiting .*Unschedulable/);
-  await row(/Deployment default\/stuck .*0 of 1 pod ready.*FailedCreate/);
+  await row(/Pod default\/waiting Warning/);
+  await row(/Deployment default\/stuck .*missing/);
   await fits("problems");
   await open("Deployment default/stuck");
   await row(/^ReplicaFailure True FailedCreate/);
@@ -180,16 +206,18 @@ async function trouble(markup) {
   await sees("Not bound to a volume");
 
   // A user with rights in one namespace sees its problems, and learns what was not checked.
-  await page.route(/\/v1\/[a-z]+\?limit/, (route) => route.fulfill({ status: 403, json: { message: "forbidden" } }));
+  await page.route(/\/v1\/[a-z]+(\?|$)/, (route) => route.fulfill({ status: 403, json: { message: "forbidden" } }));
   await open("Problems");
-  await page.reload();
-  await sees(/Not checked.*Deployments.*Services/);
-  await page.getByLabel("Namespace").fill("default");
-  await page.keyboard.press("Enter");
-  await row(/Deployment default\/stuck/);
-  await sees(/Not checked.*other namespaces/);
+  await withEdited("**/workloads", (workloads) => (workloads.allNamespaces = false), async () => {
+    await row(/Deployment default\/stuck/);
+    await sees(/Not checked.*Members, other namespaces, Nodes/);
+    await page.waitForFunction(() => document.querySelector("label input")?.value === "default");
+    await open("Nodes");
+    await sees("forbidden");
+    assert.doesNotMatch(await page.locator("main").innerText(), /Loading/);
+  });
   await page.evaluate(() => sessionStorage.removeItem("namespace"));
-  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await page.reload();
 }
 
 /** These members run no kubelet, so the usage is supplied. The first sample must outlive a reload. */
@@ -208,10 +236,13 @@ async function usage() {
 const scenarios = {
   async cluster({ leader, pid, markup, blocks }) {
     assert.equal((await fetch(new URL("/api/v1/pods", url))).status, 401);
-    await sees("1 failure");
+    await Promise.all([sees("1 failure"), sees(/survives?/), row(/^default \d+ 0\/1/)]);
     assert.ok(!page.url().includes("token"));
     await page.keyboard.press("Tab");
-    assert.equal(await page.locator(":focus").textContent(), "Members");
+    assert.equal(await page.locator(":focus").textContent(), "Overview");
+    await fits("overview");
+    await open("Members");
+    await sees("Last snapshot");
     await fits("members");
     const upgrading = (status) => {
       status.upgrade = { version: "9.9", phase: "Running", done: ["n1"], skipped: [], restarting: "n2" };

@@ -3,7 +3,9 @@
 import { h, notice, update } from "./dom.js";
 import { collectionUrl } from "./kinds.js";
 
-const LIST_TIMEOUT_MS = 20_000;
+/** Time allowed for an answer. Only the body of a watch or a log may take longer. */
+const ANSWER_MS = 10_000;
+const NO_ANSWER = "The cluster did not answer in time.";
 
 /** The latest read got a replica's last known state, because the current one was unavailable. */
 let isStale = false;
@@ -28,14 +30,6 @@ export const errorText = (error) => (error instanceof Error ? error.message : St
  */
 export const isOutOfReach = (error) => error instanceof ApiError && [403, 404].includes(error.status);
 
-/** Moves the token from the URL to this tab's storage. */
-export function takeToken() {
-  if (location.hash.startsWith("#token=")) {
-    sessionStorage.setItem("token", location.hash.slice("#token=".length));
-    history.replaceState(null, "", "#/members");
-  }
-}
-
 /**
  * Sends a request. Without a quorum, a read of objects asks for the last known state, and the event `stalechange` says so.
  * @param {string} path
@@ -45,11 +39,20 @@ export function takeToken() {
 export async function request(path, signal, { accept = "application/json", body } = {}) {
   const headers = { accept, authorization: `Bearer ${sessionStorage.getItem("token")}` };
   /** @param {string} url */
-  const send = (url) => fetch(url, { method: body ? "POST" : "GET", headers, body, signal }).catch((cause) => {
-    throw new Error(cause.name === "TimeoutError" ? "The cluster did not answer in time." : "`engenho ui` does not answer. Is it still running?", { cause });
-  });
+  const send = async (url) => {
+    const deadline = new AbortController();
+    const timer = setTimeout(() => deadline.abort(new Error(NO_ANSWER)), ANSWER_MS);
+    try {
+      const response = await fetch(url, { method: body ? "POST" : "GET", headers, body, signal: AbortSignal.any([signal, deadline.signal]) });
+      if (response.ok && /[?&](watch|follow)=/.test(url)) clearTimeout(timer);
+      return response;
+    } catch (cause) {
+      const isLate = deadline.signal.aborted || signal.reason?.name === "TimeoutError";
+      throw new Error(isLate ? NO_ANSWER : "`engenho ui` does not answer. Is it still running?", { cause });
+    }
+  };
   let response = await send(path);
-  if (!body && /^\/apis?\//.test(path) && !/resourceVersion=|\/proxy\/|\/log\?/.test(path)) {
+  if (!body && /^\/apis?\//.test(path) && !/resourceVersion=|\/proxy\/|\/log\?|^\/apis\/status\./.test(path)) {
     const wasStale = isStale;
     if (response.status === 503) {
       response = await send(`${path}${path.includes("?") ? "&" : "?"}resourceVersion=0`);
@@ -74,7 +77,7 @@ export async function listAll(kind, signal, namespace = "") {
   const [items, query] = [/** @type {unknown[]} */ ([]), new URLSearchParams({ limit: "500" })];
   try {
     do {
-      const page = await json(`${collectionUrl(kind, namespace)}?${query}`, AbortSignal.any([signal, AbortSignal.timeout(LIST_TIMEOUT_MS)]));
+      const page = await json(`${collectionUrl(kind, namespace)}?${query}`, signal);
       for (const item of page.items ?? []) items.push(item);
       query.set("continue", page.metadata?.continue ?? "");
     } while (query.get("continue"));

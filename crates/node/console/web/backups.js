@@ -1,13 +1,13 @@
 // Each claim's last backup, as in `engenho status`.
 
 import { isOutOfReach, json, listAll, repeat } from "./api.js";
-import { age, h, mebibytes } from "./dom.js";
+import { isDown } from "./cluster.js";
+import { age, h, MACHINE_DOWN, mebibytes } from "./dom.js";
 import { fullName, KIND, link } from "./kinds.js";
 import { PagedList, table } from "./table.js";
 
 /** A scheduled backup is overdue after two intervals and this time, as in the alert EngenhoVolumeBackupOverdue. */
 const GRACE_MS = 3_600_000;
-const TIMEOUT_MS = 10_000;
 const INCOMPLETE = "Without the right to get /engenho/v1/status, BackupSchedules and failed Backup objects are not shown.";
 
 /** @type {(node: KubeObject) => VolumeBackup[]} */
@@ -27,7 +27,7 @@ function published({ metadata }) {
  */
 export async function readBackups(signal) {
   try {
-    const status = await json("/engenho/v1/status", AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]));
+    const status = await json("/engenho/v1/status", signal);
     return { records: status.volumeBackups ?? [], isComplete: true };
   } catch (error) {
     if (!isOutOfReach(error)) throw error;
@@ -50,7 +50,8 @@ function verdict(record) {
   if (record?.error) return { tone: "bad", text: `Failed: ${record.error}` };
   if (!record?.intervalSeconds) return { tone: "muted", text: record?.excluded ? "Excluded" : "Not scheduled" };
   const isOverdue = Date.now() - (record.last?.timeMs ?? record.sinceMs) > 2000 * record.intervalSeconds + GRACE_MS;
-  return isOverdue ? { tone: "warn", text: "Overdue" } : { tone: "good", text: "Scheduled" };
+  if (isOverdue) return { tone: "warn", text: "Overdue" };
+  return isDown(record.node) ? { tone: "muted", text: MACHINE_DOWN } : { tone: "good", text: "Scheduled" };
 }
 
 /** @type {(records: VolumeBackup[]) => Problem[]} */

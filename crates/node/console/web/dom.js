@@ -77,6 +77,9 @@ export const tile = (label, value, detail = "", tone = "") =>
 export const tabs = (label, links, current) =>
   h("nav", { "aria-label": label }, ...Object.entries(links).map(([name, href]) => h("a", { href, "aria-current": name === current ? "page" : "false" }, name)));
 
+/** The state of whatever was on a dead or removed machine. */
+export const MACHINE_DOWN = "Machine down";
+
 /**
  * Colours a well-known state, or a count such as 1/3 that falls short.
  * @param {string} text
@@ -87,7 +90,7 @@ export function state(text) {
   const tones = {
     good: /^(alive|pass|Ready|Running|Completed?|Succeeded|Bound|Healthy|InSync|True)$/,
     warn: /^(suspect|manual|Pending|Warning|Terminating|ContainerCreating|PodInitializing|Released|Degraded|Unknown|Away|Syncing|Seeding|Undecided|Unreachable)$|^Init:\d|^Ready,/,
-    bad: /^(dead|fail|Failed|False|Lost|Unavailable|Damaged|Diverged|Evicted)$|NotReady|OOMKilled|Invalid|Err|BackOff|^(Disk|Replica|Runtime)(Stalled|Failed)$|^Network(Blocked|Lossy|Flapping)$/,
+    bad: /^(dead|fail|Failed|False|Lost|Unavailable|Damaged|Diverged|Evicted|Machine down)$|NotReady|OOMKilled|Invalid|Err|BackOff|^(Disk|Replica|Runtime)(Stalled|Failed)$|^Network(Blocked|Lossy|Flapping)$/,
   };
   return h("span", { class: Object.entries(tones).find(([, pattern]) => pattern.test(text))?.[0] ?? "" }, text);
 }

@@ -42,20 +42,15 @@ export function clusterHealth({ members, quorum, alarms, unhealthy = [] }) {
   return { hasQuorum: true, headline: tone === "good" ? "Healthy" : "Degraded", tone, detail: `${detail}; ${tolerance}` };
 }
 
-/** @type {(status: ClusterStatus) => Problem[]} */
-export function clusterProblems(status) {
-  const { hasQuorum, detail } = clusterHealth(status);
-  /** @type {(tone: string, subject: string, reason: string) => Problem} */
-  const problem = (tone, subject, reason) => ({ tone, subject, href: "#/members", reasons: [reason] });
-  const silent = status.members.filter(({ state }) => state === "dead" || state === "suspect");
-  return [
-    ...(hasQuorum ? [] : [problem("bad", "Cluster", `No quorum, so nothing can be changed (${detail})`)]),
-    ...silent.map((one) => problem(one.state === "dead" ? "bad" : "warn", `Member ${one.name}`, sentence(`This ${one.role} is ${one.state}`, votes(one) ? detail : ""))),
-    ...status.alarms.map(({ kind, message }) => problem("bad", "Cluster", sentence(kind, message))),
-    ...(status.upgrade?.phase === "Stopped" ? [problem("bad", "Upgrade", sentence("Stopped", status.upgrade.reason ?? ""))] : []),
-    ...status.warnings.map((text) => problem("warn", "Cluster", text)),
+/**
+ * Returns the findings of a status. A member of 0.4.0 has only alarms and warnings.
+ * @type {(status: ClusterStatus) => Finding[]}
+ */
+export const findingsOf = ({ findings, alarms, warnings }) =>
+  findings ?? [
+    ...alarms.map(({ kind, message }) => ({ code: kind, severity: "alarm", subject: "cluster", message, remedy: "" })),
+    ...warnings.map((message) => ({ code: "", severity: "warning", subject: "cluster", message, remedy: "" })),
   ];
-}
 
 /**
  * Returns an object's conditions, including those of a Gateway's listeners and a route's parents.
@@ -134,17 +129,4 @@ export function diagnose(kind, object) {
   if (spec.type === "LoadBalancer" && !status.loadBalancer?.ingress?.length) reasons.push("The load balancer has no address");
   const isDown = count ? count.ready === 0 : kind !== "Pod" && failed.some(({ type }) => type !== "HostProblem");
   return { tone: hasEnded || faults.length || isDown ? "bad" : "warn", reasons };
-}
-
-/**
- * Returns true for an object whose trouble is over or is its owner's: a pod within its grace period, a failed pod that a
- * controller replaces, and a CronJob's Job other than the latest.
- * @type {(kind: string, object: KubeObject, all: KubeObject[]) => boolean}
- */
-export function isSuperseded(kind, { metadata, status }, all) {
-  if (kind === "Pod" && Date.parse(metadata.deletionTimestamp ?? "") > Date.now()) return true;
-  const owner = metadata.ownerReferences?.[0]?.uid;
-  if (!owner) return false;
-  if (kind === "Pod") return status?.phase === "Failed";
-  return kind === "Job" && all.some(({ metadata: other }) => other.ownerReferences?.[0]?.uid === owner && other.creationTimestamp > metadata.creationTimestamp);
 }

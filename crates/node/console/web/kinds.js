@@ -7,25 +7,24 @@ const [CORE, APPS, BATCH, GATEWAY] = ["api/v1", "apis/apps/v1", "apis/batch/v1",
 /** @type {(view: string, api: string, name: string, more?: Partial<Kind>) => Kind} */
 function define(view, api, name, more = {}) {
   const title = more.title ?? (name.endsWith("s") ? `${name}es` : `${name}s`);
-  return { view, api, name, title, plural: title.toLowerCase(), isNamespaced: true, isScanned: true, ...more };
+  return { view, api, name, title, plural: title.toLowerCase(), isNamespaced: true, isScanned: false, ...more };
 }
 
+/** The console itself looks for problems only in the kinds with `isScanned`. The member reports those of workloads. */
 export const KINDS = [
-  define("Nodes", CORE, "Node", { isNamespaced: false }),
-  define("Applications", "apis/caixa.engenho.io/v1alpha1", "Aplicacao", { title: "Aplicacoes" }),
-  ...["Deployment", "StatefulSet", "DaemonSet"].map((name) => define("Workloads", APPS, name)),
-  define("Workloads", APPS, "ReplicaSet", { isScanned: false }),
-  define("Workloads", BATCH, "Job"),
-  define("Workloads", BATCH, "CronJob", { isScanned: false }),
+  define("Nodes", CORE, "Node", { isNamespaced: false, isScanned: true }),
+  define("Applications", "apis/caixa.engenho.io/v1alpha1", "Aplicacao", { title: "Aplicacoes", isScanned: true }),
+  ...["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet"].map((name) => define("Workloads", APPS, name)),
+  ...["Job", "CronJob"].map((name) => define("Workloads", BATCH, name)),
   define("Pods", CORE, "Pod"),
   define("Volumes", CORE, "PersistentVolumeClaim"),
-  define("Volumes", CORE, "PersistentVolume", { isNamespaced: false }),
-  define("Volumes", "apis/storage.engenho.io/v1alpha1", "Volume", { title: "Sized volumes", plural: "volumes", isNamespaced: false }),
-  define("Volumes", "apis/storage.k8s.io/v1", "StorageClass", { isNamespaced: false, isScanned: false }),
-  define("Volumes", CORE, "ConfigMap", { isScanned: false }),
-  define("Events", CORE, "Event", { isScanned: false }),
-  ...["Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"].map((name) => define("Traffic", GATEWAY, name)),
-  define("Traffic", "apis/networking.k8s.io/v1", "Ingress", { isScanned: false }),
+  define("Volumes", CORE, "PersistentVolume", { isNamespaced: false, isScanned: true }),
+  define("Volumes", "apis/storage.engenho.io/v1alpha1", "Volume", { title: "Sized volumes", plural: "volumes", isNamespaced: false, isScanned: true }),
+  define("Volumes", "apis/storage.k8s.io/v1", "StorageClass", { isNamespaced: false }),
+  define("Volumes", CORE, "ConfigMap"),
+  define("Events", CORE, "Event"),
+  ...["Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"].map((name) => define("Traffic", GATEWAY, name, { isScanned: true })),
+  define("Traffic", "apis/networking.k8s.io/v1", "Ingress"),
   define("Traffic", CORE, "Service"),
 ];
 
@@ -49,4 +48,22 @@ export const fullName = ({ namespace, name = "" }) => (namespace ? `${namespace}
 export function link(kindName, object, text = object.name ?? "") {
   const kind = KINDS.find(({ name, api }) => name === kindName && (!object.apiVersion || api.replace(/^apis?\//, "") === object.apiVersion));
   return kind && object.name ? h("a", { href: pageUrl(kind, object) }, text) : text;
+}
+
+/**
+ * Returns the title and the page of a finding's subject, such as `deployment/shop/web` or `member/n1`.
+ * @type {(subject: string) => {subject: string, href: string}}
+ */
+export function subjectPage(subject) {
+  const [type, ...rest] = subject.split("/");
+  const kind = type === "claim" ? KIND.PersistentVolumeClaim : KINDS.find(({ name }) => name.toLowerCase() === type);
+  const title = [kind?.name ?? `${type.charAt(0).toUpperCase()}${type.slice(1)}`, rest.join("/")].join(" ").trim() || "Cluster";
+  if (kind && rest.length === (kind.isNamespaced ? 2 : 1)) return { subject: title, href: pageUrl(kind, { namespace: rest[0], name: rest.at(-1) }) };
+  return { subject: title, href: { member: "#/members", image: "#/images" }[type] ?? "#/overview" };
+}
+
+/** @param {string} name */
+export function subjectLink(name) {
+  const { subject, href } = subjectPage(name);
+  return h("a", { href }, subject);
 }

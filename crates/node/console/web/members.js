@@ -1,6 +1,7 @@
 // The members: a picture and a table, with the cluster's tolerance of failures, its snapshot and its upgrade.
 
-import { json, repeat } from "./api.js";
+import { errorText, isOutOfReach, repeat } from "./api.js";
+import { status as latest } from "./cluster.js";
 import { age, h, mebibytes, notice, state, svg, tile, update } from "./dom.js";
 import { clusterHealth, isPresent, memberState } from "./health.js";
 import { table } from "./table.js";
@@ -79,12 +80,11 @@ function render(status) {
 /** @type {View} */
 export function members(signal) {
   const content = h("div", { class: "stack" });
-  const problem = repeat(signal, 500, async () => {
-    /** @type {ClusterStatus} */
-    const status = await json("/engenho/v1/status", signal);
-    status.members = status.members.filter(isPresent);
-    status.members.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
-    update(content, render(status));
+  const drawing = repeat(signal, 250, async () => {
+    const { value, error } = latest;
+    if (!value) return update(content, isOutOfReach(error) ? [notice("bad", errorText(error))] : []);
+    const present = value.members.filter(isPresent).sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+    update(content, render({ ...value, members: present }));
   });
-  return [problem, content];
+  return [drawing, content];
 }

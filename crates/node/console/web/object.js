@@ -1,7 +1,8 @@
 // The page of one object: its trouble, facts, usage, conditions, pods, Events and YAML.
 
 import { ApiError, json, repeat, request } from "./api.js";
-import { age, h, notice, state, tabs, tile, update } from "./dom.js";
+import { isDown } from "./cluster.js";
+import { age, h, MACHINE_DOWN, notice, state, tabs, tile, update } from "./dom.js";
 import { conditions, containerFaults, diagnose, replicas } from "./health.js";
 import { collectionUrl, fullName, KIND, link, pageUrl } from "./kinds.js";
 import { explanation, logs, podSections } from "./pod.js";
@@ -15,7 +16,8 @@ function facts(kind, object, volumeState) {
   const { metadata: { namespace, creationTimestamp, deletionTimestamp, ownerReferences }, spec = {}, status = {} } = object;
   const [count, owner] = [replicas(kind, object), ownerReferences?.[0]];
   const nodeState = kind === "Node" && (status.conditions?.some((one) => one.type === "Ready" && one.status === "True") ? "Ready" : "NotReady");
-  const phase = deletionTimestamp ? "Terminating" : nodeState || volumeState || (containerFaults(object)[0]?.reason ?? status.reason ?? status.phase);
+  const isGone = isDown(kind === "Node" ? object.metadata.name : spec.nodeName) && status.phase !== "Succeeded";
+  const phase = isGone ? MACHINE_DOWN : deletionTimestamp ? "Terminating" : nodeState || volumeState || (containerFaults(object)[0]?.reason ?? status.reason ?? status.phase);
   const all = {
     Status: phase && state(phase),
     Ready: count && state(`${count.ready}/${count.wanted}`),

@@ -1,9 +1,11 @@
 // The parts of a pod's page: its containers, its volumes, the reason why it is Pending, and its logs.
 
 import { chunks, isOutOfReach, json, repeat, request } from "./api.js";
-import { h, state, update } from "./dom.js";
-import { containerStatuses, exit } from "./health.js";
+import { isDown } from "./cluster.js";
+import { h, MACHINE_DOWN, state, update } from "./dom.js";
+import { containerFaults, containerStatuses, exit } from "./health.js";
 import { link } from "./kinds.js";
+import { recall, remember } from "./place.js";
 import { section } from "./table.js";
 
 const LOG_CHARACTERS_MAX = 200_000;
@@ -27,7 +29,8 @@ const containersOf = ({ spec = {} }) => [...(spec.containers ?? []), ...(spec.in
 export function podSections(pod) {
   const containers = containerStatuses(pod).map((container) => {
     const [name, { reason, message }] = Object.entries(container.state ?? {})[0] ?? ["waiting", {}];
-    return [container.name, state(reason ?? name), String(container.restartCount), exit(container.lastState?.terminated), container.image, message ?? ""];
+    const shown = name !== "terminated" && isDown(pod.spec?.nodeName) ? MACHINE_DOWN : (reason ?? name);
+    return [container.name, state(shown), String(container.restartCount), exit(container.lastState?.terminated), container.image, message ?? ""];
   });
   const [{ namespace }, mounts] = [pod.metadata, containersOf(pod).flatMap((container) => container.volumeMounts ?? [])];
   const volumes = (pod.spec?.volumes ?? []).map(({ name, ...source }) => {
@@ -43,6 +46,17 @@ export function podSections(pod) {
 }
 
 /**
+ * Returns the container whose log explains the pod's trouble. If it has started again since, that is its previous run.
+ * @type {(pod: KubeObject) => {name?: string, isPrevious: boolean}}
+ */
+export function failedRun(pod) {
+  const [fault] = containerFaults(pod);
+  const restarted = containerStatuses(pod).find(({ ready, state, lastState }) => !ready && state?.running && lastState?.terminated?.exitCode);
+  const usual = pod.metadata.annotations?.["kubectl.kubernetes.io/default-container"];
+  return { name: fault?.name ?? restarted?.name ?? usual, isPrevious: !fault && Boolean(restarted) };
+}
+
+/**
  * @param {string} url
  * @param {AbortSignal} signal
  * @param {KubeObject} pod
@@ -50,6 +64,9 @@ export function podSections(pod) {
 export function logs(url, signal, pod) {
   const [container, previous] = [h("select", {}, ...containersOf(pod).map(({ name }) => h("option", {}, name))), h("input", { type: "checkbox" })];
   const output = h("div", { class: "stack" });
+  const { name, isPrevious } = recall("log") ?? failedRun(pod);
+  container.selectedIndex = Math.max(0, containersOf(pod).findIndex((one) => one.name === name));
+  previous.checked = isPrevious;
   let current = new AbortController();
   const follow = () => {
     current.abort();
@@ -69,7 +86,10 @@ export function logs(url, signal, pod) {
     });
     output.replaceChildren(problem, pre);
   };
-  container.onchange = previous.onchange = follow;
+  container.onchange = previous.onchange = () => {
+    remember("log", { name: container.value, isPrevious: previous.checked });
+    follow();
+  };
   follow();
   return [h("h2", {}, "Logs"), h("div", { class: "bar" }, h("label", {}, "Container", container), h("label", {}, previous, "Previous run")), output];
 }

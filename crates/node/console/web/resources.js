@@ -1,8 +1,9 @@
 // Live lists of Kubernetes objects, with the columns of `kubectl get`.
 
 import { chunks, json, repeat, request } from "./api.js";
-import { age, h, state, tabs } from "./dom.js";
-import { collectionUrl, KINDS, link } from "./kinds.js";
+import { isDown, workloads } from "./cluster.js";
+import { age, h, MACHINE_DOWN, state, tabs } from "./dom.js";
+import { collectionUrl, KIND, KINDS, link } from "./kinds.js";
 import { PagedList, table } from "./table.js";
 import { followStates } from "./volumes.js";
 
@@ -44,11 +45,14 @@ function render(kind, columns, rows) {
   const shown = [...columns.entries()].filter(([, column]) => !column.priority || WIDE.includes(column.name));
   const skip = kind.isNamespaced ? 0 : 1;
   const body = rows.map(({ cells, object: { metadata, lastTimestamp, involvedObject } }) => {
+    const node = kind === KIND.Node ? metadata.name : cells[columns.findIndex(({ name }) => name === "Node")];
     const texts = shown.map(([at, { name }]) => {
       const text = String(cells[at] ?? "");
       if (name === "Age" || name === "Last Seen") return age(Date.parse(lastTimestamp ?? metadata.creationTimestamp));
       if (name === "Name") return link(kind.name, metadata, text);
       if (name === "Object" && involvedObject) return link(involvedObject.kind, involvedObject, text);
+      if (name === "Status" && isDown(node) && !cells.includes("Completed")) return state(MACHINE_DOWN);
+      if (name === "Ready" && isDown(node)) return "";
       if (name === "Ready" && !cells.includes("Completed")) {
         const desired = cells[columns.findIndex((column) => column.name === "Desired")];
         return state(desired === undefined ? text : `${text}/${desired}`);
@@ -71,7 +75,7 @@ export function liveTable(signal, { kind, namespace, fields = "", labels = "", r
   /** @type {Table["columnDefinitions"] | undefined} */
   let columns;
   /** @type {PagedList<TableRow>} */
-  const list = new PagedList((row) => `${row.object.metadata.namespace ?? ""} ${row.cells.join(" ")}`, (page) => render(kind, columns ?? [], page), controls);
+  const list = new PagedList((row) => `${row.object.metadata.namespace ?? ""} ${row.cells.join(" ")}`, (page) => render(kind, columns ?? [], page), controls, plural);
   /** @param {TableRow} row */
   const order = ({ object: { metadata } }) => (plural === "events" ? -metadata.resourceVersion : `${metadata.namespace} ${metadata.name}`);
   const withState = followStates(signal, kind);
@@ -89,6 +93,15 @@ export function liveTable(signal, { kind, namespace, fields = "", labels = "", r
     }),
   );
   return [watching, repeat(signal, 500, draw), list.element];
+}
+
+/** Chooses a namespace for a user who may not read all, unless she has chosen: her kubeconfig's, or else one of hers. */
+export async function chooseReadableNamespace() {
+  if (workloads.value?.allNamespaces !== false || "namespace" in sessionStorage) return;
+  const readable = workloads.value.namespaces.map(({ name }) => name);
+  const { namespace } = await json("/context", new AbortController().signal);
+  sessionStorage.setItem("namespace", readable.includes(namespace) ? namespace : (readable[0] ?? namespace));
+  dispatchEvent(new Event("namespacechange"));
 }
 
 /** Returns the field that chooses the namespace for all pages. */

@@ -1,6 +1,7 @@
 // Tables. A long one is filtered and paged, so that the document stays small.
 
 import { h, update } from "./dom.js";
+import { recall, remember } from "./place.js";
 
 const PAGE = 100;
 
@@ -30,11 +31,11 @@ export const section = (heading, columns, rows) => (rows.length ? [h("h2", {}, h
 
 /** @template T */
 export class PagedList {
-  /** @type {T[]} */
-  #items = [];
+  /** @type {T[] | undefined} */
+  #items;
   #page = 0;
   #filter = h("input", { type: "search" });
-  #count = h("span", { class: "muted" }, "Loading…");
+  #count = h("span", { class: "muted loading" }, "Loading…");
   #previous = h("button", {}, "Previous");
   #next = h("button", {}, "Next");
   #content = h("div");
@@ -45,17 +46,23 @@ export class PagedList {
    * @param {(item: T) => string} textOf The text that the filter searches.
    * @param {(items: T[]) => Child} render Renders one page.
    * @param {Child[]} controls Further controls next to the filter.
+   * @param {string} name Tells the lists of one page apart.
    */
-  constructor(textOf, render, controls = []) {
+  constructor(textOf, render, controls = [], name = "list") {
     this.#textOf = textOf;
     this.#render = render;
-    this.#filter.value = history.state?.filter ?? "";
-    this.#filter.oninput = () => {
-      history.replaceState({ filter: this.#filter.value }, "");
-      this.#show(0);
+    const { filter = "", page = 0 } = recall(name) ?? {};
+    this.#filter.value = filter;
+    this.#page = page;
+    /** @param {number} page */
+    const turn = (page) => {
+      this.#show(page);
+      remember(name, { filter: this.#filter.value, page: this.#page });
     };
-    this.#previous.onclick = () => this.#show(this.#page - 1);
-    this.#next.onclick = () => this.#show(this.#page + 1);
+    this.#filter.oninput = () => turn(0);
+    this.#previous.onclick = () => turn(this.#page - 1);
+    this.#next.onclick = () => turn(this.#page + 1);
+    this.#previous.hidden = this.#next.hidden = true;
     const bar = h("div", { class: "bar" }, ...controls, h("label", {}, "Filter", this.#filter), this.#count, this.#previous, this.#next);
     this.element = h("div", { class: "stack" }, bar, this.#content);
   }
@@ -63,11 +70,13 @@ export class PagedList {
   /** @param {T[]} items */
   set(items) {
     this.#items = items;
+    this.#count.classList.remove("loading");
     this.#show(this.#page);
   }
 
   /** @param {number} page */
   #show(page) {
+    if (!this.#items) return;
     const words = this.#filter.value.toLowerCase().split(" ").filter(Boolean);
     const matching = this.#items.filter((item) => words.every((word) => this.#textOf(item).toLowerCase().includes(word)));
     const last = Math.max(0, Math.ceil(matching.length / PAGE) - 1);

@@ -16,8 +16,20 @@ interface ClusterStatus {
   alarms: { kind: string; message: string }[];
   unhealthy?: { member: string; cause: string; recovering: boolean }[];
   warnings: string[];
+  findings?: Finding[];
+  survives?: { verdict: Verdict; summary: string; unchecked: string[]; machines: Loss[] };
   snapshot: { last: { createdMs: number; bytes: number } | null };
   upgrade?: { version: string; phase: string; reason: string | null; done: string[]; skipped: string[]; restarting: string | null };
+}
+
+interface Finding { code: string; severity: string; subject: string; message: string; remedy: string; namespace?: string; pod?: string }
+type Verdict = "yes" | "no" | "unknown";
+interface Loss {
+  name: string; verdict: Verdict; quorum: "kept" | "lost" | "unknown"; effects: { subject: string; outcome: string; reason: string }[]; omitted: number;
+}
+interface Workloads {
+  allNamespaces: boolean; namespaces: { name: string; workloads: number; pods: number; readyPods: number }[];
+  problems: Finding[]; omitted: number; downNodes?: string[];
 }
 
 interface Block {
@@ -48,7 +60,7 @@ interface Problem { tone: string; subject: string; href: string; reasons: string
 interface Condition { type: string; status: string; reason?: string; message?: string; lastTransitionTime?: string }
 interface Container { name: string; restartPolicy?: string; resources?: { limits?: Resources }; volumeMounts?: { name: string; mountPath: string }[] }
 interface ContainerState { reason?: string; message?: string; exitCode?: number }
-interface ContainerStatus { name: string; image: string; restartCount: number; state?: Record<string, ContainerState>; lastState?: Record<string, ContainerState> }
+interface ContainerStatus { name: string; image: string; ready: boolean; restartCount: number; state?: Record<string, ContainerState>; lastState?: Record<string, ContainerState> }
 interface Volume {
   name: string; ephemeral?: object; persistentVolumeClaim?: { claimName: string }; configMap?: { name: string }; secret?: { secretName: string }; hostPath?: { path: string };
 }

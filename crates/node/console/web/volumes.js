@@ -2,7 +2,8 @@
 
 import { errorText, isOutOfReach, json, listAll, repeat } from "./api.js";
 import { backupCells, readBackups } from "./backups.js";
-import { age, h, mebibytes, state, tile } from "./dom.js";
+import { isDown } from "./cluster.js";
+import { age, h, MACHINE_DOWN, mebibytes, state, tile } from "./dom.js";
 import { volumeState } from "./health.js";
 import { collectionUrl, fullName, KIND, link } from "./kinds.js";
 import { section } from "./table.js";
@@ -95,13 +96,11 @@ async function details(signal, claim) {
     spec?.volumes?.some(({ name, ephemeral, persistentVolumeClaim }) => (ephemeral ? `${metadata.name}-${name}` : persistentVolumeClaim?.claimName) === claim?.name);
   const pods = claim && (await list(KIND.Pod, claim.namespace))?.filter(usesClaim);
   const backups = await readBackups(bounded(signal)).then(({ records }) => records, () => undefined);
-  return { pods, backups, used: claim && pods && (await usedSpace(signal, claim, pods)), nodes: await list(KIND.Node), contents: await list(CONTENTS) };
+  return { pods, backups, used: claim && pods && (await usedSpace(signal, claim, pods)), contents: await list(CONTENTS) };
 }
 
-/** @type {(volume: KubeObject, nodes: KubeObject[] | undefined) => Child[]} */
-function copySection({ spec = {}, status = {} }, nodes) {
-  /** @param {string} name */
-  const isDown = (name) => nodes && !nodes.find(({ metadata }) => metadata.name === name)?.status?.conditions?.some((one) => one.type === "Ready" && one.status !== "Unknown");
+/** @type {(volume: KubeObject) => Child[]} */
+function copySection({ spec = {}, status = {} }) {
   const rows = Object.entries(spec.record?.replicas ?? {}).map(([node, copy]) => {
     // The record keeps a copy in sync while its node is down, until a write misses it.
     const shown = spec.record?.phase === "Recovering" ? "Undecided" : copy.state === "InSync" && isDown(node) ? "Unreachable" : copy.state;
@@ -113,9 +112,10 @@ function copySection({ spec = {}, status = {} }, nodes) {
 /** @type {(volume: KubeObject, contents: KubeObject[] | undefined) => Child[]} */
 function snapshotSection({ metadata, spec = {} }, contents) {
   const rows = Object.entries(spec.snapshots ?? {}).map(([id, { requestedMs }]) => {
-    const { state: stage = "Pending", sizeBytes = 0, holders = [] } = spec.record?.snapshots?.[id] ?? {};
+    const { state: stage = "Pending", sizeBytes = 0, holders: recorded = [] } = spec.record?.snapshots?.[id] ?? {};
+    const holders = recorded.filter((node) => !isDown(node));
     const owner = contents?.find(({ status }) => status?.snapshotHandle === `${metadata.name}/${id}`)?.spec?.volumeSnapshotRef;
-    const shown = stage === "Ready" && !holders.length ? "Lost" : stage;
+    const shown = stage === "Ready" && !holders.length ? (recorded.length ? "Unreachable" : "Lost") : stage;
     return [owner ? fullName(owner) : id, state(shown), sizeBytes ? mebibytes(sizeBytes) : "", holders.join(", "), requestedMs ? age(requestedMs) : ""];
   });
   return rows.length ? section("Snapshots", ["Name", "State", "Size", "Nodes", "Age"], rows) : [h("h2", {}, "Snapshots"), h("p", { class: "muted" }, "None")];
@@ -141,7 +141,7 @@ export function followStorage(signal, kind) {
       dueMs = Infinity;
       details(signal, claim).then((found) => (known = found)).finally(() => (dueMs = performance.now() + DETAILS_MS));
     }
-    const { pods = [], used, nodes, contents, backups } = known;
+    const { pods = [], used, contents, backups } = known;
     const tiles = [
       kind === KIND.Volume ? claim && tile("Claim", link("PersistentVolumeClaim", claim, fullName(claim))) : volume && tile("Sized volume", link("Volume", volume.metadata)),
       kind === KIND.Volume && status.size && tile("Capacity", status.size),
@@ -149,10 +149,10 @@ export function followStorage(signal, kind) {
       volume && tile("Attached to", link("Node", { name: volume.spec?.attachedNode }) || "No node"),
       used && tile("Used", ...used),
     ].flatMap((one) => (one ? [one] : []));
-    const podRows = pods.map((pod) => [link("Pod", pod.metadata), state(pod.status?.phase ?? ""), link("Node", { name: pod.spec?.nodeName })]);
+    const podRows = pods.map((pod) => [link("Pod", pod.metadata), state(isDown(pod.spec?.nodeName) ? MACHINE_DOWN : (pod.status?.phase ?? "")), link("Node", { name: pod.spec?.nodeName })]);
     const sections = [
       ...(tiles.length ? [h("div", { class: "tiles facts" }, ...tiles)] : []),
-      ...(volume ? copySection(volume, nodes) : []),
+      ...(volume ? copySection(volume) : []),
       ...section("Used by", ["Name", "Status", "Node"], podRows),
       ...(volume ? snapshotSection(volume, contents) : []),
       ...section("Backups", ["Last backup", "Size", "Node", "State"], claim && backups ? [backupCells(backups, claim, name)] : []),
