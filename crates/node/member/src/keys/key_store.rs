@@ -231,11 +231,6 @@ impl KeyStore {
         });
     }
 
-    /// Deletes the keys and the snapshot passphrases, and keeps the public part.
-    pub fn delete_keys(&self) {
-        self.delete(true);
-    }
-
     /// Deletes the keys of a member that is not a replica.
     ///
     /// If a restore has discarded the rotation that made these keys, no replica can derive the passphrases of this

@@ -1,4 +1,4 @@
-//! The Merkle tree over the chain: RFC 6962 hashes, inclusion proofs and consistency proofs.
+//! The Merkle tree over the chain: RFC 6962 hashes and consistency proofs.
 //!
 //! Leaf 0 is the genesis and leaf i is block i, each as its canonical bytes. A replica keeps only a [`CompactRange`].
 //! Proofs are generated from the leaf hashes, and so need the blocks.
@@ -104,69 +104,6 @@ pub fn root(leaves: &[TreeHash]) -> TreeHash {
 /// Returns the largest power of two below `n`, for `n >= 2`.
 fn split(n: usize) -> usize {
     1 << (n - 1).ilog2()
-}
-
-/// Returns the inclusion proof of leaf `index` (RFC 9162, 2.1.3.1), from the bottom up, or `None` if there is no such
-/// leaf.
-pub fn inclusion_proof(leaves: &[TreeHash], index: usize) -> Option<Vec<TreeHash>> {
-    if index >= leaves.len() {
-        return None;
-    }
-    let (mut leaves, mut index) = (leaves, index);
-    let mut path = Vec::new();
-    while leaves.len() > 1 {
-        let (left, right) = leaves.split_at(split(leaves.len()));
-        if index < left.len() {
-            path.push(root(right));
-            leaves = left;
-        } else {
-            path.push(root(left));
-            index -= left.len();
-            leaves = right;
-        }
-    }
-    path.reverse();
-    Some(path)
-}
-
-/// Verifies that `leaf` is at `index` in the tree with `size` leaves and this root (RFC 9162, 2.1.3.2).
-pub fn verify_inclusion(
-    leaf: &TreeHash,
-    index: u64,
-    size: u64,
-    proof: &[TreeHash],
-    root: &TreeHash,
-) -> Result<(), ProofError> {
-    if index >= size {
-        return Err(ProofError::OutOfRange { wanted: index, size });
-    }
-    let wrong_length = ProofError::WrongLength { got: proof.len() };
-    let (mut at, mut last) = (index, size - 1);
-    let mut hash = *leaf;
-    for sibling in proof {
-        if last == 0 {
-            return Err(wrong_length);
-        }
-        if at & 1 == 1 || at == last {
-            hash = node_hash(sibling, &hash);
-            while at & 1 == 0 && at != 0 {
-                at >>= 1;
-                last >>= 1;
-            }
-        } else {
-            hash = node_hash(&hash, sibling);
-        }
-        at >>= 1;
-        last >>= 1;
-    }
-    if last != 0 {
-        return Err(wrong_length);
-    }
-    if hash == *root {
-        Ok(())
-    } else {
-        Err(ProofError::WrongRoot)
-    }
 }
 
 /// Returns the proof that the tree over all `leaves` extends the tree over the first `old_size` (RFC 9162, 2.1.4.1).
@@ -318,10 +255,6 @@ mod tests {
             node_hash(&d[4], &d[5]),
         );
         let (k, l) = (node_hash(&g, &h), node_hash(&i, &d[6]));
-        assert_eq!(inclusion_proof(&d, 0), Some(vec![d[1], h, l]));
-        assert_eq!(inclusion_proof(&d, 3), Some(vec![d[2], g, l]));
-        assert_eq!(inclusion_proof(&d, 4), Some(vec![d[5], d[6], k]));
-        assert_eq!(inclusion_proof(&d, 6), Some(vec![i, k]));
         assert_eq!(consistency_proof(&d, 3), Some(vec![d[2], d[3], g, l]));
         assert_eq!(consistency_proof(&d, 4), Some(vec![l]));
         assert_eq!(consistency_proof(&d, 6), Some(vec![i, d[6], k]));
@@ -338,31 +271,19 @@ mod tests {
             for (index, leaf) in leaves.iter().enumerate() {
                 range.push(*leaf);
                 prop_assert_eq!(range.root(), root(&leaves[..=index]));
-                let proof = inclusion_proof(&leaves, index).unwrap();
-                prop_assert_eq!(verify_inclusion(leaf, index as u64, size as u64, &proof, &full), Ok(()));
-                for other in (0..size).filter(|other| *other != index) {
-                    prop_assert!(verify_inclusion(leaf, other as u64, size as u64, &proof, &full).is_err());
-                }
                 let old = index + 1;
                 let old_root = root(&leaves[..old]);
                 let between = consistency_proof(&leaves, old).unwrap();
                 let check = |proof: &[TreeHash]| verify_consistency(old as u64, &old_root, size as u64, &full, proof);
                 prop_assert_eq!(check(&between), Ok(()));
-                for (hashes, inclusion) in [(proof, true), (between, false)] {
-                    let verify = |hashes: &[TreeHash]| match inclusion {
-                        true => verify_inclusion(leaf, index as u64, size as u64, hashes, &full),
-                        false => check(hashes),
-                    };
-                    prop_assert!(verify(&[&hashes[..], &[full]].concat()).is_err());
-                    if !hashes.is_empty() {
-                        let mut bent = hashes.clone();
-                        bent[bend.index(hashes.len())][0] ^= 1;
-                        prop_assert!(verify(&bent).is_err());
-                        prop_assert!(verify(&hashes[1..]).is_err());
-                    }
+                prop_assert!(check(&[&between[..], &[full]].concat()).is_err());
+                if !between.is_empty() {
+                    let mut bent = between.clone();
+                    bent[bend.index(between.len())][0] ^= 1;
+                    prop_assert!(check(&bent).is_err());
+                    prop_assert!(check(&between[1..]).is_err());
                 }
             }
-            prop_assert_eq!(inclusion_proof(&leaves, size), None);
             prop_assert_eq!(consistency_proof(&leaves, size + 1), None);
         }
 
@@ -371,7 +292,6 @@ mod tests {
             index in any::<u64>(), size in any::<u64>(), proof in prop::collection::vec(any::<TreeHash>(), 0..70),
         ) {
             let root = [0; 32];
-            let _ = verify_inclusion(&root, index, size, &proof, &root);
             let _ = verify_consistency(index, &root, size, &root, &proof);
         }
     }
