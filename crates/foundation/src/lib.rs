@@ -3,6 +3,7 @@
 mod backoff;
 pub mod boot;
 pub mod clock;
+pub mod cork;
 pub mod disposal;
 pub mod escape;
 pub mod failure;
@@ -15,9 +16,11 @@ pub mod ordered;
 pub mod passphrase;
 pub mod paths;
 pub mod sock_diag;
+pub mod sync;
 pub mod task;
 pub mod text;
 pub mod unix_socket;
+pub mod versioned;
 mod wait;
 
 pub use backoff::Backoff;

@@ -12,8 +12,6 @@ mod logging;
 pub mod output;
 pub mod run;
 mod settings;
-#[cfg(test)]
-mod small_crates;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -1,17 +1,4 @@
-//! Tests of the `sim` command line, and of the simulation's small crates. All simulation results depend on the determinism
-//! that the first test checks.
-
-#[path = "../../core/tests/it/main.rs"]
-mod core_histories;
-#[path = "../../plan/tests/it/main.rs"]
-mod plan;
-#[path = "../../volumes/tests/it/main.rs"]
-mod volumes;
-
-// A copy of the crate, so that its test enables no mutation for the other tests.
-#[allow(dead_code, unreachable_pub)]
-#[path = "../../mutation/src/lib.rs"]
-mod mutation;
+//! Tests of the `sim` command line. All simulation results depend on the determinism that the first test checks.
 
 use std::process::{Command, Output};
 

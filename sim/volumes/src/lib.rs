@@ -33,6 +33,8 @@ pub mod mutations;
 mod network;
 mod node;
 mod scenario;
+#[cfg(test)]
+mod tests;
 mod workload;
 mod world;
 

@@ -60,7 +60,7 @@ const RULES: [Rule; 5] = [
             "crates/engine/catalog/src/discovery.rs",
             "crates/engine/storage",
         ],
-        message: "another type for an object's metadata: use `engenho_typed::metadata`",
+        message: "another type for an object's metadata: use `engenho_client::typed::metadata`",
     },
 ];
 

@@ -51,6 +51,7 @@ mod discovery;
 mod flowcontrol;
 mod metrics;
 pub mod outbound;
+mod resource_metrics;
 pub mod tokens;
 
 // Object storage on the replicated store.

@@ -1,5 +1,6 @@
 //! [`ApiServer`]: the `tower::Service` behind the listener, forwarded requests and in-process clients.
 
+use std::any::Any;
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
@@ -7,8 +8,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use engenho_authn::Issuer;
+use engenho_backend::{Api, Backend};
 use engenho_catalog::Catalog;
 pub use engenho_catalog::version::VersionInfo;
+use engenho_features::Features;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use tower_service::Service;
@@ -31,6 +34,15 @@ impl ApiServer {
     pub fn new(deps: Deps) -> Self {
         let inner = ServerState::new(deps, handle);
         Self { inner: Arc::new(inner) }
+    }
+
+    /// Returns the server behind a controller's [`Api`], for the few that need more than a [`Backend`].
+    ///
+    /// # Panics
+    /// If the backend is of another type. The product has no other.
+    pub fn of(api: &Api) -> &Self {
+        let backend: &dyn Any = &**api;
+        backend.downcast_ref().expect("the backend is an ApiServer")
     }
 
     /// Starts a graceful shutdown: closes all watches, so that clients resume on another server, and fails `/readyz`.
@@ -86,6 +98,36 @@ impl ApiServer {
 /// Boxed here, or the whole server would be compiled again in each calling crate, at that crate's optimisation level.
 fn handle(server: &Arc<ServerState>, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
     Box::pin(filters::handle(server, request))
+}
+
+impl Backend for ApiServer {
+    fn handle(&self, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        handle(&self.inner, request)
+    }
+
+    fn storage(&self) -> &Storage {
+        &self.inner.storage
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        self.inner.catalog()
+    }
+
+    fn features(&self) -> Features {
+        self.options().features
+    }
+
+    fn service_cidr(&self) -> &str {
+        &self.options().service_cidr
+    }
+
+    fn now_unix_ms(&self) -> u64 {
+        self.inner.deps.clock.unix_ms()
+    }
+
+    fn random_key(&self) -> [u8; 32] {
+        self.loopback().random_key()
+    }
 }
 
 impl Service<Request<Body>> for ApiServer {

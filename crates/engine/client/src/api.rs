@@ -1,7 +1,6 @@
 //! Typed requests for one resource. Each method only encodes and decodes, because it is compiled for every kind.
 
 use bytes::Bytes;
-use engenho_typed::{Kind, ObjectMeta};
 use http::Method;
 use k8s_openapi::Resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
@@ -13,6 +12,7 @@ use crate::client::{Client, Payload};
 use crate::collection::{Collection, Consistency, Selector};
 use crate::error::{Error, Result};
 use crate::informer::{Subscription, Watch};
+use crate::typed::{Kind, ObjectMeta};
 
 pub(crate) type Decode<T> = fn(&[u8]) -> serde_json::Result<T>;
 
@@ -146,14 +146,14 @@ impl<T> Api<T> {
     /// Lists objects, and decodes only their metadata.
     pub async fn list_metadata(&self, selector: &Selector) -> Result<Vec<ObjectMeta>> {
         let page = self.collection.list(selector, &[]).await?;
-        read_all(&page.items, engenho_typed::metadata)
+        read_all(&page.items, crate::typed::metadata)
     }
 
     /// Lists the metadata of at most `limit` objects from the continue token on, which is empty at first. Also returns
     /// the next token, unless the list is complete.
     pub async fn metadata_page(&self, limit: u32, token: &str) -> Result<(Vec<ObjectMeta>, Option<String>)> {
         let (items, next) = self.collection.metadata_page(limit, token).await?;
-        Ok((read_all(&items, engenho_typed::metadata)?, next))
+        Ok((read_all(&items, crate::typed::metadata)?, next))
     }
 
     /// Creates an object.

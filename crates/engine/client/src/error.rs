@@ -43,7 +43,7 @@ pub enum Error {
     #[error("failed to decode {key}: {cause}")]
     Undecodable {
         /// The object.
-        key: engenho_typed::Key,
+        key: crate::typed::Key,
         /// The decoder's error.
         cause: serde_json::Error,
     },

@@ -24,13 +24,14 @@ mod kube_client;
 mod kubeconfig;
 #[cfg(test)]
 mod tests;
+pub mod typed;
 
 pub use api::{Api, Patch};
 pub use client::{Body, BoxError, Client, Payload, WatchGroup, read_body};
 pub use collection::Selector;
-pub use engenho_typed::{Key, Kind};
 pub use error::{Error, Result, Status};
 pub use informer::{Listed, Subscription, Watch, WatchEvent, skip_on_panic};
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 #[cfg(feature = "kube")]
 pub use kubeconfig::KubeContext;
+pub use typed::{Key, Kind};

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use engenho_apiserver::ApiServer;
-use engenho_controller_runtime::testing::{World, condition, until};
 use engenho_controller_runtime::{Client, Kind as _, Readiness};
+use engenho_controller_testing::{World, condition, until};
 use k8s_openapi::api::core::v1::Secret;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
@@ -104,7 +104,7 @@ proptest! {
 }
 
 /// Returns a cluster with the generating source `random`.
-async fn world() -> (World, engenho_controller_runtime::testing::Term) {
+async fn world() -> (World, engenho_controller_testing::Term) {
     let world = World::with_extensions(
         Vec::new(),
         engenho_apiserver::extension::Extensions {

@@ -1,6 +1,6 @@
 //! Cancellable blocking work, off the async worker threads.
 
-use engenho_sync::try_blocking;
+use foundation::sync::try_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::ContentError;

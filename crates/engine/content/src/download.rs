@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_sync::KeyGuard;
 use foundation::Backoff;
+use foundation::sync::KeyGuard;
 use futures_util::StreamExt as _;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -341,7 +341,7 @@ impl PartialBlob {
 
 #[cfg(test)]
 mod tests {
-    use engenho_sync::KeyedMutex;
+    use foundation::sync::KeyedMutex;
     use futures_util::stream;
     use tokio_util::sync::CancellationToken;
 

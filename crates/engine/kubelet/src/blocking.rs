@@ -1,6 +1,6 @@
 //! Blocking work whose caller goes on without the result if it panics.
 
-use engenho_sync::try_blocking;
+use foundation::sync::try_blocking;
 
 /// Runs `work` on the blocking pool. Returns `None` if it panicked, which is logged, or if the process is exiting.
 pub(crate) async fn run<T: Send + 'static>(name: &'static str, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {

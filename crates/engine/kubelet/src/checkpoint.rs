@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: u64 = 8 << 20;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PodCheckpoint {
     /// The pod from the API server, with its last generated status.
-    #[serde(with = "engenho_typed::embedded")]
+    #[serde(with = "engenho_client::typed::embedded")]
     pub pod: Pod,
     /// Allocated resources, by container.
     #[serde(default)]

@@ -11,6 +11,7 @@ pub mod csr;
 pub mod der;
 pub mod encryption;
 mod insecure;
+pub mod keyfile;
 pub mod kubeconfig;
 pub mod leaf;
 pub mod names;

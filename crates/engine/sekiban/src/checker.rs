@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use engenho_content::{ContentError, Credentials, Digest, Images, Reference, Signature};
-use engenho_sync::KeyedMutex;
 use engenho_tameshi::tree::Hash;
+use foundation::sync::KeyedMutex;
 use quick_cache::sync::Cache;
 use serde_json::Value;
 
@@ -139,7 +139,7 @@ impl Checker {
 
 async fn verify(policy: &Arc<Policy>, digest: &Digest, signatures: &[Signature]) -> Result<Satisfied, CheckError> {
     let (policy, digest, signatures) = (Arc::clone(policy), digest.clone(), signatures.to_vec());
-    engenho_sync::try_blocking(
+    foundation::sync::try_blocking(
         move || policy.check(&digest, &signatures).map_err(CheckError::Unsatisfied),
         CheckError::Interrupted,
     )

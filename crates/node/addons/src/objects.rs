@@ -63,7 +63,7 @@ pub(crate) async fn apply(client: &Client, discovered: &mut Discovered, object: 
     let payload = Payload::Apply(object.json.get().to_owned());
     let path = collection(client, &entry).path(&entry.name)? + "?force=true&fieldManager=" + FIELD_MANAGER;
     let applied = client.request(Method::PATCH, &path, Some(payload)).await;
-    let metadata = engenho_typed::metadata(&applied.map_err(without_values)?).ok();
+    let metadata = engenho_client::typed::metadata(&applied.map_err(without_values)?).ok();
     entry.uid = metadata.context("the response is invalid")?.uid.unwrap_or_default();
     Ok(entry)
 }

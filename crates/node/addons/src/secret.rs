@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 
 use anyhow::{Result, ensure};
+use engenho_client::typed::ObjectMeta;
 use engenho_client::{Api, DeleteOptions, Kind, Patch, Selector};
-use engenho_typed::ObjectMeta;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;

@@ -6,7 +6,7 @@ use std::io::Write;
 
 use engenho_apiserver::body;
 use engenho_client::Client;
-use engenho_controller_runtime::testing::{World, until};
+use engenho_controller_testing::{World, until};
 use serde_json::{Value, json};
 
 use super::*;

@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-pub use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
-use engenho_snapshot::{LastSnapshot, Manifest, Passphrase};
 pub use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
 use foundation::failure::{Failure, FailureKind};
 use revoada::member::{HealthStatus, LinkStatus};
@@ -12,9 +10,11 @@ use revoada_core::formation::Formation;
 use revoada_core::join_secret::Registration;
 use serde::{Deserialize, Serialize};
 
+pub use crate::images::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use crate::kubernetes::KubernetesStatus;
 use crate::release::ReleaseStatus;
 use crate::replicas::VolumeRow;
+use crate::snapshot::{LastSnapshot, Manifest, Passphrase};
 use crate::{Reach, Route, Timeout, call};
 
 /// Returns the status.

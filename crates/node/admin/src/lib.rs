@@ -20,6 +20,7 @@ pub mod remote;
 pub mod replicas;
 mod router;
 mod server;
+pub mod snapshot;
 mod socket;
 
 pub use call::{Call, REQUEST_BYTES_MAX, Reach, Route, Timeout};

@@ -5,8 +5,12 @@
 //! | `members` | members and blocks in the Kubernetes API; role changes as Events |
 //! | `witnesses` | checkpoints for outside witnesses |
 //! | `receipts` | receipts in the chain, and their deletion |
-//! | `service` | access to all this from any member; it also calls `engenho-compliance` and `engenho-extensions` |
+//! | `compliance` | the facts of compliance scans |
+//! | `extensions` | registration of engenho's own kinds and admission plugins |
+//! | `service` | access to all this from any member |
 
+mod compliance;
+mod extensions;
 mod members;
 mod receipts;
 mod service;

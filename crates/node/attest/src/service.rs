@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_apiserver::ApiServer;
 use engenho_apiserver::extension::{Extensions, Loopback};
 use engenho_controller_runtime::Manager;
-use engenho_extensions::ChainKinds;
 use engenho_kensa::{MemberFacts, Report};
 use engenho_member::api::{LocalApi, member_name};
 use engenho_sekiban::ImageAccess;
@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::extensions::ChainKinds;
 use crate::receipts::{self, Batches};
 use crate::{members, witnesses};
 
@@ -69,7 +70,7 @@ impl Attestation {
             admitter: Arc::new(witnesses::WitnessValidation),
             derived: Arc::new(members::ClusterObjects(self.member.clone())),
         };
-        engenho_extensions::all(&self.member, images, chain)
+        crate::extensions::all(&self.member, images, chain)
     }
 
     /// Adds the controllers of those kinds for one term.
@@ -85,7 +86,10 @@ impl Attestation {
         });
         members::add_controller(manager, member.clone(), client.clone(), height.clone());
         manager.add_reconciler(witnesses::Publisher::new(member, client, height));
-        receipts::add_controllers(manager, self.batches(context.deps.api.loopback(), context.deps.term));
+        receipts::add_controllers(
+            manager,
+            self.batches(ApiServer::of(&context.deps.api).loopback(), context.deps.term),
+        );
         engenho_cofre::add(manager);
     }
 
@@ -180,7 +184,7 @@ impl Attestation {
                 Question::Scan => {
                     let name = |id: MemberId| member_name(&self.member, &id);
                     let facts = |id| self.ask(id, Question::Facts, SHORT);
-                    serde_json::to_vec(&engenho_compliance::scan(&self.member, &self.server()?, name, facts).await?)
+                    serde_json::to_vec(&crate::compliance::scan(&self.member, &self.server()?, name, facts).await?)
                 }
                 Question::Cosigned => serde_json::to_vec(&witnesses::cosigned(&self.member, || self.server()).await?),
                 Question::Receipts(wanted) => {

@@ -5,9 +5,9 @@ use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
+use engenho_admin::snapshot::{Input, LostWrites, Manifest};
 use engenho_member::keys::ClusterKeys;
 use engenho_member::os::OsClock;
-use engenho_snapshot::{Input, LostWrites, Manifest};
 use engenho_store::Store;
 use foundation::input;
 use revoada::MembershipView;

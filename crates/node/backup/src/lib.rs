@@ -11,7 +11,7 @@ pub mod s3;
 mod schedule;
 mod target;
 
-pub use engenho_snapshot::{LastSnapshot, LostWrites, Manifest, Passphrase, SnapshotFile};
+pub use engenho_admin::snapshot::{LastSnapshot, LostWrites, Manifest, Passphrase, SnapshotFile};
 pub use envelope::work_factor;
 pub use file::{inspect, inspect_plaintext};
 pub use passphrase::Passphrases;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use engenho_admin::snapshot::{Passphrase, read_passphrase_file};
 use engenho_member::keys::{ClusterKeys, KeyStore, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE};
-use engenho_snapshot::{Passphrase, read_passphrase_file};
 
 /// Maximum number of earlier passphrases in a list.
 const HISTORY_MAX: usize = 1_000;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use engenho_snapshot::{EXTENSION, SnapshotFile};
+use engenho_admin::snapshot::{EXTENSION, SnapshotFile};
 use foundation::human::rfc3339;
 use revoada::MembershipView;
 use revoada_core::{ClusterId, Hash32};

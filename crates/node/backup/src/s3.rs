@@ -4,9 +4,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use engenho_admin::snapshot::{EXTENSION, SnapshotFile};
 pub use engenho_s3::{Bucket, Server, split_url};
 use engenho_s3::{Existing, Overwrite};
-use engenho_snapshot::{EXTENSION, SnapshotFile};
 use futures_util::future::BoxFuture;
 use revoada_core::ClusterId;
 use tokio::io::AsyncWriteExt;

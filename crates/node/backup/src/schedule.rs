@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use engenho_admin::snapshot::{LastSnapshot, Manifest, SnapshotSaver};
 use engenho_member::api::{Stores, member_name};
 use engenho_member::keys::KeyStore;
 use engenho_member::settings;
-use engenho_snapshot::{LastSnapshot, Manifest, SnapshotSaver};
 use foundation::Backoff;
 use foundation::failure::refused;
 use futures_util::future::BoxFuture;

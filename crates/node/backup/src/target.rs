@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use engenho_snapshot::Input;
+use engenho_admin::snapshot::Input;
 use foundation::human;
 use revoada_core::{ClusterId, MemberId};
 

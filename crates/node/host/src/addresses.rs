@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use engenho_announce::OwnAddresses;
 use ipnet::IpNet;
 
 use self::cache::NetworkCache;
+use crate::announce::OwnAddresses;
 
 /// Maximum number of addresses that a member announces.
 const ADDRESSES_MAX: usize = 8;

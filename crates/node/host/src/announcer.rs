@@ -1,8 +1,9 @@
 //! Publisher of this member's gossip announcement.
 
-use engenho_announce::NodeAnnouncement;
 use parking_lot::Mutex;
 use revoada::{Announcement, Member};
+
+use crate::announce::NodeAnnouncement;
 
 /// This member's gossip announcement. Several tasks each update their own part of it.
 pub struct Announcer {

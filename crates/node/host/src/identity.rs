@@ -89,7 +89,7 @@ pub fn first_key(data_dir: &Path) -> Result<SecretKey> {
 /// Writes the key file and its copy, unless they already contain the key.
 pub fn store_key(data_dir: &Path, key: &SecretKey) -> Result<()> {
     let path = data_dir.join(KEY_FILE);
-    engenho_keyfile::write(&path, &[], key.expose_bytes())
+    engenho_pki::keyfile::write(&path, &[], key.expose_bytes())
         .with_context(|| format!("failed to write {}", path.display()))
 }
 
@@ -99,7 +99,7 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>> {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         read => Some(read.with_context(|| format!("failed to read {}", path.display()))?),
     };
-    let seeds = file.into_iter().chain(engenho_keyfile::read(path, &[]));
+    let seeds = file.into_iter().chain(engenho_pki::keyfile::read(path, &[]));
     let seeds = seeds.filter_map(|seed| <[u8; 32]>::try_from(seed).ok());
     Ok(seeds.map(|seed| SecretKey::from_bytes(&seed)).collect())
 }

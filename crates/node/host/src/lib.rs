@@ -1,9 +1,10 @@
 //! Host-level building blocks of a member: data directory, identity, addresses, listeners and systemd notification.
 //!
-//! The other crates under `crates/node` share these. The simulation does not link this crate.
+//! The other crates under `crates/node` share these.
 
 pub mod address_book;
 pub mod addresses;
+pub mod announce;
 pub mod announcer;
 pub mod chain_text;
 pub mod copied;

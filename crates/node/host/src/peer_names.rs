@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use engenho_versioned::Format;
+use foundation::versioned::Format;
 use futures_util::future::{BoxFuture, join_all};
 use revoada::quic::QuicJoinDialer;
 use revoada::{JoinDialer, Member};

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_announce::NodeAnnouncement;
 use parking_lot::Mutex;
 use revoada::{Alarm, Member};
+
+use crate::announce::NodeAnnouncement;
 
 /// Current warnings, keyed by the task that reports them.
 #[derive(Default)]

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use engenho_admin::images::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use engenho_content::{ContentError, Image, Progress, TagSource};
 use engenho_cri::{Runtime as PodRuntime, v1};
-use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow, ImageUpdate};
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
 use engenho_peers::{Binary, Exchange};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use engenho_announce::{KubernetesReport, NodeAnnouncement};
 use engenho_features::KubernetesVersion;
+use engenho_host::announce::{KubernetesReport, NodeAnnouncement};
 use futures_util::future::BoxFuture;
 use revoada::member::AbsentMembers;
 use revoada::{AdminError, Announcement, Member, PeerStates};

@@ -81,7 +81,7 @@ pub(crate) async fn run(
             let follow = move || Arc::clone(&nodes).follow(until.clone());
             task::restarting("member Node data", ending.clone(), follow).spawn_tracked(&tasks);
             let deps = ControlDeps {
-                api: api.clone(),
+                api: api.clone().into(),
                 store: StoreClient::new(store, member.consensus()),
                 members: facts,
                 clock: member.clock(),

@@ -4,7 +4,6 @@
 //! The binary and the simulation both run this composition. It does not depend on the kubelet or the image store, so
 //! that the simulation builds without their libraries.
 
-pub mod announce;
 pub mod api;
 pub mod certificates;
 pub mod clock;
@@ -24,10 +23,10 @@ pub mod tls;
 
 use std::sync::Arc;
 
-pub use engenho_announce::ports;
 use engenho_control::{Extension, Settings};
 use engenho_features::KubernetesVersion;
-pub use engenho_keyfile as copy;
+pub use engenho_host::announce::{self, ports};
+pub use engenho_pki::keyfile as copy;
 use revoada::Member;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -54,6 +53,10 @@ pub fn serve_requests(
     node: Option<Arc<dyn NodeServices>>,
     stop: &CancellationToken,
 ) -> Arc<LocalApi> {
+    let settings = Settings {
+        further_grants: Some(engenho_routing::missing_grants),
+        ..settings
+    };
     let local = Arc::new(LocalApi::default());
     if let Some(config) = config {
         member.supervise(

@@ -83,7 +83,7 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: Canc
 async fn report_space(slot: Arc<KubeletSlot>, warnings: Arc<Warnings>) {
     loop {
         if let Some(kubelet) = slot.get().map(|handles| handles.kubelet) {
-            let found = engenho_sync::run_blocking(move || kubelet.disk_warnings()).await;
+            let found = foundation::sync::run_blocking(move || kubelet.disk_warnings()).await;
             warnings.set("disk space", found.unwrap_or_default());
         }
         tokio::time::sleep(SPACE_INTERVAL).await;

@@ -11,9 +11,6 @@ mod delta_queue;
 mod follower;
 mod hosts;
 mod leader;
-#[cfg(test)]
-#[path = "../../../engine/network/nft/tests/it/listing.rs"]
-mod listing;
 mod redirect;
 mod reserved;
 mod stored;

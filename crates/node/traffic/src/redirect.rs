@@ -139,7 +139,7 @@ mod tests {
     use proptest::collection::vec;
 
     use super::*;
-    use crate::listing::{address, check};
+    use engenho_nft::testing::listing::{address, check};
 
     #[test]
     fn nft_lists_any_redirects() {

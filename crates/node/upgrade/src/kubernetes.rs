@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, anyhow};
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade, ObjectChange};
+use engenho_admin::snapshot::SnapshotSaver;
 use engenho_apimachinery::json::text;
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::{ApiServer, Status};
@@ -13,7 +14,6 @@ use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::{LocalApi, member_name};
 use engenho_member::kubernetes;
 use engenho_member::settings::{ClusterSettings, parse_version};
-use engenho_snapshot::SnapshotSaver;
 use foundation::failure::refused;
 use futures_util::future::BoxFuture;
 use revoada::Member;

@@ -8,8 +8,3 @@ mod reachable;
 mod slow_disk;
 mod slow_links;
 mod strangers;
-
-// This crate has no test binary of its own.
-#[allow(dead_code, unreachable_pub)]
-#[path = "../../base2histogram/src/lib.rs"]
-mod base2histogram;

@@ -2,19 +2,8 @@
 //! Controllers read from the store, so the rules are for writes only.
 
 use engenho_authz::RBAC_GROUP;
+pub use engenho_backend::users::*;
 use serde_json::{Value, json};
-
-/// User of the controller that keeps a Node for each member.
-pub const NODE_CONTROLLER: &str = "system:engenho:node-controller";
-/// User of the controller that fills Secrets of the type `kubernetes.io/service-account-token`.
-pub const TOKEN_CONTROLLER: &str = "system:engenho:token-controller";
-/// User of the controller of the Service `kube-dns` and its pods.
-pub const DNS_CONTROLLER: &str = "system:engenho:dns-controller";
-/// User of the controller that creates the first StorageClass.
-pub const STORAGE_CLASS_CONTROLLER: &str = "system:engenho:storage-class-controller";
-
-/// User of every member's Service proxy, network policies, DNS, overlay, local-path cleanup and image GC.
-pub const NETWORK: &str = "system:engenho:network";
 
 /// Returns the role and binding of [`NODE_CONTROLLER`].
 pub(super) fn of_node_controller() -> [Value; 2] {
@@ -100,7 +89,7 @@ pub(super) fn metrics_reader() -> Value {
     for target in ["admin", "edit", "view"] {
         role["metadata"]["labels"][format!("{RBAC_GROUP}/aggregate-to-{target}")] = "true".into();
     }
-    role["rules"] = json!([{"apiGroups": [engenho_metrics::GROUP], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"]}]);
+    role["rules"] = json!([{"apiGroups": [crate::resource_metrics::GROUP], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"]}]);
     role
 }
 

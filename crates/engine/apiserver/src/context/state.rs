@@ -7,7 +7,7 @@ use std::time::Duration;
 use engenho_catalog::Catalog;
 use engenho_features::Features;
 use engenho_protobuf::Codec;
-use engenho_sync::KeyedMutex;
+use foundation::sync::KeyedMutex;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use parking_lot::Mutex;

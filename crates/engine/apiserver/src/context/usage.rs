@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_metrics::Usage;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, timeout_at};
+
+use crate::resource_metrics::Usage;
 
 /// Time for which a node's response is cached.
 const AGE_MAX: Duration = Duration::from_secs(15);

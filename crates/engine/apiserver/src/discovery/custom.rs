@@ -172,9 +172,9 @@ impl ServedApis {
                 catalog.insert(Arc::new(resource));
             }
         }
-        let (group, version) = (engenho_metrics::GROUP, engenho_metrics::VERSION);
+        let (group, version) = (crate::resource_metrics::GROUP, crate::resource_metrics::VERSION);
         if has_usage && catalog.group_version(group, version).is_none() {
-            for resource in engenho_metrics::resources() {
+            for resource in crate::resource_metrics::resources() {
                 catalog.insert(Arc::new(resource));
             }
         }

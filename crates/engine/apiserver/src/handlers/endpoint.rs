@@ -56,7 +56,7 @@ impl Endpoint {
             _ if resource.is_stored() => Self::Objects,
             ("", "bindings") => Self::Bindings,
             ("", "componentstatuses") => Self::ComponentStatuses,
-            (engenho_metrics::GROUP, _) => Self::ResourceMetrics,
+            (crate::resource_metrics::GROUP, _) => Self::ResourceMetrics,
             _ if resource.is_custom() => Self::Derived,
             (_, "selfsubjectaccessreviews") => Self::Review(Review::SelfAccess),
             (_, "subjectaccessreviews" | "localsubjectaccessreviews") => Self::Review(Review::Access),

@@ -116,7 +116,7 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         RetryMode::Slots(slots) => Some(server.storage.in_slots(Arc::clone(slots))),
         RetryMode::Applied(applied) => Some(server.storage.replaying(applied.revision)),
     };
-    let storage = match crate::storage::quota::Writer::of(&authorized.user, info) {
+    let storage = match crate::storage::quota_writer(&authorized.user, info) {
         Some(writer) => {
             let storage = storage.unwrap_or_else(|| server.storage.clone());
             Some(storage.with_quota(server.deps.options.store_quota.clone(), writer))

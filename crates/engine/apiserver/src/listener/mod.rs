@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use engenho_sync::Revocable;
+use foundation::sync::Revocable;
 use foundation::task;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode, header};

@@ -138,6 +138,20 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn attempt_header_of_a_client_is_stripped() {
+        let request = revoada_core::command::RequestId {
+            origin: revoada_core::MemberId([3; 32]),
+            boot: 7,
+            seq: 65,
+        };
+        let mut headers = HeaderMap::new();
+        engenho_backend::storage::retry::Attempt::first(request).to_headers(&mut headers);
+        assert!(!headers.is_empty());
+        strip_headers(&mut headers);
+        assert!(headers.is_empty());
+    }
+
     proptest! {
         #[test]
         fn identity_round_trips_through_headers(

@@ -1,6 +1,5 @@
 //! The Kubernetes API's conventions over HTTP: request paths, options, content negotiation, bodies and errors.
 
-pub mod body;
 pub(crate) mod codec;
 pub(crate) mod forbidden;
 pub mod identity;
@@ -11,4 +10,5 @@ pub(crate) mod request;
 pub(crate) mod respond;
 pub(crate) mod segments;
 pub mod stale_read;
-pub mod status;
+
+pub use engenho_backend::{body, status};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use engenho_sync::KeyGuard;
 use engenho_validation::Validator;
 use engenho_warnings::Warner;
+use foundation::sync::KeyGuard;
 use serde_json::Value;
 
 use super::update::Plan;

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use engenho_apiserver::ApiServer;
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
 use engenho_gateway_config::Entries;
 use parking_lot::Mutex;
@@ -50,7 +51,7 @@ impl Reconciler for Publisher {
             Ok(Requeue::OnChange),
         );
         for name in changed {
-            let server = self.context.deps.api.loopback();
+            let server = ApiServer::of(&self.context.deps.api).loopback();
             let read = async {
                 // A namespace beyond its limits has no entries, which closes its contracts.
                 let caixas = store::caixas(&server, &name, None)?.ok().map(|(caixas, _)| caixas);

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use engenho_apiserver::object;
+use engenho_apiserver::{ApiServer, object};
 use engenho_controller_runtime::{
     Client, ControlError, ControllerContext, EventKind, EventRecorder, Key, Manager, Reconciler, Requeue, Watches,
     WorkQueue,
@@ -151,7 +151,7 @@ impl Reconciler for Caixas {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
-        let server = self.context.deps.api.loopback();
+        let server = ApiServer::of(&self.context.deps.api).loopback();
         let caixas = match store::caixas(&server, &key.name, None)? {
             Ok((caixas, _)) => caixas,
             Err(Excess { caixa, message }) => {

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_typed::{Key, ObjectMeta};
 use tokio::sync::Notify;
 
 use super::{Object, Watch};
 use crate::error::Error;
+use crate::typed::{Key, ObjectMeta};
 
 /// Maximum number of deletions that wait for one subscriber. Other changes are bounded by the number of objects.
 const DELETIONS_MAX: usize = 4096;
@@ -163,7 +163,7 @@ impl Cache {
     pub(crate) fn replace(&mut self, mut listed: BTreeMap<Key, Entry>, is_paged: bool) {
         for (key, earlier) in self.objects.take().into_iter().flatten() {
             if let (Some(Entry::Skipped(skipped)), Entry::Json(json)) = (listed.get(&key), &earlier)
-                && engenho_typed::metadata(json).is_ok_and(|known| known.uid == skipped.uid)
+                && crate::typed::metadata(json).is_ok_and(|known| known.uid == skipped.uid)
             {
                 listed.insert(key, earlier);
             }

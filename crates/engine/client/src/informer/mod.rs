@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use engenho_typed::{Key, ObjectMeta};
 use foundation::{Backoff, task};
 use k8s_openapi::Metadata;
 use parking_lot::Mutex;
@@ -23,6 +22,7 @@ use self::reflector::Reflector;
 use crate::api::Decode;
 use crate::collection::{Collection, Consistency, Selector};
 use crate::error::Error;
+use crate::typed::{Key, ObjectMeta};
 
 /// A decoded object of the informer's type.
 type Object = Arc<dyn Any + Send + Sync>;

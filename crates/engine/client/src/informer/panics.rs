@@ -4,7 +4,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use engenho_typed::Key;
+use crate::typed::Key;
 
 /// Runs an event handler for one object. If it panics, logs the object and returns `None`.
 pub fn skip_on_panic<T>(kind: &str, key: &Key, handler: impl FnOnce() -> T) -> Option<T> {

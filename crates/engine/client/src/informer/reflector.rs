@@ -5,7 +5,6 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_typed::{Key, ObjectMeta, without_managed_fields};
 use foundation::Backoff;
 use http::{HeaderValue, Method, header};
 use http_body_util::BodyExt;
@@ -20,6 +19,7 @@ use super::{Decoder, Object, Watch, panics};
 use crate::client::build;
 use crate::collection::Collection;
 use crate::error::{Error, Result, Status};
+use crate::typed::{Key, ObjectMeta, without_managed_fields};
 
 /// The server ends a watch after this time.
 const WATCH_SECONDS: &str = "290";
@@ -304,7 +304,7 @@ impl Reflector {
 }
 
 fn metadata(json: &[u8]) -> Result<ObjectMeta> {
-    engenho_typed::metadata(json).map_err(Error::Decode)
+    crate::typed::metadata(json).map_err(Error::Decode)
 }
 
 fn required(version: Option<String>) -> Result<String> {

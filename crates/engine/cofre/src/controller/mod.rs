@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::VERSION;
-use engenho_apiserver::object;
+use engenho_apiserver::{ApiServer, object};
 use engenho_controller_runtime::{
     ControlError, ControllerContext, EventRecorder, Key, Kind, Manager, Readiness, Reconciler, Requeue, TypedClient,
     Watches,
@@ -96,9 +96,9 @@ impl Reconciler for Cofre {
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let namespace = &*key.name;
         self.inputs.lock().remove(namespace);
-        let mut resolver = Resolver::new(self.context.deps.api.loopback(), namespace);
+        let mut resolver = Resolver::new(ApiServer::of(&self.context.deps.api).loopback(), namespace);
         let (mut waits, mut results) = (Vec::new(), Vec::new());
-        let server = self.context.deps.api.loopback();
+        let server = ApiServer::of(&self.context.deps.api).loopback();
         let secrets = self.context.cache.in_namespace::<Secret>(namespace);
         let mut used = BTreeSet::new();
         for secret in &secrets {

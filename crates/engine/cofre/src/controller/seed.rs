@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use engenho_apimachinery::json::text;
 use engenho_apimachinery::time;
-use engenho_apiserver::object;
+use engenho_apiserver::{ApiServer, object};
 use engenho_controller_runtime::{ControlError, Key};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -66,7 +66,7 @@ impl Cofre {
         let mut new = json!({
             "apiVersion": "v1", "kind": "Secret",
             "metadata": {"name": &*key.name, "annotations": {ROTATE: request, ROTATED_AT: time::seconds(now_ms)}},
-            "data": {SEED_KEY: ByteString(self.context.deps.api.loopback().random_key().into())},
+            "data": {SEED_KEY: ByteString(ApiServer::of(&self.context.deps.api).loopback().random_key().into())},
         });
         let had = source["status"]["rotatedAt"].as_str();
         let seed = match had {

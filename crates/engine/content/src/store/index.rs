@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use engenho_versioned::Format;
+use foundation::versioned::Format;
 use foundation::{file, input};
 use serde::de::IgnoredAny;
 
@@ -95,7 +95,9 @@ fn verified(copy: &[u8]) -> Option<&[u8]> {
 fn check_version(path: &Path, copy: Option<&[u8]>, content: Option<&[u8]>) -> Result<(), ContentError> {
     // The checksum tells a newer version from a damaged digit.
     match copy.or(content).map(|bytes| FORMAT.decode::<IgnoredAny>(path, bytes)) {
-        Some(Err(error @ engenho_versioned::Error::Version { .. })) => Err(ContentError::Invalid(error.to_string())),
+        Some(Err(error @ foundation::versioned::Error::Version { .. })) => {
+            Err(ContentError::Invalid(error.to_string()))
+        }
         _ => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! Helpers for the controllers of engenho's own kinds, which they handle as JSON.
 
 use engenho_apimachinery::storage_key;
-use engenho_apiserver::object;
+use engenho_backend::object;
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
@@ -57,7 +57,7 @@ impl Client {
         let value = if readiness.is_ready { "True" } else { "False" };
         let since = match before["status"] == value {
             true => before["lastTransitionTime"].clone(),
-            false => times::text(self.api().loopback().now_unix_ms()).into(),
+            false => times::text(self.api().now_unix_ms()).into(),
         };
         let ready = json!({
             "type": READY, "status": value, "reason": readiness.reason, "message": readiness.message,
@@ -97,7 +97,7 @@ impl Client {
         {
             Some((_, secret)) => secret,
             None => {
-                let key = ByteString(self.api().loopback().random_key().into());
+                let key = ByteString(self.api().random_key().into());
                 let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "immutable": true, "data": {"key": key}});
                 self.create("/api/v1/namespaces/kube-system/secrets", &secret).await?
             }
@@ -112,8 +112,8 @@ impl Client {
     }
 }
 
-impl From<engenho_apiserver::Status> for ControlError {
-    fn from(source: engenho_apiserver::Status) -> Self {
+impl From<engenho_backend::Status> for ControlError {
+    fn from(source: engenho_backend::Status) -> Self {
         Self::Storage {
             what: "access the store",
             source,

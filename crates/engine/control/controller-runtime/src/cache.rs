@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_apimachinery::storage_key;
-use engenho_apiserver::storage::Storage;
+use engenho_backend::storage::Storage;
 use engenho_store::{EventKind, KeyRange, RangeRequest, WatchError};
 use parking_lot::RwLock;
 use tokio::sync::watch;

@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_apiserver::identity::authenticated;
-use engenho_apiserver::{ApiServer, Fence, Identity, body};
-use engenho_authz::{GROUP_MASTERS, service_account_identity};
+use engenho_authz::{GROUP_MASTERS, Identity, service_account_identity};
+use engenho_backend::storage::Fence;
+use engenho_backend::{Api, body};
 use engenho_client::{Error, Payload};
 use engenho_features::Features;
 use futures_util::future::BoxFuture;
@@ -31,12 +31,12 @@ const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// An untyped API client. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
-    api: ApiServer,
+    api: Api,
     inner: engenho_client::Client,
 }
 
 /// Returns a client that calls the API server in this process. `agent` is also the default field manager.
-fn in_process(api: ApiServer, identity: Identity, fence: Fence, agent: &'static str) -> engenho_client::Client {
+fn in_process(api: Api, identity: Identity, fence: Fence, agent: &'static str) -> engenho_client::Client {
     engenho_client::Client::new(move |request: Request<Bytes>| {
         let mut request = request.map(body::full);
         let headers = request.headers_mut();
@@ -54,19 +54,20 @@ fn in_process(api: ApiServer, identity: Identity, fence: Fence, agent: &'static 
 
 impl Client {
     /// Creates a client in `system:masters`.
-    pub fn control(api: ApiServer, term: u64, agent: &'static str) -> Self {
+    pub fn control(api: impl Into<Api>, term: u64, agent: &'static str) -> Self {
         Self::account(api, term, agent, CONTROL_USER)
     }
 
     /// Creates a client with the bootstrap RBAC permissions of upstream's controller named `agent`.
-    pub fn service_account(api: ApiServer, term: u64, agent: &'static str) -> Self {
+    pub fn service_account(api: impl Into<Api>, term: u64, agent: &'static str) -> Self {
         Self::account(api, term, agent, agent)
     }
 
     /// Creates a client that acts as `account`: a ServiceAccount in kube-system, or a user such as
     /// `system:kube-scheduler`.
-    pub fn account(api: ApiServer, term: u64, agent: &'static str, account: &str) -> Self {
-        let identity = if account.starts_with("system:") {
+    pub fn account(api: impl Into<Api>, term: u64, agent: &'static str, account: &str) -> Self {
+        let api = api.into();
+        let mut identity = if account.starts_with("system:") {
             Identity {
                 user: account.into(),
                 groups: Vec::from_iter((account == CONTROL_USER).then(|| GROUP_MASTERS.into())),
@@ -75,20 +76,21 @@ impl Client {
         } else {
             service_account_identity("kube-system", account, "")
         };
+        identity.groups.push("system:authenticated".into());
         Self {
-            inner: in_process(api.clone(), authenticated(identity), Fence(term), agent),
+            inner: in_process(api.clone(), identity, Fence(term), agent),
             api,
         }
     }
 
     /// Returns the API server.
-    pub fn api(&self) -> &ApiServer {
+    pub fn api(&self) -> &Api {
         &self.api
     }
 
     /// Returns the API server's Kubernetes version and feature gates.
     pub fn features(&self) -> Features {
-        self.api.options().features
+        self.api.features()
     }
 
     /// Creates an object in the collection at `path`.

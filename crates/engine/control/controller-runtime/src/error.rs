@@ -1,7 +1,7 @@
 //! Reconcile errors.
 
-use engenho_apiserver::Status;
 use engenho_authz::AggregateError;
+use engenho_backend::Status;
 use engenho_store::{StoreError, WriteError};
 use revoada_core::consensus::ReadError;
 
@@ -43,12 +43,6 @@ pub enum ControlError {
         path: String,
         /// The underlying error.
         reason: String,
-    },
-    /// A ServiceAccount token could not be signed.
-    #[error("failed to issue a ServiceAccount token: {source}")]
-    Token {
-        /// The signing error.
-        source: engenho_authn::KeysError,
     },
     /// A direct storage operation failed.
     #[error("failed to {what}: {source}")]

@@ -37,8 +37,6 @@ mod range_watch;
 mod reconciler;
 mod recorder;
 mod singleton;
-#[cfg(feature = "testing")]
-pub mod testing;
 pub mod times;
 mod trace;
 mod typed_client;
@@ -48,7 +46,7 @@ pub use bundled::Readiness;
 pub use burst::burst_max;
 pub use cache::{Cache, RawChange};
 pub use client::{Client, segment};
-pub use engenho_apiserver::roles;
+pub use engenho_backend::users;
 pub use error::ControlError;
 pub use health::{ControllerHealth, HealthRegistry, LastError, STUCK_MAX, StuckKey};
 pub use informer::{Change, Informer};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_apiserver::ApiServer;
+use engenho_backend::Api;
 use engenho_store::StoreClient;
 use foundation::task::Task;
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ use crate::work_queue::WorkQueue;
 #[derive(Clone)]
 pub struct ControlDeps {
     /// This member's API server.
-    pub api: ApiServer,
+    pub api: Api,
     /// The store behind the API server.
     pub store: StoreClient,
     /// Cluster membership.

@@ -88,7 +88,7 @@ impl TypedClient {
             .client
             .exchange(Method::POST, &path, Some(json_of(object)?))
             .await?;
-        engenho_typed::metadata(&response).map_err(unreadable(&path))
+        engenho_client::typed::metadata(&response).map_err(unreadable(&path))
     }
 
     /// Replaces an object. Its resourceVersion, if set, is a precondition.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
-use engenho_controller_runtime::roles::DNS_CONTROLLER;
+use engenho_controller_runtime::users::DNS_CONTROLLER;
 use engenho_controller_runtime::{
     Cache, ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
 };
@@ -48,7 +48,7 @@ impl DnsService {
             cache: context.cache.clone(),
             objects: context.client_as("engenho-dns", DNS_CONTROLLER),
             recorder: context.recorder_as("engenho-dns", DNS_CONTROLLER),
-            address: address(&context.deps.api.options().service_cidr).filter(|_| is_wanted),
+            address: address(context.deps.api.service_cidr()).filter(|_| is_wanted),
         }
     }
 

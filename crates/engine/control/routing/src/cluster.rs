@@ -65,7 +65,7 @@ impl CachedCluster {
         Self {
             cache: Arc::clone(&context.cache),
             policies: Mutex::default(),
-            layout: layout(&context.deps.api, &context.deps.pod_cidr),
+            layout: layout(ApiServer::of(&context.deps.api), &context.deps.pod_cidr),
             members: Arc::clone(&context.deps.members),
             awaits_upgrade: AtomicBool::new(false),
             is_hardened,

@@ -47,7 +47,7 @@ mod trigger;
 pub use engenho_endpoints::{ADDRESS_SETTINGS, POOL_KEY};
 
 pub use self::addresses::API_VIP_KEY;
-pub use self::addresses::admission::{ServiceAddresses, missing_address_grants};
+pub use self::addresses::admission::ServiceAddresses;
 pub use self::addresses::pool::{Pool, PoolError};
 pub use self::controllers::{Options, add};
 pub use self::feed::{Feed, Poll, Reply};

@@ -6,14 +6,22 @@ use engenho_apiserver::{ApiServer, Status};
 use serde_json::json;
 
 use crate::acme::wildcards;
+use crate::addresses::admission::missing_address_grants;
 use crate::hostless;
 use crate::names::SYSTEM;
 use crate::stored::{StoredSetup, survey};
 use crate::translate::globals::{CONFIG_MAP, EVERYBODY, PROXIES};
 use crate::translate::grants::{GUEST_HOSTS, TCP_ROUTE_PORTS};
 
-/// Returns the grants for what the stored objects use and would be refused. Blocking.
-pub fn missing_grants(api: &ApiServer, pod_cidr: &str) -> Result<Vec<Grant>, Status> {
+/// Returns the grants for the addresses and routes that the stored objects use and would be refused. Blocking.
+pub fn missing_grants(api: &ApiServer, pod_cidr: &str, is_import: bool) -> Result<Vec<Grant>, Status> {
+    let mut grants = missing_address_grants(&api.loopback(), is_import)?;
+    grants.extend(missing_route_grants(api, pod_cidr)?);
+    Ok(grants)
+}
+
+/// Returns the grants of routes, certificates and trusted proxies.
+pub(crate) fn missing_route_grants(api: &ApiServer, pod_cidr: &str) -> Result<Vec<Grant>, Status> {
     let (granted, missing, orders) = survey(&StoredSetup::new(api.clone(), pod_cidr.to_owned(), u32::MAX));
     let mut grants = Vec::new();
     for (annotation, namespace, items) in missing.lists.all() {

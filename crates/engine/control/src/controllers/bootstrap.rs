@@ -14,7 +14,7 @@ pub(crate) struct Bootstrap {
 impl Bootstrap {
     pub(crate) fn new(deps: &ControlDeps) -> Self {
         Self {
-            api: deps.api.clone(),
+            api: ApiServer::of(&deps.api).clone(),
             term: deps.term,
         }
     }

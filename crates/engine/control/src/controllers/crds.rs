@@ -3,6 +3,7 @@
 //! [`engenho_crd::conditions`] computes the status.
 
 use engenho_apimachinery::storage_key;
+use engenho_apiserver::ApiServer;
 use engenho_controller_runtime::{
     Client, ControlDeps, ControlError, Followed, Key, Reconciler, Requeue, Watches, segment, times,
 };
@@ -56,7 +57,7 @@ impl Crds {
         [&crd["spec"]["names"], &crd["status"]["acceptedNames"]]
             .into_iter()
             .filter_map(|names| names["plural"].as_str())
-            .any(|plural| self.client.api().is_reserved(group, plural))
+            .any(|plural| ApiServer::of(self.client.api()).is_reserved(group, plural))
     }
 
     /// Returns the names that `crd` cannot claim. A reserved name keeps it from being established.

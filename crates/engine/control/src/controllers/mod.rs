@@ -34,6 +34,7 @@ use device_taints::DeviceTaintEviction;
 use event_ttl::EventTtl;
 pub use fake::FakeNodes;
 use flowcontrol::FlowControl;
+pub use grants::FindGrants;
 use grants::Grants;
 use leases::Leases;
 use namespaces::Namespaces;
@@ -81,6 +82,8 @@ pub struct Settings {
     pub node_monitor_grace_period: std::time::Duration,
     /// Controllers from other crates.
     pub extension: Extension,
+    /// Finds the grants that the objects of those controllers need.
+    pub further_grants: Option<FindGrants>,
 }
 
 /// A function that adds further controllers at the start of each term.
@@ -140,7 +143,7 @@ impl Controllers {
     pub fn add_held(manager: &mut Manager, settings: &Settings) {
         let deps = &manager.context().deps.clone();
         manager.add_reconciler(Bootstrap::new(deps));
-        manager.add_reconciler(Grants::of_import(deps));
+        manager.add_reconciler(Grants::of_import(deps, settings.further_grants));
         if !settings.without_core_controllers {
             manager.add_reconciler(Nodes::new(deps));
         }
@@ -194,7 +197,7 @@ impl Controllers {
     pub fn add(manager: &mut Manager, settings: &Settings) -> Option<Arc<Scheduler>> {
         let context = manager.context().clone();
         manager.add_reconciler(Bootstrap::new(&context.deps));
-        manager.add_reconciler(Grants::new(&context.deps));
+        manager.add_reconciler(Grants::new(&context.deps, settings.further_grants));
         Self::add_after_bootstrap(manager, settings, ClusterAuthenticationTrust::new(&context))
     }
 
@@ -237,7 +240,7 @@ impl Controllers {
                 engenho_volumes::add_local_path(manager);
             }
             resourceclaims::add(manager);
-            let features = manager.context().deps.api.options().features;
+            let features = manager.context().deps.api.features();
             if features.enabled(Feature::DRADeviceTaints) {
                 let eviction = DeviceTaintEviction::new(manager.context());
                 manager.add_reconciler(eviction);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use engenho_control::runtime::testing::health_with;
 use engenho_control::{Controllers, KubeletHealth, Members, Settings};
+use engenho_controller_testing::health_with;
 use revoada_core::Role;
 use revoada_core::health::Cause;
 use serde_json::{Value, json};

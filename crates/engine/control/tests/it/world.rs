@@ -1,7 +1,7 @@
 //! In-process test cluster that runs only this crate's controllers. The sibling crates have their own tests.
 
-pub(crate) use engenho_control::runtime::testing::{ROOT_CA, Term, World, condition, member, until};
 use engenho_control::{Controllers, Settings};
+pub(crate) use engenho_controller_testing::{ROOT_CA, Term, World, condition, member, until};
 use engenho_store::{Op, Txn};
 
 /// Stores a value, bypassing the API server.

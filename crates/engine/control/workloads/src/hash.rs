@@ -26,7 +26,7 @@ pub(crate) fn of(template: &PodTemplateSpec, collisions: i32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use engenho_controller_runtime::testing::samples;
+    use engenho_controller_testing::samples;
     use k8s_openapi::api::apps::v1::DaemonSet;
     use serde_json::json;
 

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use engenho_client::{Client, Watch, WatchEvent};
-use engenho_versioned::Format;
 use foundation::ordered::Order;
+use foundation::versioned::Format;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
@@ -161,7 +161,7 @@ impl History {
         if !history.claims.is_empty() {
             history.write(to)?;
         }
-        Ok(engenho_versioned::remove(&from.history_file())?)
+        Ok(foundation::versioned::remove(&from.history_file())?)
     }
 
     pub(crate) fn hold_of(&self, volume: &PersistentVolume) -> Option<Hold> {

@@ -11,11 +11,11 @@ use crate::VolumeError;
 const FIRST_REPORT: Duration = Duration::from_secs(30);
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
-/// Runs `work` with [`engenho_sync::run_blocking`]. It completes even if the future is dropped.
+/// Runs `work` with [`foundation::sync::run_blocking`]. It completes even if the future is dropped.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, VolumeError> {
-    let done = engenho_sync::run_blocking(work).await;
+    let done = foundation::sync::run_blocking(work).await;
     done.unwrap_or(Err(VolumeError::Stopped))
 }
 

@@ -65,10 +65,10 @@ impl From<engenho_client::Error> for VolumeError {
     }
 }
 
-impl From<engenho_versioned::Error> for VolumeError {
-    fn from(error: engenho_versioned::Error) -> Self {
+impl From<foundation::versioned::Error> for VolumeError {
+    fn from(error: foundation::versioned::Error) -> Self {
         match error {
-            engenho_versioned::Error::Io { action, path, cause } => Self::io(action, path)(cause),
+            foundation::versioned::Error::Io { action, path, cause } => Self::io(action, path)(cause),
             other => Self::Invalid(other.to_string()),
         }
     }

@@ -6,9 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use engenho_versioned::Format;
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 use foundation::ordered::Order;
+use foundation::versioned::Format;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 

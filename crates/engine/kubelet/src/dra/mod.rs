@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use engenho_client::{Client, Error};
 use engenho_features::{Feature, Features};
-use engenho_sync::{KeyGuard, KeyedMutex};
+use foundation::sync::{KeyGuard, KeyedMutex};
 use foundation::task;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use engenho_apimachinery::quote::go_quoted;
 use engenho_mounts::PodVolumes;
 use engenho_podspec::EnvFile;
-use engenho_sync::try_blocking;
+use foundation::sync::try_blocking;
 use k8s_openapi::api::core::v1::{Container, FileKeySelector};
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_sync::Revocable;
+use foundation::sync::Revocable;
 use foundation::task;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;

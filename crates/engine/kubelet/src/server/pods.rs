@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use engenho_client::typed::Kind;
 use engenho_cri::v1::ContainerState;
-use engenho_typed::Kind;
 use http::Response;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

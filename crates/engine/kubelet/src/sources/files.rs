@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use engenho_features::Features;
 use engenho_podspec::is_static;
-use engenho_sync::run_blocking;
 use foundation::ordered::Gather;
+use foundation::sync::run_blocking;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::manifest;

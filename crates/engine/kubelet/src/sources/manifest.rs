@@ -1,11 +1,11 @@
 //! Decoding of static pod manifests, with the defaults that the API server would apply.
 
 use engenho_catalog::Catalog;
+use engenho_client::typed::Kind;
 use engenho_defaults::Defaulter;
 use engenho_features::{Feature, Features, KubernetesVersion};
 use engenho_patch::defaults;
 use engenho_podspec::CONFIG_SOURCE;
-use engenho_typed::Kind;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

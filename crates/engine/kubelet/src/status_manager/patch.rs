@@ -2,8 +2,8 @@
 //!
 //! The patch does not depend on the current object, because the kubelet may not have observed its own last write yet.
 
+use engenho_client::typed::Kind;
 use engenho_podspec::status::{ALL_CONTAINERS_RESTARTING, KUBELET_CONDITIONS};
-use engenho_typed::Kind;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use serde_json::{Map, Value, json};
 
@@ -76,9 +76,9 @@ fn encode(status: PodStatus) -> Option<Map<String, Value>> {
 #[cfg(test)]
 mod tests {
     use engenho_catalog::Catalog;
+    use engenho_client::typed::testing::{assert_kept, samples_of, schemas};
     use engenho_features::KubernetesVersion;
     use engenho_patch::strategic;
-    use engenho_typed::testing::{assert_kept, samples_of, schemas};
 
     use super::*;
 

@@ -38,9 +38,6 @@ mod ipam;
 mod kernel;
 mod lan;
 #[cfg(test)]
-#[path = "../../nft/tests/it/listing.rs"]
-mod listing;
-#[cfg(test)]
 mod listing_tests;
 mod loopback;
 mod managers;

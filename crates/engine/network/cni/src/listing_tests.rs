@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use engenho_nft::testing::listing::{address, check};
 use ipnet::IpNet;
 use proptest::collection::btree_set;
 use proptest::prelude::*;
 
 use crate::kernel::VxlanLink;
-use crate::listing::{address, check};
 use crate::pods::source_guard;
 use crate::{loopback, masquerade, overlay, wireguard};
 

@@ -24,6 +24,8 @@ mod object;
 mod replace;
 pub mod reserved;
 pub mod steps;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod userdata;
 mod wire;
 

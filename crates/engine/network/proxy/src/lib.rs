@@ -30,10 +30,6 @@ mod events;
 mod healthz;
 mod http;
 #[cfg(test)]
-#[allow(dead_code)]
-#[path = "../../nft/tests/it/listing.rs"]
-mod listing;
-#[cfg(test)]
 mod model;
 mod offline;
 #[cfg(test)]

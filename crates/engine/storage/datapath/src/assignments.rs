@@ -6,8 +6,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use engenho_replication::Record;
-use engenho_versioned::{Error, Format};
 use foundation::file;
+use foundation::versioned::{Error, Format};
 use serde::{Deserialize, Serialize};
 
 use crate::control::VolumeOptions;

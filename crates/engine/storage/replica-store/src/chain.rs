@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use engenho_replication::{REGION_BYTES, Regions, SnapshotReport};
-use engenho_versioned::Format;
+use foundation::versioned::Format;
 use serde::{Deserialize, Serialize};
 
 use crate::bitmap::Bitmap;
@@ -41,7 +41,7 @@ struct Manifest {
 impl Manifest {
     fn decode(layers: &Path, metadata: &Metadata) -> Result<Self> {
         FORMAT.decode(layers, &metadata.payload).map_err(|error| match error {
-            engenho_versioned::Error::Version { path, version, .. } => Error::Version {
+            foundation::versioned::Error::Version { path, version, .. } => Error::Version {
                 path,
                 version: version.try_into().unwrap_or(u32::MAX),
             },

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use engenho_versioned::{self as versioned, Format};
+use foundation::versioned::{self as versioned, Format};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error, Result, optional};

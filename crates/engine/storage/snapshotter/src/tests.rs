@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use engenho_apimachinery::json::text;
 use engenho_apiserver::extension::Extensions;
-use engenho_controller_runtime::testing::{Term, World, until};
+use engenho_controller_testing::{Term, World, until};
 use engenho_volume_api::{DRIVER, Volume};
 use serde_json::{Value, json};
 

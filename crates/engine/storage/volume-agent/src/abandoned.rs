@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_blockdev::Stalled;
 use engenho_datapath::{COMMAND, KEEPER_COMMAND};
-use engenho_versioned::Format;
+use foundation::versioned::Format;
 use foundation::{file, input};
 use serde::{Deserialize, Serialize};
 

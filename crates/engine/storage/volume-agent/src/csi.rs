@@ -13,9 +13,9 @@ use engenho_mounts::csi::v1::node_service_capability::{self as capability, rpc};
 use engenho_mounts::csi::v1::volume_capability::AccessType;
 use engenho_mounts::csi::v1::volume_usage::Unit;
 use engenho_mounts::csi::v1::*;
-use engenho_sync::KeyedMutex;
 use engenho_volume_api::{DRIVER, SnapshotHandle};
 use foundation::helper::ControlSocket;
+use foundation::sync::KeyedMutex;
 use foundation::task;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status};
@@ -142,7 +142,7 @@ impl Service {
                 ),
             ])
         };
-        engenho_sync::try_blocking(measure, Into::into).await
+        foundation::sync::try_blocking(measure, Into::into).await
     }
 }
 

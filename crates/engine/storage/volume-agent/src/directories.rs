@@ -46,7 +46,7 @@ impl Directories {
     pub async fn used_bytes(&self) -> u64 {
         let store = Store::new(&self.store);
         let measure = move || store.account().map_or(0, |account| account.used_bytes());
-        engenho_sync::run_blocking(measure).await.unwrap_or(0)
+        foundation::sync::run_blocking(measure).await.unwrap_or(0)
     }
 
     /// Returns whether the data path has a failed device that is published to a pod.

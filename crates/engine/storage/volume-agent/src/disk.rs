@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_replication::Report;
-use engenho_versioned::{Error, Format};
+use foundation::versioned::{Error, Format};
 use serde::{Deserialize, Serialize};
 
 use crate::{Agent, Directories};
@@ -110,7 +110,7 @@ pub(crate) async fn run(agent: &Agent) {
     loop {
         let directories = agent.options.directories.clone();
         let check = move || adopt(&directories).and_then(|()| missing_disk(&directories));
-        let (has_disk, warning) = match engenho_sync::try_blocking(check, Into::into).await {
+        let (has_disk, warning) = match foundation::sync::try_blocking(check, Into::into).await {
             Ok(missing) => (missing.is_none(), missing.map(|missing| missing.to_string())),
             // An error is no reason to take working replicas away.
             Err(error) => (

@@ -75,7 +75,7 @@ async fn keep_published(agent: &Agent, rooms: &watch::Sender<Option<Room>>) {
             kubelet = share;
         }
         let directories = agent.options.directories.clone();
-        let measured = engenho_sync::try_blocking(move || measure(&directories, kubelet), Into::into).await;
+        let measured = foundation::sync::try_blocking(move || measure(&directories, kubelet), Into::into).await;
         rooms.send_replace(measured.as_ref().ok().copied());
         let delay = match publish(agent, measured, problem.clone()).await {
             Ok(()) => INTERVAL,
@@ -106,7 +106,7 @@ async fn host_problem() -> Option<String> {
             missing.map(crate::program::not_found)
         }
     };
-    engenho_sync::run_blocking(find).await.flatten()
+    foundation::sync::run_blocking(find).await.flatten()
 }
 
 /// Reads the disk. An error closes the node to volumes. Blocks.

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use engenho_client::Selector;
-use engenho_versioned::{Error, Format};
 use foundation::file;
+use foundation::versioned::{Error, Format};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde::Deserialize;
 use serde_json::json;
@@ -84,7 +84,7 @@ async fn choose(agent: &Agent, preferred: SocketAddr) -> Result<u16> {
         DirBuilder::new().recursive(true).mode(0o700).create(state)?;
         file::replace(&path, encode(port), file::PRIVATE)
     };
-    engenho_sync::try_blocking(save, io::Error::other).await?;
+    foundation::sync::try_blocking(save, io::Error::other).await?;
     Ok(port)
 }
 

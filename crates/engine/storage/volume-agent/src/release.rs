@@ -198,7 +198,7 @@ async fn stop(client: &Client, state: &Path) -> Vec<String> {
     let mut problems = cut_off_warnings(client, "at the last shutdown").await;
     if !problems.is_empty() {
         let (path, text) = (notice(state), problems.join("\n"));
-        let writing = engenho_sync::run_blocking(move || file::replace(&path, text, file::PRIVATE));
+        let writing = foundation::sync::run_blocking(move || file::replace(&path, text, file::PRIVATE));
         // The log has the same text.
         let _ = timeout(5 * PROGRESS_INTERVAL, writing).await;
     }
@@ -218,7 +218,7 @@ pub(crate) async fn show_notice(agent: &Agent) {
         let _ = std::fs::remove_file(path);
         Some(text)
     };
-    if let Some(text) = engenho_sync::run_blocking(take).await.flatten() {
+    if let Some(text) = foundation::sync::run_blocking(take).await.flatten() {
         let warnings = &agent.options.warnings;
         warnings.set(WARNINGS, text.lines().map(str::to_owned).collect());
         tokio::time::sleep(NOTICE_MAX).await;

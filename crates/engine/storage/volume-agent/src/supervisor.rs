@@ -80,7 +80,7 @@ async fn follow(agent: &Agent) -> Result<()> {
 /// Lets the processes of a killed data path exit. Until then, they hold its socket and its lock.
 async fn release_hung_devices(agent: &Agent) {
     let directories = agent.options.directories.clone();
-    let releasing = engenho_sync::try_blocking(move || abandoned::release(&directories), Into::into);
+    let releasing = foundation::sync::try_blocking(move || abandoned::release(&directories), Into::into);
     match tokio::time::timeout(CHECK_MAX, releasing).await {
         Ok(Ok(volumes)) => volumes
             .iter()
@@ -103,7 +103,8 @@ pub(crate) async fn remember_devices(agent: &Agent) {
         };
         if open.iter().any(|device| !known.contains(device)) {
             let directories = agent.options.directories.clone();
-            if let Err(error) = engenho_sync::try_blocking(move || abandoned::remember(&directories), Into::into).await
+            if let Err(error) =
+                foundation::sync::try_blocking(move || abandoned::remember(&directories), Into::into).await
             {
                 tracing::debug!(%error, "failed to store the list of devices");
             }

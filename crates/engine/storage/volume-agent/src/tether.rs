@@ -22,7 +22,7 @@ pub fn tether_main() -> ExitCode {
 
 /// Tethers a device. Call it under the volume's lock. The volume also works without a tether.
 pub(crate) async fn start(name: &str, device: PathBuf) {
-    let starting = engenho_sync::run_blocking(move || Tether(HELPER).start(HELPER.command(), &device));
+    let starting = foundation::sync::run_blocking(move || Tether(HELPER).start(HELPER.command(), &device));
     if let Some(Err(error)) = starting.await {
         tracing::warn!(volume = name, %error, "failed to tether loop device; it stays on the host if the container is killed");
     }

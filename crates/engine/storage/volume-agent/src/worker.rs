@@ -202,7 +202,7 @@ async fn label(agent: &Agent, view: View) -> Result<()> {
         persistent_volume: volume.spec.persistent_volume.clone(),
     };
     let store = Store::new(&agent.options.directories.store);
-    engenho_sync::try_blocking(move || Ok(store.set_label(volume.name(), &label)?), Into::into).await
+    foundation::sync::try_blocking(move || Ok(store.set_label(volume.name(), &label)?), Into::into).await
 }
 
 /// Takes the pods off a failed device, closes an unstaged one, and corrects `inUse` after a reboot or a restore.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_store::{Store, StoreClient, StoreCommand, StoreResponse};
-use engenho_sync::try_blocking;
+use foundation::sync::try_blocking;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;

@@ -15,7 +15,7 @@ fn annotations(member: &Member, stores: &Stores, key: &str) -> Vec<(String, Stri
     let of_node = |name: &str| {
         let stored = store.get(storage_key::cluster_scoped(storage_key::NODES, name).as_bytes())?;
         let text = str::from_utf8(&stored.value).ok().filter(|text| text.contains(key))?;
-        let mut annotations = engenho_typed::metadata(text.as_bytes()).ok()?.annotations?;
+        let mut annotations = engenho_client::typed::metadata(text.as_bytes()).ok()?.annotations?;
         Some((name.to_owned(), annotations.remove(key)?))
     };
     let status = member.status();

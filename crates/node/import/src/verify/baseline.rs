@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow};
 use engenho_apimachinery::json::text;
 use engenho_client::Payload;
 use engenho_import_target::BASELINE;
-use engenho_versioned::Format;
+use foundation::versioned::Format;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

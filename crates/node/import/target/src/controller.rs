@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::{pod_grants, storage_key};
 use engenho_apiserver::extension::Loopback;
-use engenho_apiserver::{Status, grants};
+use engenho_apiserver::{ApiServer, Status, grants};
 use engenho_controller_runtime::{ControlError, Key, Manager, Reconciler, Requeue, Watches, times};
 use engenho_store::Store;
 use serde_json::Value;
@@ -20,7 +20,7 @@ use crate::{batch, orphans, webhooks};
 pub fn add_held_controller(manager: &mut Manager) {
     let deps = &manager.context().deps;
     manager.add_reconciler(Import {
-        server: deps.api.loopback(),
+        server: ApiServer::of(&deps.api).loopback(),
         term: deps.term,
     });
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_store::Store;
-use engenho_versioned::Format;
+use foundation::versioned::Format;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::{Phase, Progress};

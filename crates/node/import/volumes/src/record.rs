@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail, ensure};
 use engenho_apimachinery::json::text;
 use engenho_apimachinery::names::dns_subdomain;
-use engenho_versioned::{Error, Format};
+use foundation::versioned::{Error, Format};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

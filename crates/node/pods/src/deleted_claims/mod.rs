@@ -91,7 +91,7 @@ async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known, marked
                 let copies = keeper.pass(&entries, &shared, &|path| kubelet.as_ref()?.disk_charges(path));
                 (copies, warnings::of_spared(&keeper.spared))
             };
-            let (copies, spared) = engenho_sync::run_blocking(pass).await.unwrap_or_default();
+            let (copies, spared) = foundation::sync::run_blocking(pass).await.unwrap_or_default();
             deps.warnings.set("kept data of other namespaces", spared);
             for (deleted, copy) in own.iter().zip(copies) {
                 Box::pin(report(api, &deps.name, deleted, copy)).await;

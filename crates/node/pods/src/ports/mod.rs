@@ -74,7 +74,7 @@ pub fn reserve_ports(deps: PortDeps) -> BoxFuture<'static, ()> {
                 reservation.reconcile();
                 reservation
             };
-            let Some(back) = engenho_sync::run_blocking(work).await else {
+            let Some(back) = foundation::sync::run_blocking(work).await else {
                 return std::future::pending().await;
             };
             reservation = back;

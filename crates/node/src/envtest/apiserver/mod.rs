@@ -304,7 +304,7 @@ async fn start(
         .get(storage_key::EXTENSION_AUTHENTICATION.as_bytes())
         .is_none();
     let control = ControlDeps {
-        api: api.clone(),
+        api: api.clone().into(),
         store: store.clone(),
         members: Arc::clone(&alone) as _,
         clock: Arc::new(OsClock),

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_apimachinery::json::items;
-use engenho_metrics::{Usage, UsageError};
 use futures_util::future::BoxFuture;
 use http::{Request, StatusCode};
 use serde_json::Value;
@@ -15,6 +14,7 @@ use crate::context::ServerState;
 use crate::handlers::proxy;
 use crate::outbound::{Call, OutboundError, call};
 use crate::protocol::status::Status;
+use crate::resource_metrics::{Usage, UsageError};
 
 /// Timeout of the request to one kubelet.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,6 @@ mod fetch;
 use std::collections::BTreeSet;
 
 use engenho_catalog::Resource;
-use engenho_metrics::{self as metrics, Sample};
 use engenho_patch::meta::Metadata;
 use http::{Response, StatusCode};
 use serde::Deserialize;
@@ -24,6 +23,7 @@ use crate::protocol::negotiate::Shape;
 use crate::protocol::options::ListOptions;
 use crate::protocol::respond;
 use crate::protocol::status::{GroupResource, Status};
+use crate::resource_metrics::{self as metrics, Sample};
 
 /// Number of objects decoded between yields to other tasks.
 const AT_ONCE: usize = 500;

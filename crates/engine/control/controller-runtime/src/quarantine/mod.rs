@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
-use engenho_apiserver::storage::{TxnExtras, WriteFailure};
-use engenho_apiserver::{ApiServer, Status, object};
+use engenho_backend::storage::{TxnExtras, WriteFailure, parse_stored};
+use engenho_backend::{Backend, Status, object};
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ pub fn has_unpublished() -> bool {
 }
 
 /// Adds the crash reports of this member's earlier processes to the store. Any member with a replica can do so.
-pub async fn publish(api: &ApiServer) -> Result<(), ControlError> {
+pub async fn publish(api: &dyn Backend) -> Result<(), ControlError> {
     let reports = crash::unpublished();
     update(api, |record| reports.iter().for_each(|report| record.add(report))).await?;
     for report in &reports {
@@ -56,26 +56,26 @@ pub async fn publish(api: &ApiServer) -> Result<(), ControlError> {
 }
 
 /// Returns the ConfigMap and its record. Data that cannot be read counts as an empty record.
-fn load(api: &ApiServer) -> Result<(Option<Value>, Record), Status> {
-    let stored = api.loopback().get(storage_key::QUARANTINE)?;
+fn load(api: &dyn Backend) -> Result<(Option<Value>, Record), Status> {
+    let stored = api.storage().get(storage_key::QUARANTINE)?;
+    let stored = stored.map(|stored| parse_stored(&stored.bytes)).transpose()?;
     let text = stored.as_ref().and_then(|map| map["data"][DATA_KEY].as_str());
     let record = text.and_then(|text| serde_json::from_str(text).ok());
     Ok((stored, record.unwrap_or_default()))
 }
 
 /// Changes the record. It bypasses admission, because a webhook's pods may depend on the controllers.
-async fn update(api: &ApiServer, change: impl FnOnce(&mut Record)) -> Result<(), ControlError> {
+async fn update(api: &dyn Backend, change: impl FnOnce(&mut Record)) -> Result<(), ControlError> {
     let (stored, before) = load(api)?;
     let mut record = before.clone();
     change(&mut record);
     if record == before {
         return Ok(());
     }
-    let server = api.loopback();
     let mut map = stored.unwrap_or_else(|| {
-        let hex = server.random_key().map(|byte| format!("{byte:02x}")).concat();
+        let hex = api.random_key().map(|byte| format!("{byte:02x}")).concat();
         let uid = [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..32]].join("-");
-        let created = times::text(server.now_unix_ms());
+        let created = times::text(api.now_unix_ms());
         json!({"metadata": {"name": NAME, "namespace": "kube-system", "uid": uid, "creationTimestamp": created}})
     });
     map["data"] = json!({DATA_KEY: json!(record).to_string()});
@@ -126,7 +126,7 @@ impl ControllerContext {
         let (_, record) = loaded.get_or_insert_with(|| {
             // In this order, a report that is being published is in at least one of the two.
             let reports = crash::unpublished();
-            let mut record = load(&self.deps.api).map(|(_, record)| record).unwrap_or_default();
+            let mut record = load(&*self.deps.api).map(|(_, record)| record).unwrap_or_default();
             reports.iter().for_each(|report| record.add(report));
             (revision, Arc::new(record))
         });
@@ -240,7 +240,7 @@ impl Admitted<'_> {
         drop((tracked, alone));
         if self.is_suspect
             && result.is_ok()
-            && let Err(error) = update(&context.deps.api, |record| record.release(controller, key)).await
+            && let Err(error) = update(&*context.deps.api, |record| record.release(controller, key)).await
         {
             tracing::debug!(controller, %key, %error, "failed to record the end of a quarantine");
         }

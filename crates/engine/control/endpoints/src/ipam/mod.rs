@@ -52,7 +52,7 @@ impl NodeIpam {
         let ranges: Vec<CidrSet> = ranges
             .map(|text| parse(text).map(CidrSet::new))
             .collect::<Result<_, _>>()?;
-        let services = context.deps.api.options().service_cidr.split(',');
+        let services = context.deps.api.service_cidr().split(',');
         Ok(Self {
             cache: context.cache.clone(),
             objects: context.client(Self::NAME),

@@ -24,16 +24,12 @@ pub(crate) struct KubernetesService {
 
 impl KubernetesService {
     pub(crate) fn new(context: &ControllerContext) -> Self {
-        let options = context.deps.api.options();
+        let service_cidr = context.deps.api.service_cidr();
         Self {
             cache: context.cache.clone(),
             objects: context.privileged_client("kube-apiserver"),
             members: context.deps.members.clone(),
-            is_v6: options
-                .service_cidr
-                .split(',')
-                .next()
-                .is_some_and(|cidr| cidr.contains(':')),
+            is_v6: service_cidr.split(',').next().is_some_and(|cidr| cidr.contains(':')),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of the endpoints of the Service `kubernetes`.
 
-use engenho_controller_runtime::testing::{health_with, member};
+use engenho_controller_testing::{health_with, member};
 use revoada_core::health::Cause;
 use serde_json::json;
 

@@ -39,7 +39,7 @@ pub(crate) struct ServiceCidrController {
 
 impl ServiceCidrController {
     pub(crate) fn new(context: &ControllerContext) -> Self {
-        let configured = context.deps.api.options().service_cidr.split(',').filter_map(|cidr| {
+        let configured = context.deps.api.service_cidr().split(',').filter_map(|cidr| {
             let network: IpNet = cidr.trim().parse().ok()?;
             Some(network.trunc())
         });

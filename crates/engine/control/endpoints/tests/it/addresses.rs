@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use engenho_controller_runtime::testing::{condition, member, until};
+use engenho_controller_testing::{condition, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
 

@@ -6,8 +6,8 @@ mod services;
 
 use std::time::Duration;
 
-use engenho_controller_runtime::testing::{Term, World, until};
 use engenho_controller_runtime::{ControllerHealth, MemberInfo};
+use engenho_controller_testing::{Term, World, until};
 use foundation::Wait;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! EndpointSlices, Endpoints, mirroring and the built-in load balancer.
 
-use engenho_controller_runtime::testing::{World, until};
+use engenho_controller_testing::{World, until};
 use serde_json::{Value, json};
 
 use crate::it::{list, node, patch, pod, set_running, settled, wait_for, wait_for_event, world};

@@ -6,7 +6,7 @@ mod sync;
 use std::sync::Arc;
 
 use engenho_apiserver::extension::Loopback;
-use engenho_apiserver::object;
+use engenho_apiserver::{ApiServer, object};
 use engenho_controller_runtime::{
     Client, ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, Watches,
 };
@@ -33,7 +33,7 @@ impl Charts {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME).client().clone(),
-            server: context.deps.api.loopback(),
+            server: ApiServer::of(&context.deps.api).loopback(),
             recorder: context.privileged_recorder(Self::NAME),
             options,
             proxy_env,

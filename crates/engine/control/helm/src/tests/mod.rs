@@ -15,8 +15,8 @@ use base64::engine::general_purpose::STANDARD;
 use engenho_apimachinery::json::{items, text};
 use engenho_apiserver::extension::Extensions;
 use engenho_apiserver::object;
-use engenho_controller_runtime::testing::{Term, World, condition};
 use engenho_controller_runtime::{Client, times};
+use engenho_controller_testing::{Term, World, condition};
 use serde_json::{Value, json};
 
 use crate::{Admission, Options, api, job, release};

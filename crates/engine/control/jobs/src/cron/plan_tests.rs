@@ -1,6 +1,6 @@
 //! Table tests of CronJob planning.
 
-use engenho_controller_runtime::testing::{assert_kept, samples, sent};
+use engenho_controller_testing::{assert_kept, samples, sent};
 use serde_json::{Value, json};
 
 use super::*;

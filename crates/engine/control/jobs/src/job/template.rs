@@ -84,7 +84,7 @@ fn add_index_env(container: &mut Container) {
 
 #[cfg(test)]
 mod tests {
-    use engenho_controller_runtime::testing::{assert_kept, samples, sent};
+    use engenho_controller_testing::{assert_kept, samples, sent};
     use serde_json::json;
 
     use super::*;

@@ -7,7 +7,7 @@ mod jobs;
 
 use std::time::Duration;
 
-use engenho_controller_runtime::testing::{Term, World, until};
+use engenho_controller_testing::{Term, World, until};
 use engenho_features::Features;
 use serde_json::{Value, json};
 use tokio::time::Instant;

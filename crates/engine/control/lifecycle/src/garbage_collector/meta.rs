@@ -1,6 +1,6 @@
 //! Partial decoding of a stored object's metadata for the garbage collector.
 //!
-//! This runs for every write in the cluster, so it skips the labels and annotations that `engenho_typed::metadata` decodes.
+//! This runs for every write in the cluster, so it skips the labels and annotations that `engenho_client::typed::metadata` decodes.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde::{Deserialize, Deserializer};
@@ -46,7 +46,7 @@ fn without_nulls<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::E
 impl Meta {
     /// Decodes the metadata of a stored object, which begins with `kind`, `apiVersion` and `metadata`.
     pub(crate) fn read(object: &[u8]) -> Result<Self, serde_json::Error> {
-        let object = &*engenho_typed::without_managed_fields(object);
+        let object = &*engenho_client::typed::without_managed_fields(object);
         let head = &object[..object.len().min(BEFORE_BYTES_MAX)];
         if let Some(at) = head.windows(BEFORE.len()).position(|part| part == BEFORE) {
             return Self::deserialize(&mut serde_json::Deserializer::from_slice(&object[at + BEFORE.len()..]));

@@ -99,7 +99,7 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use engenho_controller_runtime::testing::{health_with, member};
+    use engenho_controller_testing::{health_with, member};
     use serde_json::{from_value, json};
 
     use super::*;

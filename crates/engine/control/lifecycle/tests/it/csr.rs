@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use engenho_controller_runtime::testing::{Term, World, condition};
+use engenho_controller_testing::{Term, World, condition};
 use engenho_lifecycle::{Authority, AuthorityError};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
 use serde_json::{Value, json};

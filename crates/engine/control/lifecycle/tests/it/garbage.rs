@@ -1,6 +1,6 @@
 //! Background, foreground and orphan deletion.
 
-use engenho_controller_runtime::testing::World;
+use engenho_controller_testing::World;
 use serde_json::{Value, json};
 
 use crate::it::{event, gone, patch, wait_for, world};

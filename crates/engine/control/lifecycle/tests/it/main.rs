@@ -8,7 +8,7 @@ mod tokens;
 
 use std::time::Duration;
 
-use engenho_controller_runtime::testing::{Term, World, until};
+use engenho_controller_testing::{Term, World, until};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

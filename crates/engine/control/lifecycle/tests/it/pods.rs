@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use engenho_controller_runtime::testing::{World, condition, until};
+use engenho_controller_testing::{World, condition, until};
 use serde_json::{Value, json};
 
 use crate::it::{event, gone, patch, wait_for, wait_until_idle, world};

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apiserver::ApiServer;
 use engenho_controller_runtime::{
     ControlError, ControllerContext, EventKind, EventRecorder, Key, Reconciler, Requeue, Watches, times,
 };
@@ -226,7 +227,7 @@ impl Issuer {
             Ok(checked) => checked,
             Err(problem) => return self.report(order, problem),
         };
-        match wildcards::refusal(&orderer.context.deps.api.loopback(), &order) {
+        match wildcards::refusal(&ApiServer::of(&orderer.context.deps.api).loopback(), &order) {
             Ok(None) => {}
             Ok(Some(problem)) => return self.report(order, problem).min(GRANT_CHECK),
             Err(status) => return self.report(order, status.message).min(GRANT_CHECK),

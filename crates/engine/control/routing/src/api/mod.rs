@@ -240,7 +240,8 @@ fn store<T: DeserializeOwned + Default + Clone + PartialEq>(
     json: Option<&[u8]>,
 ) -> bool {
     let decode = |json| {
-        serde_json::from_slice::<Stored<T>>(json).and_then(|stored| Ok((engenho_typed::metadata(json)?, stored.spec)))
+        serde_json::from_slice::<Stored<T>>(json)
+            .and_then(|stored| Ok((engenho_client::typed::metadata(json)?, stored.spec)))
     };
     let (metadata, spec) = match json.map(decode) {
         None => return table.remove(id).is_some(),

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::storage_key;
+use engenho_client::typed::ObjectMeta;
 use engenho_controller_runtime::{Client, ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
-use engenho_typed::ObjectMeta;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -138,7 +138,9 @@ impl Installer {
             what: "read an object",
             source,
         })?;
-        let parsed = stored.map(|stored| engenho_typed::metadata(&stored.bytes)).transpose();
+        let parsed = stored
+            .map(|stored| engenho_client::typed::metadata(&stored.bytes))
+            .transpose();
         parsed.map_err(|source| ControlError::Unreadable {
             key: key.to_owned(),
             source,
@@ -255,7 +257,7 @@ impl Reconciler for Installer {
 
 #[cfg(test)]
 mod tests {
-    use engenho_controller_runtime::testing::{World, until};
+    use engenho_controller_testing::{World, until};
 
     use super::*;
 
@@ -310,7 +312,7 @@ mod tests {
             for (key, value) in changes {
                 metadata["annotations"][*key] = value.clone();
             }
-            is_outdated(&engenho_typed::metadata(json!({"metadata": metadata}).to_string().as_bytes()).unwrap())
+            is_outdated(&engenho_client::typed::metadata(json!({"metadata": metadata}).to_string().as_bytes()).unwrap())
         };
         let older = (OWN_ANNOTATION, json!(format!("0 {BUNDLE_VERSION}")));
         assert!(with(std::slice::from_ref(&older)));

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_controller_runtime::Key;
-use engenho_controller_runtime::testing::World;
+use engenho_controller_testing::World;
 use foundation::{Wait, task};
 use hickory_proto::op::{Message, OpCode};
 use hickory_proto::rr::rdata::tsig::TsigAlgorithm;

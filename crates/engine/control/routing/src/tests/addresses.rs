@@ -1,6 +1,6 @@
 //! Tests of the controller of virtual IPs against an API server in this process.
 
-use engenho_controller_runtime::testing::{World, until};
+use engenho_controller_testing::{World, until};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 

@@ -10,14 +10,14 @@ mod tenants;
 use std::time::Duration;
 
 use engenho_apiserver::grants;
-use engenho_controller_runtime::testing::{Term, World, until};
+use engenho_controller_testing::{Term, World, until};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::controllers::Options;
 use crate::host::Host;
-use crate::missing_grants::missing_grants;
+use crate::missing_grants::missing_route_grants;
 use crate::stored::{StoredRoutes, StoredSetup};
 use crate::testing::{ACME_RESPONSES, acme_order};
 
@@ -141,7 +141,7 @@ async fn grants_of_an_upgrade_are_complete_and_keep_the_configuration() {
     let before = StoredRoutes::read(&setup);
     assert!(before.entries.contains_key("Ingress/api/api/www.example"));
 
-    let missing = missing_grants(&world.api, &pod_cidr).unwrap();
+    let missing = missing_route_grants(&world.api, &pod_cidr).unwrap();
     let lines = Vec::from_iter(missing.iter().map(|grant| grant.line.split(", ").next().unwrap()));
     let expected = [
         "namespace api: engenho.io/guest-hosts=www.example",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use engenho_apimachinery::pod_grants;
 use engenho_apiserver::extension::Extensions;
 use engenho_apiserver::{Identity, body, bootstrap, grants};
-use engenho_controller_runtime::testing::World;
+use engenho_controller_testing::World;
 use serde_json::{Value, json};
 
 use crate::addresses::admission::{ServiceAddresses, missing_address_grants};

@@ -1,6 +1,6 @@
 //! Tests of the translation without a leader.
 
-use engenho_controller_runtime::testing::until;
+use engenho_controller_testing::until;
 use engenho_gateway_config::{Entries, Entry};
 use serde_json::json;
 

@@ -1,13 +1,13 @@
 //! Tests of tenants' rules without a host, and of their wildcard certificates.
 
 use engenho_apiserver::grants;
-use engenho_controller_runtime::testing::World;
+use engenho_controller_testing::World;
 use serde_json::{Value, json};
 
 use super::service_addresses::{annotated, cluster, patch, send_as};
 use super::{ingress, ingresses};
 use crate::acme::wildcards;
-use crate::missing_grants::missing_grants;
+use crate::missing_grants::missing_route_grants;
 use crate::stored::{StoredSetup, survey};
 
 fn with_path(name: &str, host: Option<&str>, path: &str) -> Value {
@@ -18,7 +18,7 @@ fn with_path(name: &str, host: Option<&str>, path: &str) -> Value {
 
 /// Writes the missing grants, and returns their lines without the reasons.
 async fn grant_all(world: &World) -> Vec<String> {
-    let missing = missing_grants(&world.api, &world.deps(1).pod_cidr).unwrap();
+    let missing = missing_route_grants(&world.api, &world.deps(1).pod_cidr).unwrap();
     grants::record(&world.api.loopback(), &missing, 1).await.unwrap();
     let lines = missing.iter().filter_map(|grant| grant.line.split(", ").next());
     lines.map(str::to_owned).collect()

@@ -3,6 +3,7 @@
 mod plan;
 
 use engenho_apimachinery::storage_key;
+use engenho_apiserver::ApiServer;
 use engenho_controller_runtime::{
     Client, ControlDeps, ControlError, Followed, Key, Reconciler, Requeue, Watches, segment, times,
 };
@@ -110,7 +111,9 @@ impl ApiServices {
         if let Some(availability) = plan::unreachable(api_service, found.as_ref(), &slices) {
             return Ok(availability);
         }
-        Ok(Availability::probed(self.client.api().probe(api_service).await))
+        Ok(Availability::probed(
+            ApiServer::of(self.client.api()).probe(api_service).await,
+        ))
     }
 }
 

@@ -8,7 +8,7 @@ const TTL_MS: u64 = 3_600_000;
 /// Returns the expiry of a stored Event in Unix milliseconds. Only timestamps set by the server count, because a
 /// reporter's clock may be wrong. An undecodable Event counts as expired.
 pub(super) fn expires_unix_ms(stored: &[u8]) -> u64 {
-    let metadata = engenho_typed::metadata_with_managed_fields(stored).unwrap_or_default();
+    let metadata = engenho_client::typed::metadata_with_managed_fields(stored).unwrap_or_default();
     let changes = metadata.managed_fields.iter().flatten().flat_map(|entry| &entry.time);
     let last = changes.chain(&metadata.creation_timestamp).map(times::unix_ms).max();
     last.map_or(0, |at| at.saturating_add(TTL_MS))

@@ -32,11 +32,15 @@ fn next_step(is_recorded: bool, are_current: Option<bool>, is_import: bool) -> O
     }
 }
 
+/// Returns the missing grants of controllers in other crates, given the pod CIDRs and whether an import is ending.
+pub type FindGrants = fn(&ApiServer, &str, bool) -> Result<Vec<Grant>, Status>;
+
 /// Writes the grants, unless kube-system says that they are written.
 pub(crate) struct Grants {
     server: Loopback,
     api: ApiServer,
     members: Arc<dyn Members>,
+    further: Option<FindGrants>,
     is_import: bool,
     warned: Once,
     pod_cidr: String,
@@ -44,11 +48,12 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    pub(crate) fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps, further: Option<FindGrants>) -> Self {
         Self {
-            server: deps.api.loopback(),
-            api: deps.api.clone(),
+            server: ApiServer::of(&deps.api).loopback(),
+            api: ApiServer::of(&deps.api).clone(),
             members: Arc::clone(&deps.members),
+            further,
             is_import: false,
             warned: Once::new(),
             pod_cidr: deps.pod_cidr.to_string(),
@@ -57,10 +62,10 @@ impl Grants {
     }
 
     /// Returns the controller that runs during an import's hold.
-    pub(crate) fn of_import(deps: &ControlDeps) -> Self {
+    pub(crate) fn of_import(deps: &ControlDeps, further: Option<FindGrants>) -> Self {
         Self {
             is_import: true,
-            ..Self::new(deps)
+            ..Self::new(deps, further)
         }
     }
 
@@ -69,9 +74,10 @@ impl Grants {
         let server = &self.server;
         let mut missing = Vec::new();
         missing.extend(engenho_apiserver::tenants::missing_grants(server)?);
-        missing.extend(engenho_routing::missing_address_grants(server, self.is_import)?);
         missing.extend(nodes::missing(server)?);
-        missing.extend(engenho_routing::missing_grants(&self.api, &self.pod_cidr)?);
+        if let Some(find) = self.further {
+            missing.extend(find(&self.api, &self.pod_cidr, self.is_import)?);
+        }
         Ok(missing)
     }
 

@@ -15,7 +15,7 @@ use engenho_controller_runtime::{
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use engenho_apiserver::{bootstrap_node_controller, roles};
+use engenho_apiserver::{ApiServer, bootstrap_node_controller, roles};
 use revoada_core::env::Clock;
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -149,7 +149,7 @@ impl Reconciler for Nodes {
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let state = &mut *self.state.lock().await;
         if !state.has_role {
-            let created = bootstrap_node_controller(self.client.api(), Some(self.term)).await;
+            let created = bootstrap_node_controller(ApiServer::of(self.client.api()), Some(self.term)).await;
             created.map_err(|source| ControlError::Storage {
                 what: "create the node controller's RBAC role",
                 source,

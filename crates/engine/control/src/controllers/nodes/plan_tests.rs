@@ -1,7 +1,7 @@
 //! Tests of the desired state of a Node.
 
-use engenho_controller_runtime::testing::{assert_kept, health_with, member, samples};
 use engenho_controller_runtime::{Capacity, KubeletHealth, Machine, NodeReport, NodeTaint, NodeVersions};
+use engenho_controller_testing::{assert_kept, health_with, member, samples};
 use engenho_features::{KubernetesVersion, declared};
 use k8s_openapi::api::core::v1::Node;
 use proptest::prelude::*;

@@ -3,6 +3,7 @@
 mod plan;
 
 use engenho_apimachinery::storage_key;
+use engenho_apiserver::ApiServer;
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Key, Reconciler, Requeue, Watches, segment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +57,7 @@ impl Tokens {
                 Self::NAME,
                 engenho_apiserver::roles::TOKEN_CONTROLLER,
             ),
-            issuer: deps.api.issuer().cloned(),
+            issuer: ApiServer::of(&deps.api).issuer().cloned(),
             root_ca_pem: deps.root_ca_pem.clone(),
             seen: Mutex::default(),
         }
@@ -128,7 +129,9 @@ impl Tokens {
                     (Some(issuer), Some(account)) if needs_token => {
                         let of = Reference::to(account);
                         let issued = legacy::issue(issuer, &holder.namespace, &of, &holder.name);
-                        issued.map(Some).map_err(|source| ControlError::Token { source })?
+                        issued.map(Some).map_err(|error| ControlError::Other {
+                            what: format!("failed to issue a ServiceAccount token: {error}"),
+                        })?
                     }
                     _ => None,
                 };

@@ -24,7 +24,7 @@ impl DefaultClass {
     pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
             context: context.clone(),
-            objects: context.client_as(Self::NAME, engenho_controller_runtime::roles::STORAGE_CLASS_CONTROLLER),
+            objects: context.client_as(Self::NAME, engenho_controller_runtime::users::STORAGE_CLASS_CONTROLLER),
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::it::{CLAIMS, PODS, VOLUMES, claim, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
-use engenho_controller_runtime::testing::{World, until};
+use engenho_controller_testing::{World, until};
 
 const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
 const UNIQUE: &str = "kubernetes.io/csi/d.example.com^vol-1";

@@ -7,7 +7,7 @@ mod local;
 
 use std::time::Duration;
 
-use engenho_controller_runtime::testing::{Term, World, member, until};
+use engenho_controller_testing::{Term, World, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! Table tests of DaemonSet planning, and a property test of rolling updates.
 
-use engenho_controller_runtime::testing::{assert_kept, samples, sent};
 use engenho_controller_runtime::times;
+use engenho_controller_testing::{assert_kept, samples, sent};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

@@ -105,7 +105,7 @@ pub(crate) fn status(
 
 #[cfg(test)]
 mod tests {
-    use engenho_controller_runtime::testing::{assert_kept, samples, sent};
+    use engenho_controller_testing::{assert_kept, samples, sent};
     use k8s_openapi::api::core::v1::ReplicationController;
 
     use super::super::kinds::Replicated;

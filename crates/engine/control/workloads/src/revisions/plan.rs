@@ -66,7 +66,7 @@ fn patch(template: &PodTemplateSpec) -> Value {
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
-    engenho_typed::from_value(template, "io.k8s.api.core.v1.PodTemplateSpec").ok()
+    engenho_client::typed::from_value(template, "io.k8s.api.core.v1.PodTemplateSpec").ok()
 }
 
 /// The action for the current template's revision.
@@ -117,7 +117,7 @@ pub(crate) fn surplus(
 
 #[cfg(test)]
 mod tests {
-    use engenho_controller_runtime::testing::samples;
+    use engenho_controller_testing::samples;
     use k8s_openapi::api::apps::v1::DaemonSet;
 
     use super::*;

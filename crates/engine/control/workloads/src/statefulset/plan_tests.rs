@@ -1,7 +1,7 @@
 //! Table tests of StatefulSet planning.
 
-use engenho_controller_runtime::testing::{assert_kept, samples, sent};
 use engenho_controller_runtime::times;
+use engenho_controller_testing::{assert_kept, samples, sent};
 use serde_json::{Value, json};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Deployment rollouts, scaling and rollbacks.
 
-use engenho_controller_runtime::testing::{condition, until};
+use engenho_controller_testing::{condition, until};
 use serde_json::json;
 
 use crate::it::{events, kubelet, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};

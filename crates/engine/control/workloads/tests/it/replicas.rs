@@ -1,6 +1,6 @@
 //! Adoption, release and replacement of Pods by ReplicaSets and ReplicationControllers.
 
-use engenho_controller_runtime::testing::until;
+use engenho_controller_testing::until;
 use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 

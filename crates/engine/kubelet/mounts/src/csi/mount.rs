@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_client::Client;
-use engenho_sync::KeyedMutex;
+use foundation::sync::KeyedMutex;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use serde_json::{Map, Value, json};

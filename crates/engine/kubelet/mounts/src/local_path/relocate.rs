@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use engenho_client::Client;
-use engenho_versioned::Format;
+use foundation::versioned::Format;
 use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, VolumeNodeAffinity,
 };
@@ -24,7 +24,7 @@ const FORMAT: Format = Format { version: 1 };
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Journal {
-    #[serde(with = "engenho_typed::embedded")]
+    #[serde(with = "engenho_client::typed::embedded")]
     persistent_volume: PersistentVolume,
 }
 
@@ -95,7 +95,7 @@ pub async fn saved_volume(
     Ok(saved.filter(|saved| live.is_none_or(|live| live.metadata.uid == saved.metadata.uid)))
 }
 
-fn read_journal(path: &Path) -> Result<Option<Box<PersistentVolume>>, engenho_versioned::Error> {
+fn read_journal(path: &Path) -> Result<Option<Box<PersistentVolume>>, foundation::versioned::Error> {
     Ok(FORMAT
         .read::<Journal>(path)?
         .map(|journal| Box::new(journal.persistent_volume)))
@@ -114,7 +114,7 @@ pub async fn recreate_volume(
     journal: PathBuf,
 ) -> Result<(), VolumeError> {
     Box::pin(crate::switch::rebind(client, Some(old), new)).await?;
-    blocking(move || Ok(engenho_versioned::remove(&journal)?)).await
+    blocking(move || Ok(foundation::versioned::remove(&journal)?)).await
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Checks a pod against the features that this node declares (KEP-5328).
 
+use engenho_client::typed::Kind;
 use engenho_features::{Feature, Features, declared};
-use engenho_typed::Kind;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 

@@ -22,7 +22,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use engenho_content::Images;
 use engenho_cri::{Duplex, Events, InfoSubject, Runtime, RuntimeError, Session, v1};
-use engenho_sync::try_blocking;
+use foundation::sync::try_blocking;
 use foundation::task;
 use futures_util::future::BoxFuture;
 use futures_util::stream;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_sync::try_blocking;
 use foundation::input;
+use foundation::sync::try_blocking;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::broadcast;

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use engenho_cri::v1;
-use engenho_sync::try_blocking;
+use foundation::sync::try_blocking;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 

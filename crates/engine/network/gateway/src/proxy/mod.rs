@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use engenho_cork::Corked;
 use engenho_gateway_config::{Key, Socket};
+use foundation::cork::Corked;
 use foundation::task;
 use http::HeaderValue;
 use hyper::server::conn::{http1, http2};

@@ -3,9 +3,8 @@
 use std::net::UdpSocket;
 
 use engenho_nft::hostports::{self, HostPort};
+use engenho_nft::testing::netns::{Netns, eventually, talk_udp};
 use engenho_nft::{Protocol, Version};
-
-use crate::it::netns::{Netns, eventually, talk_udp};
 
 /// Creates a client, a node, and a pod behind the node.
 fn network() -> Option<[Netns; 3]> {

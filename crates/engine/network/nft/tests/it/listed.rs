@@ -2,10 +2,9 @@
 
 use engenho_nft::hostports::{self, HostPort};
 use engenho_nft::reserved::{self, Destination, Holder, Reserved};
+use engenho_nft::testing::listing::{address, check, reload};
 use engenho_nft::{Chain, Element, Field, Netlink, Protocol, Set, Table, Value, join};
 use proptest::prelude::*;
-
-use crate::it::listing::{address, check, reload};
 
 #[test]
 fn nft_lists_any_host_ports_and_reserved_ports() {

@@ -3,9 +3,9 @@
 
 mod hostports;
 mod listed;
-mod listing;
-mod netns;
 mod tables;
+
+use engenho_nft::testing::netns;
 
 /// Creates a network namespace. Prints the reason and returns `None` without the privilege.
 fn netns() -> Option<netns::Netns> {

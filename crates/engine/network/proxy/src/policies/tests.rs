@@ -537,7 +537,7 @@ fn host_network_peer_follows_the_nodes_and_other_selectors_admit_no_host() {
 
 #[test]
 fn nft_lists_the_rules_of_any_policies() {
-    crate::listing::check(prop::collection::vec(some_object(), 0..24), |objects| {
+    engenho_nft::testing::listing::check(prop::collection::vec(some_object(), 0..24), |objects| {
         let blocks = ["10.2.0.0/16", "fd02::/64"].map(|cidr| json!({"ipBlock": {"cidr": cidr}}));
         let isolated = [
             namespace("a", json!({})),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engenho_nft::reserved::Destination;
 use engenho_nft::{Error, Protocol, Version};
-use engenho_sync::run_blocking;
+use foundation::sync::run_blocking;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio_util::sync::CancellationToken;
 

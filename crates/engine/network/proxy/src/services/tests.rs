@@ -441,7 +441,7 @@ fn nft_lists_the_rules_of_any_services() {
         either("None", "ClientIP"),
     );
     let shapes = prop::collection::vec((policies, any::<[bool; 2]>(), 0..12_usize, 0..4_usize), 1..5);
-    crate::listing::check((shapes, any::<bool>()), |(shapes, is_restricted)| {
+    engenho_nft::testing::listing::check((shapes, any::<bool>()), |(shapes, is_restricted)| {
         let mut fixture = Fixture::with(match is_restricted {
             true => NodePorts::Only(vec!["192.0.2.0/24".parse().unwrap()]),
             false => NodePorts::All,

@@ -4,9 +4,9 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use engenho_nft::testing::netns::{Netns, eventually};
 use serde_json::{Value, json};
 
-use crate::it::netns::{Netns, eventually};
 use crate::it::testbed::{Testbed, service, slice};
 
 fn get(from: &Netns, address: &str) -> Option<(u16, String, Value)> {

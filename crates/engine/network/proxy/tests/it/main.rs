@@ -8,7 +8,3 @@ mod restart;
 mod services;
 mod size;
 mod testbed;
-// Shared with the tests of `engenho-nft`.
-#[allow(dead_code)]
-#[path = "../../../nft/tests/it/netns.rs"]
-mod netns;

@@ -3,9 +3,9 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
+use engenho_nft::testing::netns::{eventually, talk};
 use serde_json::{Value, json};
 
-use crate::it::netns::{eventually, talk};
 use crate::it::testbed::{Testbed, expect, expect_udp, pod, service, slice};
 
 fn policy(name: &str, pod: &str, spec: Value) -> Value {

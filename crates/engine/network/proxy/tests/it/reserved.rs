@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use engenho_nft::Protocol;
 use engenho_nft::hostports::{self, HostPort};
+use engenho_nft::testing::netns::talk_udp;
 use engenho_proxy::{Destination, Holder, Reserved, reserve_ports};
 use serde_json::json;
 
-use crate::it::netns::talk_udp;
 use crate::it::testbed::{Testbed, expect, expect_udp, outcome, service, slice};
 
 #[test]

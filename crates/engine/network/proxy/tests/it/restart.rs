@@ -3,10 +3,10 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
+use engenho_nft::testing::netns::talk;
 use engenho_nft::{Batch, Chain, Expression, Field, Netlink, Register, Rule, Set, Table, steps};
 use serde_json::json;
 
-use crate::it::netns::talk;
 use crate::it::testbed::{Testbed, expect, service, slice};
 
 fn deny_a() -> serde_json::Value {
@@ -29,7 +29,7 @@ fn rules_survive_a_restart_and_an_api_outage() {
         .b
         .run(|| TcpStream::connect_timeout(&"10.96.0.1:80".parse().unwrap(), Duration::from_secs(2)).unwrap());
     // The counter is updated after the rules are in force.
-    crate::it::netns::eventually(&true, || one.proxy.stats().service_table.transactions > 0);
+    engenho_nft::testing::netns::eventually(&true, || one.proxy.stats().service_table.transactions > 0);
     one.stop();
     expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
     expect(&testbed.b, "10.1.1.1:80", "none");
@@ -59,7 +59,7 @@ fn rules_survive_a_restart_and_an_api_outage() {
     // A restart without changes needs no transaction.
     one.stop();
     let one = testbed.start("one");
-    crate::it::netns::eventually(&2, || one.proxy.stats().services);
+    engenho_nft::testing::netns::eventually(&2, || one.proxy.stats().services);
     assert_eq!(one.proxy.stats().service_table.transactions, 0);
 }
 
@@ -101,7 +101,7 @@ fn flushed_tables_are_restored() {
 
 #[test]
 fn table_that_nft_loaded_from_a_listing_is_rebuilt() {
-    let Some(testbed) = Testbed::new().filter(|_| crate::listing::has_nft()) else {
+    let Some(testbed) = Testbed::new().filter(|_| engenho_nft::testing::listing::has_nft()) else {
         return;
     };
     let _one = testbed.start("one");
@@ -114,7 +114,7 @@ fn table_that_nft_loaded_from_a_listing_is_rebuilt() {
         slice("web", &[("two", "10.1.2.1")]),
     ]);
     expect(&testbed.client, "192.0.2.1:30080", "c 192.0.2.1");
-    testbed.one.run(crate::listing::reload);
+    testbed.one.run(engenho_nft::testing::listing::reload);
     expect(&testbed.client, "192.0.2.1:30080", "c 192.0.2.1");
 }
 
@@ -145,7 +145,7 @@ fn chains_and_maps_of_an_earlier_release_are_removed() {
         let _one = testbed.start("one");
         expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
         let sets = || Netlink::open().unwrap().sets(&Table::inet("engenho-services")).unwrap();
-        crate::it::netns::eventually(&false, || {
+        engenho_nft::testing::netns::eventually(&false, || {
             testbed.one.run(sets).iter().any(|set| &*set.name == "outer-ports-4")
         });
     }

@@ -5,10 +5,10 @@ use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
+use engenho_nft::testing::netns::{eventually, talk_udp};
 use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::it::netns::{eventually, talk_udp};
 use crate::it::testbed::{Testbed, expect, expect_udp, outcome, service, slice};
 
 #[test]
@@ -285,5 +285,8 @@ fn connection_opened_before_the_service_exists_reaches_it() {
     testbed.api.put_all([service("web", &["10.96.0.1"], json!({}))]);
     eventually(&true, || socket.peer_addr().is_ok());
     socket.set_nonblocking(false).unwrap();
-    assert_eq!(outcome(crate::it::netns::talk(&mut socket.into())), "a 10.1.1.2");
+    assert_eq!(
+        outcome(engenho_nft::testing::netns::talk(&mut socket.into())),
+        "a 10.1.1.2"
+    );
 }

@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 
 use engenho_client::fake::FakeApi;
+use engenho_nft::testing::netns::{Netns, eventually};
 use engenho_proxy::{Proxy, ProxySetup};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
-
-use crate::it::netns::{Netns, eventually};
 
 /// `10.1.1.1` and `10.1.1.2` are pods of node `one`, `10.1.2.1` is a pod of node `two`, each also as `fd01:...`. The
 /// nodes are `192.0.2.1` and `192.0.2.2`, the client `192.0.2.9`.

@@ -17,17 +17,3 @@ mod pressure;
 mod repairs;
 mod slow_link;
 mod workload;
-
-// Source files whose tests need private items.
-#[allow(dead_code, unreachable_pub)]
-#[path = "../../src/assignments.rs"]
-mod assignments;
-#[allow(dead_code, unreachable_pub)]
-#[path = "../../src/control.rs"]
-mod control;
-#[allow(dead_code, unreachable_pub)]
-#[path = "../../src/volume/inbox.rs"]
-mod inbox;
-#[allow(dead_code, unreachable_pub)]
-#[path = "../../src/users.rs"]
-mod users;

@@ -1,7 +1,7 @@
 //! Attachment and failover.
 
 use engenho_controller_runtime::Members;
-use engenho_controller_runtime::testing::health_with;
+use engenho_controller_testing::health_with;
 use engenho_volume_api::PATH;
 use revoada_core::health::Cause;
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! The members that new copies avoid.
 
 use engenho_controller_runtime::Members;
-use engenho_controller_runtime::testing::health_with;
+use engenho_controller_testing::health_with;
 use revoada_core::Class;
 use revoada_core::health::Cause;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engenho_controller_runtime::testing::member;
+use engenho_controller_testing::member;
 use engenho_volume_api::PATH;
 use revoada_core::Role;
 use serde_json::json;

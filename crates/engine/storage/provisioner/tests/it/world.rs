@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apiserver::extension::{Admitter, Extensions};
-use engenho_controller_runtime::testing::{Term, World, member};
+use engenho_controller_testing::{Term, World, member};
 use engenho_replication::{
     PrimaryReport, Record, ReplicaReport, ReplicaState, Report, SnapshotReport, SnapshotState, Verdict,
 };

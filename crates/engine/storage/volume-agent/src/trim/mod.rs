@@ -105,7 +105,7 @@ async fn measure(agent: &Agent, name: &str) -> Result<Option<Mounted>> {
             },
         }))
     };
-    engenho_sync::try_blocking(measure, anyhow::Error::from).await
+    foundation::sync::try_blocking(measure, anyhow::Error::from).await
 }
 
 /// Trims the file system in steps, for at most half of the time. Returns false if it had to stop early.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use engenho_client::{DeleteOptions, Selector};
 use engenho_replica_store::Entry;
-use engenho_versioned::Format;
 use engenho_volume_agent::missing_disk;
 use engenho_volume_api::{Source, Volume, VolumeSwitch, handle_of};
 use foundation::Wait;
+use foundation::versioned::Format;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 
@@ -146,7 +146,7 @@ impl LocalNode {
                 adopted: plan.adopted,
             };
             FORMAT.write(&lock.directory.join(BINDING), &unsettled)?;
-            anyhow::Ok(engenho_versioned::remove(&lock.directory.join(PENDING))?)
+            anyhow::Ok(foundation::versioned::remove(&lock.directory.join(PENDING))?)
         };
         let result = imported.await;
         if let Err(error) = self.clean_up(lock).await {
@@ -181,7 +181,7 @@ impl LocalNode {
         if let Some(Pending { volume }) = pending {
             self.delete_volume(&volume).await?;
             self.store.delete_import(&volume)?;
-            engenho_versioned::remove(&lock.directory.join(PENDING))?;
+            foundation::versioned::remove(&lock.directory.join(PENDING))?;
         }
         Ok(())
     }
@@ -221,7 +221,7 @@ impl LocalNode {
         } else {
             self.delete_volume(&unsettled.volume).await?;
         }
-        engenho_versioned::remove(&journal)?;
+        foundation::versioned::remove(&journal)?;
         Ok(kept)
     }
 

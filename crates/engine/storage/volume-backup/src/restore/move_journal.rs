@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use engenho_client::Patch;
 use engenho_mounts::local_path::directory_of;
-use engenho_versioned::Format;
 use engenho_volume_api::{SavedBinding, SwitchCommit};
+use foundation::versioned::Format;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
@@ -23,9 +23,9 @@ const FORMAT: Format = Format { version: 1 };
 #[serde(rename_all = "camelCase")]
 struct Journal {
     name: ClaimName,
-    #[serde(with = "engenho_typed::embedded")]
+    #[serde(with = "engenho_client::typed::embedded")]
     claim: PersistentVolumeClaim,
-    #[serde(with = "engenho_typed::embedded")]
+    #[serde(with = "engenho_client::typed::embedded")]
     persistent_volume: PersistentVolume,
     /// Name of the new PersistentVolume.
     successor: String,
@@ -61,7 +61,7 @@ impl LocalNode {
         let is_old = live.as_ref().is_some_and(|live| live.uid() == journal.claim.uid());
         if is_old && live.iter().all(|live| live.metadata.deletion_timestamp.is_none()) {
             self.restore_policy(&journal.persistent_volume).await?;
-            engenho_versioned::remove(&path)?;
+            foundation::versioned::remove(&path)?;
             return Ok(None);
         }
         let is_new = |live: &PersistentVolumeClaim| {
@@ -98,7 +98,7 @@ impl LocalNode {
                 Box::pin(self.change_class(lock, (&old, Claim::Deleted), class, to, &journal.successor)).await?
             }
         };
-        engenho_versioned::remove(&path)?;
+        foundation::versioned::remove(&path)?;
         Ok(Some(moved))
     }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 use engenho_host::warnings::Warnings;
 use engenho_replica_store::Store;
-use engenho_versioned::Format;
 use engenho_volume_agent::{Directories, missing_disk};
+use foundation::versioned::Format;
 use serde::{Deserialize, Serialize};
 
 use super::filesystem::if_found;
@@ -56,7 +56,7 @@ pub(super) async fn remove(lock: &ImportLock, directories: &Directories) -> Resu
     {
         directories.client().drop_export(&volume, EXPORT).await?;
     }
-    Ok(engenho_versioned::remove(&path)?)
+    Ok(foundation::versioned::remove(&path)?)
 }
 
 /// Cleans up unless a command runs. Returns the warning about a move that only its command can finish.

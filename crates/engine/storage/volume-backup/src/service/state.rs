@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use engenho_versioned::{Error, Format};
 use engenho_volume_api::backups::{LastBackup, VolumeBackup, latest_by_claim};
+use foundation::versioned::{Error, Format};
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::Hook;

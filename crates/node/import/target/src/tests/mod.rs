@@ -13,7 +13,7 @@ use engenho_apiserver::extension::Extensions;
 use engenho_apiserver::import::HOLD_KEY;
 use engenho_apiserver::{Identity, body, bootstrap};
 use engenho_control::{Controllers, Settings};
-use engenho_controller_runtime::testing::{Term, World};
+use engenho_controller_testing::{Term, World};
 use serde_json::{Value, json};
 
 use crate::*;

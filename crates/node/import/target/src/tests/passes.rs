@@ -176,7 +176,7 @@ async fn node_port_outside_the_range_stays_with_its_service() {
 #[tokio::test(start_paused = true)]
 async fn control_plane_label_keeps_the_value_of_k3s() {
     let (mut target, key) = (Target::begun().await, "node-role.kubernetes.io/control-plane");
-    let voter = engenho_controller_runtime::testing::member(1, revoada_core::Role::Voter);
+    let voter = engenho_controller_testing::member(1, revoada_core::Role::Voter);
     target.world.members.change(|members| members.push(voter));
     target.restart_controllers().await;
     for (value, expected) in [("true", "true"), ("other", "")] {

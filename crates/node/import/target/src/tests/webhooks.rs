@@ -1,6 +1,6 @@
 //! The start of admission webhooks. Each names a port that its Service lacks, so every call fails before it connects.
 
-use engenho_controller_runtime::testing::member;
+use engenho_controller_testing::member;
 use revoada_core::Role;
 
 use super::*;

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use engenho_apimachinery::json::{is_empty, items, text};
 use engenho_apimachinery::storage_key;
-use engenho_apiserver::Status;
 use engenho_apiserver::extension::{Admitter, FailedCall, Loopback, Write};
 use engenho_apiserver::storage::TxnExtras;
+use engenho_apiserver::{ApiServer, Status};
 use engenho_controller_runtime::{ControlError, Key, Manager, Reconciler, Requeue, Watches};
 use serde_json::Value;
 
@@ -135,7 +135,7 @@ pub fn add_webhook_controller(manager: &mut Manager) {
         && state.progress.phase == Phase::Starting
     {
         manager.add_reconciler(Startup {
-            server: deps.api.loopback(),
+            server: ApiServer::of(&deps.api).loopback(),
             term: deps.term,
             slices: state
                 .progress

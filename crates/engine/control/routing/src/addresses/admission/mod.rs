@@ -101,7 +101,7 @@ impl ServiceAddresses {
 
 /// Returns the grants without which a tenant could not create the stored Services again. An import drops their
 /// status, so with `is_import` each address that they request counts as in use.
-pub fn missing_address_grants(server: &Loopback, is_import: bool) -> Result<Vec<Grant>, Status> {
+pub(crate) fn missing_address_grants(server: &Loopback, is_import: bool) -> Result<Vec<Grant>, Status> {
     let addresses = read_addresses(server)?;
     let mut missing: BTreeMap<String, (BTreeSet<String>, BTreeSet<String>)> = BTreeMap::new();
     for service in grants::objects(server, "", "services")? {

@@ -1,0 +1,14 @@
+//! The resource metrics API (`metrics.k8s.io/v1beta1`): current CPU and memory usage of nodes and pods.
+//!
+//! [`Usage`] is parsed from a kubelet's stats summary. [`node`] and [`pod`] convert it to API objects, and [`cells`] to
+//! table rows. [`resources`] describes the API for discovery and OpenAPI.
+
+mod objects;
+mod resources;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+pub(crate) use objects::{cells, columns, node, pod};
+pub(crate) use resources::{GROUP, VERSION, resources};
+pub(crate) use usage::{PodUsage, Sample, Usage, UsageError};
