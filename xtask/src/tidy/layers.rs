@@ -1,6 +1,4 @@
 //! Rules that keep product code on the shared layers: storage keys, the API client and outbound HTTP.
-//!
-//! The replaced controller framework and the functions without a Kubernetes version are deprecated, so clippy finds those.
 
 use super::source::{self, Code};
 use super::{File, Violation};

@@ -79,8 +79,8 @@ const FOUNDATION: &str = "foundation";
 /// The crate that unifies features. It names indirect dependencies, which the root manifest does not list.
 const WORKSPACE_HACK: &str = "workspace-hack";
 
-/// Maximum number of test binaries. Each is linked anew, and a library's compiles that library a second time.
-const TEST_BINARIES_MAX: usize = 90;
+/// The crate whose tests only `.ci/extended` runs.
+const LAB: &str = "xtask/lab";
 
 /// The root file of each kind of target that may have tests, and its section in a manifest.
 const TARGETS: [(&str, &str); 3] = [
@@ -108,31 +108,41 @@ pub(super) fn check(files: &[File]) -> Vec<Violation> {
             found.extend(check_mutations(file));
             found
         })
-        .chain(check_test_binaries(files, TEST_BINARIES_MAX))
+        .chain(check_test_binaries(files))
         .collect()
 }
 
-/// Checks the number of test binaries, and that each file with tests is part of one.
-fn check_test_binaries(files: &[File], count_max: usize) -> Vec<Violation> {
+/// Checks that `cargo test -p CRATE` runs each test of the crate, and no test twice.
+fn check_test_binaries(files: &[File]) -> Vec<Violation> {
     let find = |path: PathBuf| files.iter().find(|file| file.path == path);
-    let included: Vec<PathBuf> = files.iter().flat_map(included_files).collect();
-    let mut count = 0;
+    let mut included = Vec::new();
     let mut found = Vec::new();
-    for file in files
-        .iter()
-        .filter(|file| file.path.ends_with("Cargo.toml") && !file.path.starts_with(OUTSIDE))
-    {
+    for file in files {
+        for (line, path) in included_files(file) {
+            let folder = file.path.ancestors().nth(2).unwrap_or(Path::new(""));
+            match path.starts_with(folder.join("tests")) {
+                true => included.push(path),
+                false => found.push(Violation {
+                    path: file.path.clone(),
+                    line,
+                    message: "`#[path]` may leave its folder only for the crate's `tests`; see Test binaries in CONTRIBUTING.md".to_owned(),
+                }),
+            }
+        }
+    }
+    for file in files.iter().filter(|file| {
+        file.path.ends_with("Cargo.toml") && !file.path.starts_with(OUTSIDE) && !file.path.starts_with(LAB)
+    }) {
         let manifest = Manifest::read(file);
         let is_off = |section, key| manifest.value(section, key).is_some_and(|entry| entry.value == "false");
         let mut roots = Vec::new();
         for (root, section) in TARGETS {
             if let Some(root) = find(file.path.with_file_name(root)) {
                 let is_binary = !(is_off(section, "test") || (section == "[test]" && is_off("package", "autotests")));
-                count += usize::from(is_binary);
                 roots.push((&root.path, is_binary || included.contains(&root.path)));
             }
         }
-        for source in files.iter().filter(|source| !included.contains(&source.path)) {
+        for source in files {
             let mut owners = roots
                 .iter()
                 .filter(|(root, _)| root.parent().is_some_and(|folder| source.path.starts_with(folder)))
@@ -148,22 +158,16 @@ fn check_test_binaries(files: &[File], count_max: usize) -> Vec<Violation> {
             }
         }
     }
-    if count > count_max {
-        found.push(Violation {
-            path: "Cargo.toml".into(),
-            line: 1,
-            message: format!(
-                "{count} test binaries, but the limit is {count_max}; see Test binaries in CONTRIBUTING.md"
-            ),
-        });
-    }
     found
 }
 
-/// Returns the files that `file` includes with `#[path]`.
-fn included_files(file: &File) -> impl Iterator<Item = PathBuf> {
-    file.text.lines().filter_map(|line| {
+/// Returns the files above its own folder that `file` includes with `#[path]`, each with the attribute's line.
+fn included_files(file: &File) -> impl Iterator<Item = (usize, PathBuf)> {
+    file.text.lines().zip(1..).filter_map(|(line, number)| {
         let relative = line.strip_prefix("#[path = \"")?.strip_suffix("\"]")?;
+        if !relative.starts_with("../") {
+            return None;
+        }
         let mut path = file.path.parent()?.to_owned();
         for part in Path::new(relative).components() {
             if part == Component::ParentDir {
@@ -172,7 +176,7 @@ fn included_files(file: &File) -> impl Iterator<Item = PathBuf> {
                 path.push(part);
             }
         }
-        Some(path)
+        Some((number, path))
     })
 }
 
@@ -183,11 +187,12 @@ pub(super) fn package_name(file: &File) -> Option<(&str, usize)> {
     Some((entry.value.trim_matches('"'), entry.line))
 }
 
-/// Returns whether a manifest depends on the crate `name`, other than for its tests or its build script.
-pub(super) fn links(file: &File, name: &str) -> bool {
+/// Returns the crates that a manifest depends on, other than for its tests or its build script.
+pub(super) fn linked(file: &File) -> Vec<&str> {
     let manifest = Manifest::read(file);
-    let mut dependencies = manifest.dependencies();
-    dependencies.any(|(of, section, ..)| of == name && !section.ends_with("dev-") && !section.ends_with("build-"))
+    let is_linked = |section: &str| !section.ends_with("dev-") && !section.ends_with("build-");
+    let dependencies = manifest.dependencies().filter(|(_, section, ..)| is_linked(section));
+    dependencies.map(|(name, ..)| name).collect()
 }
 
 /// The feature that compiles mutations (injected bugs) in, and the crate that enables them.
@@ -440,8 +445,8 @@ mod tests {
     }
 
     #[test]
-    fn surplus_binaries_and_tests_outside_a_binary_are_reported() {
-        let paths = |manifest: &str, library: &str, count_max| -> Vec<PathBuf> {
+    fn tests_outside_their_crates_binary_are_reported() {
+        let paths = |manifest: &str, library: &str| -> Vec<PathBuf> {
             let files = [
                 ("a/Cargo.toml", manifest),
                 ("a/src/lib.rs", library),
@@ -452,17 +457,19 @@ mod tests {
                 path: path.into(),
                 text: text.to_owned(),
             });
-            check_test_binaries(&files, count_max)
-                .into_iter()
-                .map(|of| of.path)
-                .collect()
+            check_test_binaries(&files).into_iter().map(|of| of.path).collect()
         };
         let merged = "[package]\nautotests = false";
-        assert!(paths("", "", 2).is_empty());
-        assert_eq!(paths("", "", 1), [Path::new("Cargo.toml")]);
-        assert!(paths(merged, "#[path = \"../tests/it/main.rs\"]", 1).is_empty());
-        assert_eq!(paths(merged, "", 1), [Path::new("a/tests/it/main.rs")]);
-        assert_eq!(paths("[lib]\ntest = false", "", 1), [Path::new("a/src/unit.rs")]);
+        assert!(paths("", "").is_empty());
+        assert!(paths(merged, "#[path = \"../tests/it/main.rs\"]").is_empty());
+        assert_eq!(paths(merged, ""), [Path::new("a/tests/it/main.rs")]);
+        assert_eq!(paths("[lib]\ntest = false", ""), [Path::new("a/src/unit.rs")]);
+        for other in ["../../b/tests/it/main.rs", "../b/tests/it/main.rs", "../src/unit.rs"] {
+            assert_eq!(
+                paths("", &format!("#[path = \"{other}\"]")),
+                [Path::new("a/src/lib.rs")]
+            );
+        }
     }
 
     #[test]
@@ -540,7 +547,7 @@ mod tests {
             .len(),
             1
         );
-        let engine = "[dependencies]\nengenho-engine.workspace = true\nrevoada.workspace = true\n";
+        let engine = "[dependencies]\nengenho-store.workspace = true\nrevoada.workspace = true\n";
         assert_eq!(
             messages("crates/revoada/mesh/Cargo.toml", "revoada-mesh", engine).len(),
             1

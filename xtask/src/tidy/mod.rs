@@ -1,13 +1,14 @@
 //! `cargo xtask tidy`: repository rules that rustc and clippy do not enforce.
 //!
-//! [`source`] checks source files, [`manifest`] checks manifests and dependencies, [`names`] checks crate names,
-//! [`cycles`] checks imports between modules, [`fields`] checks JSON field names, [`layers`] checks the use of the
-//! shared layers, [`dumps`] checks messages, and [`spawns`] checks clippy's configuration. Each violation is printed as
-//! `file:line`, so that an editor can jump to it.
+//! [`source`] checks source files, [`manifest`] checks manifests and direct dependencies, [`graph`] checks the levels of
+//! the crates, [`names`] checks crate names, [`cycles`] checks imports between modules, [`fields`] checks JSON field
+//! names, [`layers`] checks the use of the shared layers, [`dumps`] checks messages, and [`spawns`] checks clippy's
+//! configuration. Each violation is printed as `file:line`, so that an editor can jump to it.
 
 mod cycles;
 mod dumps;
 mod fields;
+mod graph;
 mod layers;
 mod manifest;
 mod names;
@@ -58,6 +59,7 @@ pub(crate) fn run(_args: Args) -> anyhow::Result<()> {
     files.sort_by(|a, b| a.path.cmp(&b.path));
     let mut violations = source::check(&files);
     violations.extend(manifest::check(&files));
+    violations.extend(graph::check(&files));
     violations.extend(names::check(&files));
     violations.extend(cycles::check(&files));
     violations.extend(spawns::check(&files));

@@ -12,7 +12,7 @@ const LINES_MAX: usize = 800;
 const LEFTOVERS: [&str; 3] = ["todo", "unimplemented", "dbg"];
 
 /// Directories of pure code, whose results depend only on its arguments.
-const PURE: [&str; 25] = [
+const PURE: [&str; 26] = [
     "crates/engine/caixa/src/plan",
     "crates/engine/kensa/src",
     "crates/engine/tameshi/src",
@@ -30,6 +30,7 @@ const PURE: [&str; 25] = [
     "crates/engine/apiserver/flowcontrol/src",
     "crates/engine/apiserver/podsecurity/src",
     "crates/engine/apiserver/protobuf/src",
+    "crates/engine/apiserver/src/resource_metrics",
     "crates/engine/apiserver/strategy/src",
     "crates/engine/apiserver/validation/src",
     "crates/engine/apiserver/warnings/src",

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use super::manifest::links;
+use super::manifest::linked;
 use super::{File, Violation};
 
 /// Name of clippy's configuration file.
@@ -27,7 +27,7 @@ pub(super) fn check(files: &[File]) -> Vec<Violation> {
     for manifest in files.iter().filter(|file| file.path.ends_with("Cargo.toml")) {
         let path = &manifest.path;
         let is_product = path.starts_with("crates") && !TEST_SUPPORT.iter().any(|folder| path.starts_with(folder));
-        if !is_product || !links(manifest, "tokio") {
+        if !is_product || !linked(manifest).contains(&"tokio") {
             continue;
         }
         let config = path.ancestors().skip(1).find_map(config_in).unwrap_or(root);
