@@ -132,6 +132,7 @@ type Check = Arc<dyn Fn() -> Vec<Finding> + Send + Sync>;
 pub struct Findings {
     member: String,
     reported: watch::Sender<BTreeMap<&'static str, Vec<Finding>>>,
+    own_checks: Mutex<Vec<Check>>,
     checks: Mutex<Vec<Check>>,
 }
 
@@ -164,17 +165,27 @@ impl Findings {
         self.set(source, None);
     }
 
-    /// Adds a function that [`all`](Self::all) calls each time. It must not block, and should cache costly results.
+    /// Adds a check of the state that members share. It runs at each [`all`](Self::all), so it must not block.
     pub fn add_check(&self, check: impl Fn() -> Vec<Finding> + Send + Sync + 'static) {
         self.checks.lock().push(Arc::new(check));
     }
 
+    /// Adds a check of the state that only this member has. It runs every few seconds, so it must be cheap.
+    pub fn add_own_check(&self, check: impl Fn() -> Vec<Finding> + Send + Sync + 'static) {
+        self.own_checks.lock().push(Arc::new(check));
+    }
+
+    /// Returns the findings that other members cannot compute.
+    pub fn own(&self) -> Vec<Finding> {
+        let mut own = self.run(&self.own_checks);
+        own.extend(self.reported.borrow().values().flatten().cloned());
+        own
+    }
+
     /// Returns the current findings, the most severe first.
     pub fn all(&self) -> Vec<Finding> {
-        let checks = self.checks.lock().clone();
-        let computed = checks.iter().flat_map(|check| check());
-        let mut all = Vec::from_iter(computed.map(|finding| self.with_subject(finding)));
-        all.extend(self.reported.borrow().values().flatten().cloned());
+        let mut all = self.run(&self.checks);
+        all.extend(self.own());
         all.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         all
     }
@@ -183,6 +194,12 @@ impl Findings {
     pub async fn changed(&self) {
         // The sender lives as long as `self`.
         let _ = self.reported.subscribe().changed().await;
+    }
+
+    fn run(&self, checks: &Mutex<Vec<Check>>) -> Vec<Finding> {
+        let checks = checks.lock().clone();
+        let found = checks.iter().flat_map(|check| check());
+        found.map(|finding| self.with_subject(finding)).collect()
     }
 
     fn with_subject(&self, finding: Finding) -> Finding {
@@ -225,6 +242,7 @@ mod tests {
             Vec::from_iter(all.iter().map(Finding::needs_person)),
             [true, true, false]
         );
+        assert_eq!(findings.own(), all[1..2]);
         findings.clear("disk");
         assert_eq!(listed(), [expected[0], expected[2]]);
     }

@@ -9,6 +9,7 @@ pub mod exposure;
 pub mod gossip;
 pub mod member;
 pub mod membership;
+pub mod older_members;
 pub mod quic;
 mod raft;
 mod rpc;
@@ -21,7 +22,7 @@ mod it;
 
 pub use gossip::{Announcement, HeartbeatPayload, PeerState, PeerStates};
 pub use member::{
-    AdminError, Alarm, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinParams, Joined,
+    AdminError, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinParams, Joined,
     MEMBER_FILE, Member, MemberOptions, MemberTrust, RaftState, RaftStats, RecoverError, ReplicaPhase, RequestedName,
     Start, StartError, Status, calls, join, mark_copied,
 };

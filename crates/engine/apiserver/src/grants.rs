@@ -11,6 +11,7 @@ use engenho_apimachinery::pod_grants::{PENDING, RECORDED, STATE};
 use engenho_apimachinery::storage_key;
 use engenho_catalog::Resource;
 use engenho_store::Store;
+use foundation::finding::Finding;
 use serde_json::{Value, json};
 
 use crate::base::{object, times};
@@ -120,18 +121,23 @@ pub fn listed(store: &Store) -> Vec<String> {
     )
 }
 
-/// Returns the warnings of `engenho status` for the lines of the list.
-pub fn warnings(lines: &[String]) -> Vec<String> {
+/// Returns the findings for the lines of the list.
+pub fn findings(lines: &[String]) -> Vec<Finding> {
+    let granted = |message: String, remedy: String| Finding::notice("UseGranted", message, remedy).about_cluster();
     let shown = lines.iter().take(LINES_SHOWN);
-    let mut warnings = Vec::from_iter(shown.map(|line| format!("granted to {line}")));
+    let mut findings = Vec::from_iter(shown.map(|line| granted(format!("granted to {line}"), String::new())));
     if !lines.is_empty() {
-        warnings.push(format!(
-            "an upgrade or an import granted what was in use ({} in all): run `kubectl -n kube-system describe configmap \
-             {LIST}` to review the list, then delete that ConfigMap",
-            lines.len()
+        findings.push(granted(
+            format!(
+                "an upgrade or an import granted what was in use ({} in all)",
+                lines.len()
+            ),
+            format!(
+                "run `kubectl -n kube-system describe configmap {LIST}` to review the list, then delete that ConfigMap"
+            ),
         ));
     }
-    warnings
+    findings
 }
 
 fn list_key() -> String {

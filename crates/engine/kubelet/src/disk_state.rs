@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use foundation::finding::Finding;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
@@ -30,12 +31,16 @@ pub struct DiskCharges {
 }
 
 /// Returns the explanation for a claim whose pods may not write.
-pub(crate) fn full_claim_message(claim: &str, volume: &str) -> String {
-    format!(
+pub(crate) fn full_claim(claim: &str, volume: &str) -> Finding {
+    let message = format!(
         "the claim {claim} has outgrown its share of the node's disk, and the space that is left is promised to \
-         others, so containers that mount it cannot write files: delete files in it, free other space on that disk, \
-         or have an administrator raise spec.capacity.storage of the PersistentVolume {volume}"
-    )
+         others, so containers that mount it cannot write files"
+    );
+    let remedy = format!(
+        "delete files in it, free other space on that disk, or have an administrator raise spec.capacity.storage of \
+         the PersistentVolume {volume}"
+    );
+    Finding::warning("ClaimFull", message, remedy).about("claim", claim)
 }
 
 /// State that the space guard shares.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use engenho_cri::{Runtime, v1};
 use engenho_mounts::{VolumeError, Volumes};
 use engenho_podspec::NodeSettings;
+use foundation::finding::Finding;
 use foundation::ordered::Order;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
@@ -16,7 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cgroups::Cgroups;
 use crate::clock;
-use crate::disk_state::{DiskCharges, full_claim_message};
+use crate::disk_state::{DiskCharges, full_claim};
 use crate::eviction::shared_disk::{DiskShare, SharedDisk};
 use crate::metrics::Metrics;
 use crate::mirror_pods::MirrorPods;
@@ -99,18 +100,18 @@ impl KubeletHandle {
     }
 
     /// Describes the claims whose pods may not write, and the emptyDirs that are kept after a failover. Blocks.
-    pub fn disk_warnings(&self) -> Vec<String> {
+    pub fn disk_findings(&self) -> Vec<Finding> {
         let claims = self.volumes.claim_directories().unwrap_or_default().into_iter();
         let full = claims.filter(|claim| claim.is_full);
-        let full = full.map(|claim| full_claim_message(&format!("{}/{}", claim.namespace, claim.claim), &claim.volume));
+        let full = full.map(|claim| full_claim(&format!("{}/{}", claim.namespace, claim.claim), &claim.volume));
         let kept = self.volumes.kept_empty_dirs().into_iter().map(|kept| {
-            format!(
-                "the emptyDirs of the pod {}/{}, which was moved off this node, are kept for a day in {}: copy what \
-                 you need, or remove that directory",
+            let message = format!(
+                "the emptyDirs of the pod {}/{}, which was moved off this node, are kept for a day in {}",
                 kept.namespace,
                 kept.pod,
                 kept.path.display()
-            )
+            );
+            Finding::notice("EmptyDirsKept", message, "copy what you need, or remove that directory")
         });
         Vec::from_iter(full.chain(kept))
     }

@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use engenho_apiserver::Identity;
 use engenho_client::{Api, Selector, Subscription, Watch, WatchEvent, WatchGroup};
-use engenho_host::warnings::Warnings;
 use engenho_member::api::ApiRouter;
 use foundation::Backoff;
+use foundation::finding::{Finding, Findings};
 use futures_util::future::{BoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Secret;
 use revoada::Member;
@@ -43,16 +43,17 @@ const RECONCILE_DEADLINE: Duration = Duration::from_secs(600);
 const LISTING_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Lists the directory on the blocking pool, because a symlink in it can lead to a share that hangs.
-async fn list(folder: &Folder, with_subfolders: bool, warnings: &Warnings) -> Result<Listing, String> {
+async fn list(folder: &Folder, with_subfolders: bool, findings: &Findings) -> Result<Listing, Finding> {
     let (copy, path) = (Folder(folder.0.clone()), folder.0.display());
     let listing = tokio::task::spawn_blocking(move || copy.list(with_subfolders));
     let report = |is_slow: bool| {
-        let warning = || format!("no add-on is applied, because reading {path} hangs: check its disk and its symlinks");
-        warnings.set("add-on folder", Vec::from_iter(is_slow.then(warning)));
+        let message = format!("no add-on is applied, because reading {path} hangs");
+        let finding = Finding::warning("AddonsUnreadable", message, "check its disk and its symlinks");
+        findings.set("add-on folder", is_slow.then_some(finding));
     };
     let listing = report_if_slow(listing, report).await;
     let listing = listing.unwrap_or_else(|error| Err(error.into()));
-    listing.map_err(|error| format!("failed to read {path}: {error}"))
+    listing.map_err(|error| Finding::warning("AddonsUnreadable", format!("failed to read {path}: {error}"), ""))
 }
 
 /// Awaits `work`. If that outlasts [`LISTING_PATIENCE`], it reports true then, and false at the end.
@@ -66,13 +67,22 @@ async fn report_if_slow<T>(mut work: impl Future<Output = T> + Unpin, report: im
     done
 }
 
+/// Gives each subfolder of `dir` a `.skip` file. Call it before the format level of older data rises: the release that
+/// wrote it ignored subfolders, so they may hold old or disabled files.
+pub fn skip_subfolders(dir: &std::path::Path) -> std::io::Result<()> {
+    let folder = Folder(dir.to_owned());
+    let listing = folder.list(false)?;
+    let mut subfolders = listing.keys().filter_map(|path| path.strip_suffix('/'));
+    subfolders.try_for_each(|subfolder| folder.skip(subfolder))
+}
+
 /// Returns the task that synchronises and applies the add-ons in `dir`. The task never ends.
 pub fn manage(
     member: Member,
     router: Arc<ApiRouter>,
     watches: WatchGroup,
     dir: PathBuf,
-    warnings: Arc<Warnings>,
+    findings: Arc<Findings>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         // Create the directory only so that users find it. A missing directory is downloaded again.
@@ -113,24 +123,20 @@ pub fn manage(
                     continue;
                 }
             }
-            // The leader of an earlier release would not see a file that moves into a subfolder, and prune its objects.
-            let with_subfolders = member.membership_view().state().level() >= revoada_core::format::STORAGE;
+            // Below that level, a leader of 0.4.0 would not see a file in a subfolder, and prune its objects.
+            let with_subfolders = revoada_core::format::has_base(member.level());
             if member.class() == Some(revoada_core::Class::Node) {
-                let listing = list(&folder, with_subfolders, &warnings).await;
+                let listing = list(&folder, with_subfolders, &findings).await;
                 let has_files = listing.is_ok_and(|listing| !listing.is_empty());
-                let warning = || {
-                    format!(
-                        "{} is ignored on a member of class node: move the manifests to a control member",
-                        folder.0.display()
-                    )
-                };
-                warnings.set("add-ons", has_files.then(warning).into_iter().collect());
-                warnings.set("add-on sync", Vec::new());
+                let message = format!("{} is ignored on a member of class node", folder.0.display());
+                let finding = Finding::warning("AddonsIgnored", message, "move the manifests to a control member");
+                findings.set("add-ons", has_files.then_some(finding));
+                findings.clear("add-on sync");
                 // An open watch would keep the closed replica's store in memory.
                 (seen, changes) = (None, None);
                 continue;
             }
-            let listing = list(&folder, with_subfolders, &warnings).await;
+            let listing = list(&folder, with_subfolders, &findings).await;
             let view = member.membership_view();
             let is_replica = view.chain().member(&member.id()).is_some_and(|me| me.role.is_replica());
             let origin = current_origin();
@@ -142,7 +148,7 @@ pub fn manage(
             if state != seen {
                 let was_unreadable = matches!(seen, Some((Err(_), ..)));
                 if listing.is_err() || was_unreadable {
-                    warnings.set("add-ons", Vec::from_iter(listing.err()));
+                    findings.set("add-ons", listing.err());
                 }
                 if pruner_term != Some((term, origin.clone())) {
                     (pruner, pruner_term) = (Pruner::default(), Some((term, origin)));
@@ -168,14 +174,14 @@ pub fn manage(
                         };
                         syncer.sync(&folder, &cx).await.map(|report| {
                             report.is_none_or(|report| {
-                                warnings.set("add-ons", report.warnings);
+                                findings.set("add-ons", report.findings);
                                 report.needs_retry
                             })
                         })
                     }
                     // The leader still applies the files of other members, and deletions are still announced.
                     Err(error) => secret::list(&secrets).await.map(|stored| {
-                        warnings.set(
+                        findings.set(
                             "add-ons",
                             [vec![error.clone()], sync::announcements(stored.queue.pending)].concat(),
                         );
@@ -197,12 +203,13 @@ pub fn manage(
             let pause = backoff.next_delay();
             let (needs_retry, next) = match outcome.unwrap_or_else(|late| Err(late.into())) {
                 Ok(outcome) => {
-                    warnings.set("add-on sync", Vec::new());
+                    findings.clear("add-on sync");
                     outcome
                 }
                 Err(error) => {
                     if pause == RETRY_MAX {
-                        warnings.set("add-on sync", vec![format!("failed to synchronise add-ons: {error}")]);
+                        let message = format!("failed to synchronise add-ons: {error}");
+                        findings.set("add-on sync", [Finding::warning("AddonSyncFailed", message, "")]);
                     }
                     (true, None)
                 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{items, text};
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
+use foundation::finding::Finding;
 use kube::core::ApiResource;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -190,20 +191,22 @@ impl Pending {
         left_s == 0
     }
 
-    /// Returns the text for `engenho status` and the Event, unless the object holds no data and is about to go.
-    pub(crate) fn announcement(&self) -> Option<String> {
+    /// Returns the finding for `engenho status` and the Event, unless the object holds no data and is about to go.
+    pub(crate) fn announcement(&self) -> Option<Finding> {
         let Self { entry, file, .. } = self;
-        if let Some(obstacle) = &self.obstacle {
-            return Some(format!(
-                "add-on {file}: {entry} was removed, but is not pruned: {obstacle}"
-            ));
-        }
-        self.holds_data.then(|| {
-            format!(
-                "add-on {file}: {entry} was removed, but is not pruned, because it can hold data; to keep it, put it back \
-                 in a file or annotate it with {PRUNE}=false; to delete it with its data, use kubectl delete"
-            )
-        })
+        let removed = format!("add-on {file}: {entry} was removed, but is not pruned");
+        let (message, remedy) = match &self.obstacle {
+            Some(obstacle) => (format!("{removed}: {obstacle}"), String::new()),
+            None if self.holds_data => (
+                format!("{removed}, because it can hold data"),
+                format!(
+                    "to keep it, put it back in a file or annotate it with {PRUNE}=false; to delete it with its data, \
+                     use kubectl delete"
+                ),
+            ),
+            None => return None,
+        };
+        Some(Finding::warning("AddonNotPruned", message, remedy).about("addon", file))
     }
 }
 

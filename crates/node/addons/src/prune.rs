@@ -177,7 +177,7 @@ async fn record_event(client: &Client, pending: &Pending, now: Now) -> Result<()
             "apiVersion": entry.resource.api_version, "kind": entry.resource.kind,
             "namespace": entry.namespace, "name": entry.name, "uid": entry.uid,
         },
-        "type": "Warning", "reason": "PruneRefused", "message": pending.announcement(),
+        "type": "Warning", "reason": "PruneRefused", "message": pending.announcement().map(|finding| finding.to_string()),
         "source": {"component": FIELD_MANAGER}, "firstTimestamp": time, "lastTimestamp": time, "count": 1,
     });
     let events = client.namespaced(entry.namespace.as_deref().unwrap_or("default"));

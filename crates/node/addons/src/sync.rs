@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use engenho_client::Api;
-use foundation::file;
+use foundation::finding::Finding;
 use foundation::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE};
 use k8s_openapi::api::core::v1::Secret;
 
@@ -55,7 +55,7 @@ pub(crate) struct Context<'a> {
     pub listing: &'a Listing,
     /// Only a replica downloads files that it never had.
     pub is_replica: bool,
-    /// False while members of an earlier release may be in the cluster.
+    /// False below the base format level.
     pub with_subfolders: bool,
     /// Identifies the cluster's epoch. A restore or a recovery starts a new epoch, whose files may be older than ours.
     pub origin: &'a (dyn Fn() -> String + Sync),
@@ -65,7 +65,7 @@ pub(crate) struct Context<'a> {
 /// The result of one synchronisation.
 #[derive(Default)]
 pub(crate) struct Report {
-    pub warnings: Vec<String>,
+    pub findings: Vec<Finding>,
     /// True if another synchronisation is needed even if nothing changes.
     pub needs_retry: bool,
 }
@@ -149,7 +149,7 @@ impl Syncer {
                 (Ok(Synced::Shrinks(upload)), Some(addon)) => shrinking.push((name, addon, upload)),
                 (Ok(Synced::Packaged), _) => packaged.push(name.as_str()),
                 (Ok(_), _) => drop(base.remove(name)),
-                (Err(error), _) => problems.push(format!("add-on {name}: {error:#}")),
+                (Err(error), _) => problems.push(failure(name, &format!("{error:#}"), "")),
             }
         }
         // Postpone removals after an error: the objects may have moved to the file that failed.
@@ -169,7 +169,7 @@ impl Syncer {
                 }
                 None => pass.remove(name, addon).await.map(|()| base.remove(name)),
             };
-            problems.extend(done.err().map(|error| format!("add-on {name}: {error:#}")));
+            problems.extend(done.err().map(|error| failure(name, &format!("{error:#}"), "")));
         }
         if base != stored {
             folder.write_state(ADDON_HASHES_FILE, &serde_json::to_vec(&base)?)?;
@@ -179,24 +179,22 @@ impl Syncer {
         }
 
         problems.extend(conflicts.iter().map(|name| {
-            format!(
-                "add-on {name}: this member's version differed from the cluster's, after a concurrent edit or a restore; \
-                 merge and remove this file"
-            )
+            let cause = "this member's version differed from the cluster's, after a concurrent edit or a restore";
+            failure(name, cause, "merge and remove this file")
         }));
         problems.extend(
             addons
                 .iter()
-                .filter_map(|(name, addon)| Some(format!("add-on {name}: {}", addon.error()?))),
+                .filter_map(|(name, addon)| Some(failure(name, addon.error()?, ""))),
         );
         let needs_retry = is_waiting || !problems.is_empty();
-        let warnings = [
+        let findings = [
             shorten(notices(&folder, cx, &packaged, &unlisted), "subfolders are left out"),
             shorten(problems, "add-on files have errors"),
             announcements(queue.pending),
         ];
         Ok(Some(Report {
-            warnings: warnings.concat(),
+            findings: findings.concat(),
             needs_retry,
         }))
     }
@@ -281,37 +279,40 @@ impl Syncer {
 ///
 /// Earlier releases ignored subfolders, so they may hold old or disabled files. Each gets a `.skip` file before the
 /// cluster can apply subfolders.
-fn notices(folder: &Folder, cx: &Context<'_>, packaged: &[&str], unlisted: &BTreeSet<&str>) -> Vec<String> {
+fn notices(folder: &Folder, cx: &Context<'_>, packaged: &[&str], unlisted: &BTreeSet<&str>) -> Vec<Finding> {
+    let skipped = |message: String, remedy: &str| Finding::notice("AddonsSkipped", message, remedy);
+    let unusable = |message: String| Finding::warning("AddonsUnreadable", message, "");
     let mut notices = Vec::from_iter((!packaged.is_empty()).then(|| {
-        format!(
-            "add-ons {}: these are k3s's own components, and are not applied; remove the files, or rename one to apply it",
-            packaged.join(", ")
+        let names = packaged.join(", ");
+        skipped(
+            format!("add-ons {names}: these are k3s's own components, and are not applied"),
+            "remove the files, or rename one to apply it",
         )
     }));
     notices.extend(unlisted.iter().map(|subfolder| {
-        format!(
+        unusable(format!(
             "add-ons in {subfolder}: the symlink's target is empty or unreadable, so their last versions stay in force"
-        )
+        ))
     }));
     for (path, stamp) in cx.listing {
         if let Some(subfolder) = path.strip_suffix('/').filter(|_| !cx.with_subfolders) {
-            let marker = folder.0.join(format!("{subfolder}{SKIP}"));
-            let written = file::replace(&marker, SUBFOLDER_NOTE.as_bytes(), file::PRIVATE);
-            notices.extend(
-                written
-                    .err()
-                    .map(|error| format!("add-ons: failed to write {subfolder}{SKIP}: {error}")),
-            );
+            if let Err(error) = folder.skip(subfolder) {
+                notices.push(unusable(format!("add-ons: failed to write {subfolder}{SKIP}: {error}")));
+            }
         }
         let is_note = stamp.is_some_and(|(_, size, ..)| size == SUBFOLDER_NOTE.len() as u64);
         if let Some(subfolder) = path.strip_suffix(SKIP).filter(|_| is_note) {
-            notices.push(format!(
-                "add-ons in {subfolder}/ are not applied, as before format level 6; to apply them, raise the level and \
-                 remove {path}; to leave them out, empty that file"
+            notices.push(skipped(
+                format!("add-ons in {subfolder}/ are not applied, as before format level 6"),
+                &format!("to apply them, remove {path}; to leave them out, empty that file"),
             ));
         }
     }
     notices
+}
+
+fn failure(name: &str, cause: &str, remedy: &str) -> Finding {
+    Finding::warning("AddonFailed", format!("add-on {name}: {cause}"), remedy).about("addon", name)
 }
 
 /// Checks a file, and returns it with the kinds and names of its objects.
@@ -328,7 +329,7 @@ async fn prepare(content: Vec<u8>) -> Result<(Upload, BTreeSet<(String, String)>
 }
 
 /// Returns the warnings about objects that wait to be pruned.
-pub(crate) fn announcements(mut pending: Vec<Pending>) -> Vec<String> {
+pub(crate) fn announcements(mut pending: Vec<Pending>) -> Vec<Finding> {
     // A Namespace or CRD takes other objects with it, so it must not be among those that are only counted.
     pending.sort_by_key(|pending| {
         (
@@ -342,11 +343,11 @@ pub(crate) fn announcements(mut pending: Vec<Pending>) -> Vec<String> {
     )
 }
 
-fn shorten(mut warnings: Vec<String>, what: &str) -> Vec<String> {
-    let more = warnings.len().saturating_sub(WARNINGS_MAX);
-    warnings.truncate(WARNINGS_MAX);
-    warnings.extend((more > 0).then(|| format!("{more} more {what}")));
-    warnings
+fn shorten(mut findings: Vec<Finding>, what: &str) -> Vec<Finding> {
+    let more = findings.len().saturating_sub(WARNINGS_MAX);
+    findings.truncate(WARNINGS_MAX);
+    findings.extend((more > 0).then(|| Finding::notice("Omitted", format!("{more} more {what}"), "")));
+    findings
 }
 
 impl Pass<'_> {

@@ -100,12 +100,12 @@ impl Rig {
                 origin: &|| origin.to_owned(),
                 now,
             };
-            warnings = self.syncer.sync(&folder, &cx).await.unwrap().unwrap().warnings;
+            warnings = self.syncer.sync(&folder, &cx).await.unwrap().unwrap().findings;
             apply::reconcile(&self.client, &secrets, &mut self.pruner, || now)
                 .await
                 .unwrap();
         }
-        warnings.join("\n")
+        Vec::from_iter(warnings.iter().map(ToString::to_string)).join("\n")
     }
 
     /// Lets every wait pass.

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-pub use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
-use foundation::failure::{Failure, FailureKind};
+use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
+pub use foundation::failure::{Failure, FailureKind};
+use foundation::finding::Finding;
 use revoada::member::{HealthStatus, LinkStatus};
 use revoada_core::chain::Build;
 use revoada_core::formation::Formation;
@@ -48,9 +49,9 @@ pub struct FullStatus {
     /// The latest upgrade.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub upgrade: Option<UpgradeStatus>,
-    /// Problems with this member's configuration and host, and settings that differ between members.
-    #[serde(default)]
-    pub warnings: Vec<String>,
+    /// The problems that this member knows, the most severe first. The JSON also has them as `alarms` and `warnings`.
+    #[serde(flatten, with = "crate::findings")]
+    pub findings: Vec<Finding>,
     /// The reason why this member's Node is not ready, if it is not.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub pods_not_ready: Option<String>,
@@ -75,7 +76,7 @@ pub struct FullStatus {
     /// This member's links to its connected peers.
     #[serde(default)]
     pub links: Vec<LinkStatus>,
-    /// The findings about members that are unhealthy.
+    /// The causes for which members are unhealthy.
     #[serde(default)]
     pub unhealthy: Vec<HealthStatus>,
 }
@@ -201,6 +202,9 @@ pub struct StuckKey {
     pub failures: u32,
     /// The latest error.
     pub error: String,
+    /// True if the key is skipped because it crashed the leader.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub quarantined: bool,
 }
 
 /// A request to issue a join ticket.
@@ -244,9 +248,6 @@ pub struct TicketReply {
     pub expires_ms: u64,
     /// Number of members that the ticket admits.
     pub uses: u32,
-    /// True if the request raised the cluster's format level.
-    #[serde(default)]
-    pub raised_level: bool,
 }
 
 /// Returns the configured formation, with automatic values unresolved.
@@ -269,7 +270,7 @@ pub struct ChangeRole {
     pub member: String,
     /// The requested change.
     pub request: RoleRequest,
-    /// Skips the check for last copies of volumes. Older members reject the field.
+    /// Skips the check for last copies of volumes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }

@@ -12,6 +12,7 @@ mod call;
 mod caller;
 pub mod chain;
 mod client;
+pub mod findings;
 pub mod images;
 pub mod keys;
 pub mod kubernetes;

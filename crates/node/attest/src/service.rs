@@ -12,9 +12,10 @@ use engenho_kensa::{MemberFacts, Report};
 use engenho_member::api::{LocalApi, member_name};
 use engenho_sekiban::ImageAccess;
 use engenho_tameshi::{Attachments, ReceiptProof};
+use foundation::finding::Finding;
 use futures_util::future::BoxFuture;
 use revoada::calls::{CallTable, Callers, Deferred, Json, Raw};
-use revoada::{Alarm, Member, mesh_call};
+use revoada::{Member, mesh_call};
 use revoada_core::MemberId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -117,7 +118,7 @@ impl Attestation {
     }
 
     /// Returns an alarm for each outside witness that knows another history. A member without a replica has none.
-    pub fn alarms(&self) -> Vec<Alarm> {
+    pub fn findings(&self) -> Vec<Finding> {
         self.server()
             .map(|server| witnesses::alarms(&server))
             .unwrap_or_default()

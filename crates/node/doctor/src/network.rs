@@ -48,7 +48,7 @@ pub(crate) fn checks(args: &CheckOptions) -> Vec<Check> {
     checks.extend(
         overlaps
             .into_iter()
-            .map(|found| Check::new("address ranges", Level::Warn, found, "")),
+            .map(|found| Check::new("address ranges", Level::Warn, found.message, found.remedy)),
     );
     checks.push(receive_buffer());
     checks

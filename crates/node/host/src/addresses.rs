@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use foundation::finding::Finding;
 use ipnet::IpNet;
 
 use self::cache::NetworkCache;
@@ -194,7 +195,7 @@ fn unstable_v6(table: &str) -> Vec<IpAddr> {
 }
 
 /// Returns a warning for each host network that overlaps the pod or Service CIDRs.
-pub fn overlaps(ranges: &[IpNet], host: &[HostAddress]) -> Vec<String> {
+pub fn overlaps(ranges: &[IpNet], host: &[HostAddress]) -> Vec<Finding> {
     let mut found = Vec::new();
     for range in ranges {
         // Other CNI plugins assign addresses from the pod CIDR to their own interfaces.
@@ -203,12 +204,13 @@ pub fn overlaps(ranges: &[IpNet], host: &[HostAddress]) -> Vec<String> {
         };
         for address in host.iter().filter(|address| !is_of_pods(address)) {
             if range.contains(&address.net.network()) || address.net.contains(&range.network()) {
-                found.push(format!(
-                    "the cluster CIDR {range} overlaps the host network {} on {}, so addresses in both are \
-                     unreachable: create the cluster with another --pod-cidr or --service-cidr",
+                let message = format!(
+                    "the cluster CIDR {range} overlaps the host network {} on {}, so addresses in both are unreachable",
                     address.net.trunc(),
                     address.interface
-                ));
+                );
+                let remedy = "create the cluster with another --pod-cidr or --service-cidr";
+                found.push(Finding::warning("NetworkOverlaps", message, remedy));
             }
         }
     }

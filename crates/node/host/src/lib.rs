@@ -19,7 +19,6 @@ pub mod runtime;
 pub mod systemd;
 pub mod udp_proxy;
 pub mod uninstallers;
-pub mod warnings;
 
 /// The engenho version, as announced to peers.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

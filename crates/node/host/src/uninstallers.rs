@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use foundation::finding::Finding;
 use foundation::{file, input, mountinfo};
 
 /// The command that runs an uninstaller in the safe order.
@@ -266,14 +267,21 @@ impl MemberData {
     }
 }
 
+fn danger(message: String, remedy: &str) -> Finding {
+    Finding::warning("UninstallerPresent", message, remedy)
+}
+
 /// Like [`guard`], for the scripts that stop the source's pods.
-fn guard_killall(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
+fn guard_killall(root: &Path, mark: &Path, data: &MemberData) -> Vec<Finding> {
     let is_harmful = data.kubelet.as_ref().is_some_and(|dir| dir.starts_with(KUBELET));
     let warning = |(name, script): (String, PathBuf)| {
         let remedy = "stop the member and run `engenho reset` first";
         let state = guard_state(set_line(&script, mark, remedy, is_harmful && mark.exists()));
         is_harmful.then(|| {
-            format!("{name} would unmount the volumes of running pods, and can delete their data{state}: {remedy}")
+            danger(
+                format!("{name} would unmount the volumes of running pods, and can delete their data{state}"),
+                remedy,
+            )
         })
     };
     let scripts = programs(root, &|name| KILLALL_SCRIPTS.contains(&name));
@@ -282,14 +290,14 @@ fn guard_killall(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
 
 /// Guards the uninstallers at `root` that endanger a member's data, and returns a warning for each. `mark` is a file that
 /// exists while the member has pods; without it, a guard would stop nothing. Blocking.
-pub fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
+pub fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<Finding> {
     let warning = |uninstaller: Uninstaller| {
         let harm = data.harm(&uninstaller);
         let state = guard_state(uninstaller.set_guard(mark, harm.is_some() && mark.exists()));
         harm.map(|(harm, first)| {
-            format!(
-                "{} would delete {harm}{state}: {first} `{SAFE_COMMAND}` on this machine instead",
-                uninstaller.title()
+            danger(
+                format!("{} would delete {harm}{state}", uninstaller.title()),
+                &format!("{first} `{SAFE_COMMAND}` on this machine instead"),
             )
         })
     };
@@ -300,11 +308,8 @@ pub fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
         let kind = KINDS
             .iter()
             .find(|kind| volume.starts_with(kind.deletes[0]) && volume.exists())?;
-        Some(format!(
-            "{} would delete volumes such as {}: run `engenho import volumes --move` on this machine",
-            kind.title(),
-            volume.display()
-        ))
+        let message = format!("{} would delete volumes such as {}", kind.title(), volume.display());
+        Some(danger(message, "run `engenho import volumes --move` on this machine"))
     });
     found
         .into_iter()
@@ -321,6 +326,10 @@ mod tests {
     use super::*;
 
     const SCRIPT: &str = "#!/bin/sh\necho removed\n";
+
+    fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<String> {
+        Vec::from_iter(super::guard(root, mark, data).iter().map(Finding::to_string))
+    }
 
     fn pods_in(kubelet: impl Into<PathBuf>) -> MemberData {
         MemberData {

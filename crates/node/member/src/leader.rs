@@ -1,5 +1,6 @@
 //! Leader-only tasks: runs the controllers for one Raft term at a time, and supplies them with the members' Node data.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use engenho_features::Features;
 use engenho_store::StoreClient;
 use foundation::task;
 use parking_lot::Mutex;
-use revoada::{Alarm, Member, PeerState};
+use revoada::{Member, PeerState};
 use revoada_core::view::Liveness;
 use revoada_core::{MemberId, Role};
 use tokio::sync::watch;
@@ -149,7 +150,7 @@ async fn follow_clock(member: &Member, controllers: &Controllers) {
     }
 }
 
-/// Records each new alarm as an Event about the unhealthy member's Node, or else the leader's. Never returns.
+/// Records each new alarm as an Event about its member's Node, or else the leader's. Never returns.
 async fn record_alarms(member: &Member, controllers: &Controllers) {
     let (mut raised, mut peer_states) = (Vec::new(), member.watch_peer_states());
     loop {
@@ -157,17 +158,18 @@ async fn record_alarms(member: &Member, controllers: &Controllers) {
             () = member.tick(ALARM_CHECK) => {}
             Ok(()) = peer_states.changed() => {}
         }
-        let alarms = member.alarms();
+        let alarms = member.findings();
         for alarm in alarms.iter().filter(|alarm| !raised.contains(*alarm)) {
-            // The alarm of a finding starts with its member's name.
-            let subject = alarm.message.split(' ').next();
-            let finding = (member.unhealthy().into_iter())
-                .find(|it| it.cause.name() == alarm.kind && subject == Some(member_name(member, &it.member).as_str()));
-            if let Some(reason) = Alarm::kinds().find(|kind| *kind == alarm.kind)
-                && !finding.as_ref().is_some_and(|it| it.recovering)
+            let node = alarm
+                .member()
+                .map_or_else(|| member_name(member, &member.id()), str::to_owned);
+            let has_ended = member.unhealthy().iter().any(|health| {
+                health.recovering && health.cause.name() == alarm.code && member_name(member, &health.member) == node
+            });
+            if let Cow::Borrowed(reason) = alarm.code
+                && !has_ended
             {
-                let node = member_name(member, &finding.map_or(member.id(), |it| it.member));
-                controllers.warn_about_node(&node, reason, alarm.message.clone());
+                controllers.warn_about_node(&node, reason, alarm.to_string());
             }
         }
         raised = alarms;

@@ -11,6 +11,7 @@ use engenho_client::{Client, Watch, WatchEvent};
 use engenho_control::Component;
 use engenho_kubelet::{MetricsSource, Server};
 use engenho_member::tls;
+use foundation::finding::Finding;
 use foundation::task;
 use k8s_openapi::api::core::v1::Service;
 use tokio::net::TcpListener;
@@ -20,7 +21,7 @@ use super::KubeletDeps;
 
 /// Delay before a port that could not be opened is tried again.
 const RETRY: Duration = Duration::from_secs(5);
-const WARNINGS: &str = "component metrics";
+const SOURCE: &str = "component metrics";
 
 /// The source of the components' metrics.
 pub trait ComponentMetrics: Send + Sync {
@@ -70,12 +71,15 @@ async fn follow(deps: KubeletDeps, reader: Client, server: Server) {
                 }
                 match listen(&deps, &server, component, address).await {
                     Ok(guard) => drop(open.insert((component, address), guard)),
-                    Err(error) => failures.push(format!("{error:#}")),
+                    Err(error) => {
+                        let remedy = format!("free the TCP port {} of {address}", component.port());
+                        failures.push(Finding::warning("MetricsPortFailed", format!("{error:#}"), remedy));
+                    }
                 }
             }
         }
         has_failed = !failures.is_empty();
-        deps.warnings.set(WARNINGS, failures);
+        deps.findings.set(SOURCE, failures);
     }
 }
 
@@ -108,9 +112,9 @@ async fn listen(deps: &KubeletDeps, server: &Server, component: Component, addre
             b"http/1.1",
         )?),
     };
-    let listener = TcpListener::bind((address, port)).await.with_context(|| {
-        format!("the metrics of {name} are not served: free the TCP port {port} of {address}, which failed to open")
-    })?;
+    let listener = TcpListener::bind((address, port))
+        .await
+        .with_context(|| format!("the metrics of {name} are not served"))?;
     let slot = Arc::clone(&deps.slot);
     let metrics: MetricsSource = Arc::new(move || match slot.component_metrics() {
         Some(source) => source.render(component),

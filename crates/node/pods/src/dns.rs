@@ -55,8 +55,7 @@ pub(super) async fn start(
     let mut setup = options(dir, address, domain, Some(client), stop.clone());
     setup.slice_amendment = deps.slot.slice_amendment();
     setup.events = Some((events, deps.name.clone()));
-    let warnings = Arc::clone(&deps.warnings);
-    setup.warn = Arc::new(move |source, found| warnings.set(source, found));
+    setup.findings = Arc::clone(&deps.findings);
     let dns = Dns::start(setup).await?;
     let mut stand_in = spawn_stand_in(dir, address, domain).context("failed to start the DNS stand-in process")?;
     let (dir, domain, stop) = (dir.to_owned(), domain.to_owned(), stop.clone());

@@ -41,7 +41,6 @@ use engenho_cni::Network;
 use engenho_dns::Dns;
 use engenho_host::announcer::Announcer;
 use engenho_host::runtime::Runtime;
-use engenho_host::warnings::Warnings;
 use engenho_images::ImageService;
 use engenho_kubelet::{Kubelet, KubeletConfig, KubeletHandle};
 use engenho_member::announce::KubeletReport;
@@ -52,6 +51,7 @@ use engenho_member::kubernetes;
 use engenho_member::revocation::ChainRevocations;
 use engenho_proxy::Proxy;
 use engenho_runtime::Embedded;
+use foundation::finding::Findings;
 use foundation::paths::Paths;
 use futures_util::future::BoxFuture;
 use revoada::Member;
@@ -93,8 +93,8 @@ pub struct KubeletDeps {
     pub announcer: Arc<Announcer>,
     /// Signals each change of the host that needs a restart of the kubelet.
     pub host_changes: watch::Sender<()>,
-    /// Sink for warnings about the host.
-    pub warnings: Arc<Warnings>,
+    /// The registry of findings.
+    pub findings: Arc<Findings>,
     /// Source of the certificate renewal metrics.
     pub renewals: Arc<Certificates>,
     /// The container runtime.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_client::Client;
 use engenho_host::uninstallers::{self, MemberData};
-use engenho_host::warnings::Warnings;
 use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory};
 use engenho_mounts::{self as volumes, Protected};
+use foundation::finding::{Finding, Findings};
 use foundation::paths::Paths;
 use foundation::task;
 use k8s_openapi::api::core::v1::Pod;
@@ -45,11 +45,11 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: Canc
     let guard = guard_uninstallers(
         deps.paths.clone(),
         Arc::clone(&deps.slot),
-        Arc::clone(&deps.warnings),
+        Arc::clone(&deps.findings),
         stop.clone(),
     );
     deps.member.run(task::critical("uninstaller guard", guard));
-    let space = report_space(Arc::clone(&deps.slot), Arc::clone(&deps.warnings));
+    let space = report_space(Arc::clone(&deps.slot), Arc::clone(&deps.findings));
     let space = stop.clone().run_until_cancelled_owned(space);
     deps.member.run(task::critical("disk space reporter", async move {
         space.await;
@@ -60,15 +60,15 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: Canc
     deps.member.run(task::critical("deleted claim keeper", async move {
         ended.run_until_cancelled(keeper).await;
     }));
-    let held = Arc::clone(&deps.warnings);
-    let report = Box::new(move |found| held.set("held claims", found));
+    let held = Arc::clone(&deps.findings);
+    let report = Box::new(move |found: Vec<Finding>| held.set("held claims", found));
     let recorder = volumes::record_bindings(volume_inventory(&deps.paths), client.clone(), report);
     let ended = stop.clone();
     deps.member.run(task::critical("claim binding recorder", async move {
         ended.run_until_cancelled(recorder).await;
     }));
-    let (dir, warnings) = (deps.paths.kubelet.clone(), Arc::clone(&deps.warnings));
-    let report = Box::new(move |found| warnings.set("volumes", found));
+    let (dir, findings) = (deps.paths.kubelet.clone(), Arc::clone(&deps.findings));
+    let report = Box::new(move |found: Vec<Finding>| findings.set("volumes", found));
     deps.member.run(task::critical("local volume reclaimer", async move {
         // The directory of a claim that was deleted while this node was down would pass for an orphan.
         let _ = tokio::time::timeout(MARKING_MAX, stop.run_until_cancelled(marked.cancelled())).await;
@@ -80,11 +80,11 @@ pub(super) fn start(deps: &KubeletDeps, client: Client, node: Client, stop: Canc
 }
 
 /// Keeps the kubelet's warnings about disk space up to date, until the future is dropped.
-async fn report_space(slot: Arc<KubeletSlot>, warnings: Arc<Warnings>) {
+async fn report_space(slot: Arc<KubeletSlot>, findings: Arc<Findings>) {
     loop {
         if let Some(kubelet) = slot.get().map(|handles| handles.kubelet) {
-            let found = foundation::sync::run_blocking(move || kubelet.disk_warnings()).await;
-            warnings.set("disk space", found.unwrap_or_default());
+            let found = foundation::sync::run_blocking(move || kubelet.disk_findings()).await;
+            findings.set("kubelet disks", found.unwrap_or_default());
         }
         tokio::time::sleep(SPACE_INTERVAL).await;
     }
@@ -103,7 +103,7 @@ fn host_paths(pod: &Pod) -> impl Iterator<Item = PathBuf> {
 pub async fn guard_uninstallers(
     paths: Paths,
     slot: Arc<KubeletSlot>,
-    warnings: Arc<Warnings>,
+    findings: Arc<Findings>,
     stop: CancellationToken,
 ) {
     while !stop.is_cancelled() {
@@ -126,10 +126,14 @@ pub async fn guard_uninstallers(
             return;
         };
         match found.map_err(anyhow::Error::from).flatten() {
-            Ok(found) => warnings.set("uninstallers", found),
-            Err(error) => warnings.set(
+            Ok(found) => findings.set("uninstallers", found),
+            Err(error) => findings.set(
                 "uninstallers",
-                vec![format!("failed to look for other distributions' uninstallers: {error}")],
+                [Finding::notice(
+                    "UninstallersUnchecked",
+                    format!("failed to look for other distributions' uninstallers: {error}"),
+                    "",
+                )],
             ),
         }
         stop.run_until_cancelled(tokio::time::sleep(GUARD_INTERVAL)).await;

@@ -11,6 +11,7 @@ use engenho_host::udp_proxy::{UdpProxy, WIREGUARD_CHANNEL};
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::ports::api_address;
 use engenho_proxy::Proxy;
+use foundation::finding::Finding;
 use revoada_core::MemberId;
 use revoada_mesh::LinkReport;
 use tokio::time::Instant;
@@ -102,10 +103,8 @@ impl Follower<'_> {
             let blocked = self.neighbours_among(&in_tunnels);
             blocked_since = (!blocked.is_empty()).then(|| blocked_since.unwrap_or_else(Instant::now));
             let is_lasting = blocked_since.is_some_and(|since| since.elapsed() >= LASTING);
-            deps.warnings.set(
-                "WireGuard",
-                Vec::from_iter(is_lasting.then(|| blocked_warning(&blocked))),
-            );
+            deps.findings
+                .set("WireGuard", is_lasting.then(|| blocked_warning(&blocked)));
             let found = self.evidence(in_tunnels.len() > blocked.len());
             if found != evidence {
                 (evidence, since) = (found, Instant::now());
@@ -119,7 +118,7 @@ impl Follower<'_> {
                 network.set_mesh_tunnels(self.tunnels(ports));
             }
             let warning = is_separated.then(|| self.warning(&links)).flatten();
-            deps.warnings.set("NAT", Vec::from_iter(warning));
+            deps.findings.set("NAT", warning);
             deps.member.tick(INTERVAL).await;
             if evidence == Evidence::None && blocked.is_empty() && deps.slot.is_separated() == Some(false) {
                 tokio::select! {
@@ -222,7 +221,7 @@ impl Follower<'_> {
     }
 
     /// Returns the warning about members that VXLAN cannot reach. With encryption, the network reports those itself.
-    fn warning(&self, links: &[LinkReport]) -> Option<String> {
+    fn warning(&self, links: &[LinkReport]) -> Option<Finding> {
         if self.deps.is_encrypted() || self.deps.network.is_external() {
             return None;
         }
@@ -238,23 +237,30 @@ impl Follower<'_> {
         let mut names: Vec<&str> = names.take(NAMES_MAX).collect();
         names.sort_unstable();
         (!names.is_empty()).then(|| {
-            format!(
-                "NAT or a firewall separates this node from {}, and only encrypted pod traffic crosses it: run \
-                 `engenho config set pod-encryption on`",
+            let message = format!(
+                "NAT or a firewall separates this node from {}, and only encrypted pod traffic crosses it",
                 names.join(", ")
+            );
+            Finding::warning(
+                "PodTrafficBlocked",
+                message,
+                "run `engenho config set pod-encryption on`",
             )
         })
     }
 }
 
 /// Returns the warning about members on this host's networks that WireGuard reaches only through the mesh.
-fn blocked_warning(names: &[String]) -> String {
-    format!(
-        "pod traffic to {} goes through the mesh, which is slower and pauses while a member restarts: allow UDP port {} \
-         between the members, also for full-size packets",
-        names[..names.len().min(NAMES_MAX)].join(", "),
+fn blocked_warning(names: &[String]) -> Finding {
+    let message = format!(
+        "pod traffic to {} goes through the mesh, which is slower and pauses while a member restarts",
+        names[..names.len().min(NAMES_MAX)].join(", ")
+    );
+    let remedy = format!(
+        "allow UDP port {} between the members, also for full-size packets",
         Encryption::default().port
-    )
+    );
+    Finding::warning("WireGuardBlocked", message, remedy)
 }
 
 /// Returns the address of this member's API listener in the primary IP family of Services. The announced one may belong

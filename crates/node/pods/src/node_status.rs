@@ -50,7 +50,7 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
         {
             tracing::debug!(%error, "failed to write the Node's HostProblem condition");
         }
-        deps.warnings.set("host", problems);
+        deps.findings.set("host", problems);
         if status != written || kubelet.node_uid() != written_to || !changes.is_empty() {
             let mut patch = json!({"status": status});
             for (resource, amount) in changes {

@@ -12,7 +12,7 @@ use engenho_host::addresses;
 use engenho_kubelet::{VolumeImage, VolumeStore};
 use engenho_mounts::local_path::Inventory;
 use engenho_replica_store::Store;
-use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, FORMAT_LEVEL, Host, KubeletShare};
+use engenho_volume_agent::{Agent, AgentSetup, DRIVER, Directories, Host, KubeletShare};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 
@@ -137,16 +137,14 @@ pub fn run_volume_agent(deps: KubeletDeps, is_enabled: bool) -> Result<BoxFuture
     let (client, _) = clients(&deps)?;
     let host = Arc::new(deps.clone());
     let mut setup = AgentSetup::new(client, deps.name.clone(), directories, deps.paths.kubelet.clone(), host);
-    setup.warnings = Arc::clone(&deps.warnings);
+    setup.findings = Arc::clone(&deps.findings);
     setup.is_container = deps.slot.is_container();
     let agent = Agent::new(setup);
     Ok(Box::pin(async move {
         if !has_volumes {
-            let mut views = deps.member.watch_membership_view();
-            // The member holds the sender, so this cannot fail.
-            let _ = views
-                .wait_for(|view| is_enabled && view.state().level() >= FORMAT_LEVEL)
-                .await;
+            if !is_enabled {
+                std::future::pending::<()>().await;
+            }
             while deps.node().is_none() {
                 deps.member.tick(POLL).await;
             }

@@ -8,10 +8,13 @@ use std::path::Path;
 use clap::builder::BoolishValueParser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
+use foundation::finding::Finding;
 
 use super::config_file::{ConfigFile, config_path};
 use super::precedence::Corrections;
-use super::{Cli, Command as Parsed, ConfigCommand, EffectiveConfig, Origin};
+use super::{Cli, EffectiveConfig, Origin};
+use crate::commands::Command as Parsed;
+use crate::commands::config::ConfigCommand;
 use crate::output::CommandError;
 
 /// The configuration file that `install` writes.
@@ -111,7 +114,7 @@ pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
     }
     let installed = ConfigFile::read(Path::new(CONFIG_FILE), &keys(&command())).map_err(ParseError::Usage);
     let parsed = installed.and_then(|mut settings| {
-        if !matches!(cli.command, Parsed::Up(_) | Parsed::Config { .. }) {
+        if !matches!(cli.command, Parsed::Up(_) | Parsed::Config(_)) {
             // Otherwise `engenho ticket` would create witness tickets.
             settings.values.remove("witness");
         }
@@ -119,15 +122,10 @@ pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
     });
     match (parsed, &cli.command) {
         // A setting of the cluster can be undone whatever the state of the file.
-        (
-            parsed,
-            Parsed::Config {
-                command: ConfigCommand::Settings(_),
-            },
-        ) => Ok(parsed.unwrap_or(cli)),
-        (Err(error), Parsed::Up(_) | Parsed::Join(_) | Parsed::Config { .. }) => Err(error),
+        (parsed, Parsed::Config(ConfigCommand::Settings(_))) => Ok(parsed.unwrap_or(cli)),
+        (Err(error), Parsed::Up(_) | Parsed::Join(_) | Parsed::Config(_)) => Err(error),
         // These commands would act on the default data directory, which may be the wrong one.
-        (Err(error), Parsed::Reset(_) | Parsed::Snapshot { .. } | Parsed::Volume { .. }) => Err(error),
+        (Err(error), Parsed::Reset(_) | Parsed::Snapshot(_) | Parsed::Volume(_)) => Err(error),
         // A member keeps running with an invalid file, and `status` must still work to report it.
         (parsed, _) => Ok(parsed.unwrap_or(cli)),
     }
@@ -137,13 +135,11 @@ pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
 fn uses_installed_file(cli: &Cli) -> bool {
     let is_independent = matches!(
         cli.command,
-        Parsed::Dev { .. }
+        Parsed::Dev(_)
             | Parsed::Envtest(_)
             | Parsed::Install(_)
             | Parsed::Uninstall(_)
-            | Parsed::Config {
-                command: ConfigCommand::Check { .. } | ConfigCommand::Schema
-            }
+            | Parsed::Config(ConfigCommand::Check { .. } | ConfigCommand::Schema)
     );
     !is_independent
         && cli.effective.origin("data-dir") == Origin::Default
@@ -152,14 +148,17 @@ fn uses_installed_file(cli: &Cli) -> bool {
 }
 
 /// Returns a warning if the file `installed` configures the member in `data_dir`, which was started without any file.
-pub(crate) fn unread_file_warning(installed: &Path, data_dir: &Path) -> Option<String> {
+pub(crate) fn unread_file_warning(installed: &Path, data_dir: &Path) -> Option<Finding> {
     let file = ConfigFile::read(installed, &keys(&command())).ok()?;
     let configured = file.values.get("data-dir").and_then(|values| values.first());
     let configured = configured.map_or_else(super::default_data_dir, Into::into);
     (configured.canonicalize().ok()? == data_dir.canonicalize().ok()?).then(|| {
-        format!(
-            "this member runs without its settings in {0}, because --data-dir is given: restart it with --config {0}",
-            installed.display()
+        let path = installed.display();
+        let message = format!("this member runs without its settings in {path}, because --data-dir is given");
+        Finding::warning(
+            "ConfigurationUnread",
+            message,
+            format!("restart it with --config {path}"),
         )
     })
 }
@@ -281,8 +280,9 @@ fn invoked(command: &Command, arguments: &[OsString]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Output, VolumeCommand};
     use super::*;
+    use crate::cli::Output;
+    use crate::commands::volume::VolumeCommand;
 
     fn arguments(line: &str) -> Vec<OsString> {
         line.split(' ').map(OsString::from).collect()
@@ -294,7 +294,7 @@ mod tests {
         let file = own.path().join("config.toml");
         assert_eq!(unread_file_warning(&file, own.path()), None);
         std::fs::write(&file, format!("data-dir = {:?}", own.path())).unwrap();
-        let warning = unread_file_warning(&file, &own.path().join(".")).unwrap();
+        let warning = unread_file_warning(&file, &own.path().join(".")).unwrap().to_string();
         assert!(warning.ends_with(&format!("--config {}", file.display())), "{warning}");
         assert_eq!(unread_file_warning(&file, other.path()), None);
     }
@@ -316,7 +316,7 @@ mod tests {
         for line in ["drain n2", "leave", "expel n2", "reset --data", "uninstall --data"] {
             for (flag, expected) in [("", false), (" --force", true)] {
                 let force = match parse(&arguments(&format!("engenho {line}{flag}"))).unwrap().command {
-                    Parsed::Drain { force, .. } => force,
+                    Parsed::Drain(args) => args.force,
                     Parsed::Leave(args) => args.force,
                     Parsed::Expel(args) => args.force,
                     Parsed::Reset(args) => args.force,
@@ -335,10 +335,7 @@ mod tests {
         assert_eq!(cli.invoked(), "engenho volume move");
         assert_eq!(cli.common.data_dir, Path::new("/d"));
         assert_eq!(cli.common.dev_cluster(), Some("ci"));
-        let Parsed::Volume {
-            command: VolumeCommand::Move(args),
-        } = cli.command
-        else {
+        let Parsed::Volume(VolumeCommand::Move(args)) = cli.command else {
             panic!("another command was parsed");
         };
         assert_eq!(args.replicas, Some(2));

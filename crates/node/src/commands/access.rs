@@ -2,31 +2,72 @@
 
 use std::io::Write;
 
+use clap::{Args, Subcommand, ValueEnum};
 use engenho_admin::access::{AccessRequest, KubeconfigRow, ListAccess, TicketRow};
 use engenho_admin::api::GetStatus;
 use engenho_admin::chain::GetChain;
 use engenho_admin::{Client, Target};
-use revoada_core::Class;
-use revoada_core::join_secret;
+use revoada_core::{Class, join_secret};
 use serde_json::json;
 
 use super::key_exposure::KeyExposure;
-use super::print_json;
-use crate::cli::{ClassArgs, CredentialCommand, NewClass, Output};
+use super::{Invocation, Profile, ROLES_HINT, Run, Scope, block_on, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print, rfc3339, table};
 
 /// Number of ID digits shown in tables.
 const ID_DIGITS: usize = 10;
 
-/// Prints a notice on standard error if the format level was raised, which locks out older binaries.
-pub(crate) fn note_level(was_raised: bool) {
-    if was_raised {
-        let level = revoada_core::format::IMPLICIT_MAX;
-        let _ = writeln!(
-            std::io::stderr(),
-            "raised the cluster's format level to {level}: older releases can no longer run in this cluster"
-        );
+/// Subcommands of `ticket` and `kubeconfig`.
+#[derive(Debug, Subcommand)]
+pub enum CredentialCommand {
+    /// List those that were issued and have not expired
+    #[command(after_help = "Examples:\n  engenho ticket list\n  engenho kubeconfig list -o json")]
+    List(OutputFlag),
+    /// Revoke one by its ID, on all members
+    #[command(after_help = "Examples:\n  engenho ticket revoke 3f9a1c07be\n  engenho kubeconfig revoke 5d02e7aa41")]
+    Revoke {
+        /// ID shown by `list`, or the serial number of a kubeconfig's certificate
+        #[arg(value_name = "ID")]
+        id: String,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+}
+
+/// Change a member's class to control or node
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho class n2 control                   # allow n2 to hold a replica\n  \
+    engenho drain n3 && engenho class n3 node  # restrict n3 to running pods")]
+pub struct ClassArgs {
+    /// Member name, ID or ID prefix
+    #[arg(value_name = "MEMBER")]
+    pub member: String,
+    /// New class
+    #[arg(value_name = "CLASS", value_enum)]
+    pub class: NewClass,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+impl Run for ClassArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(ROLES_HINT)
     }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(class(self, &cx.target))
+    }
+}
+
+/// The classes that a member can be given after it has joined.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum NewClass {
+    /// Can hold a replica and the cluster's keys, and administer the cluster
+    Control,
+    /// Only runs pods
+    Node,
 }
 
 /// Repeats the status's warning about the API's virtual IP, for a command that hands out that address.
@@ -35,14 +76,14 @@ pub(crate) async fn note_api_vip(client: &Client) {
     let Ok(Ok(status)) = tokio::time::timeout(WAIT, client.call(&GetStatus)).await else {
         return;
     };
-    let mut warnings = status.warnings.iter();
-    if let Some(warning) = warnings.find(|warning| warning.starts_with(engenho_admin_service::API_VIP_WARNING)) {
-        let _ = writeln!(std::io::stderr(), "warning: {}", clean(warning));
+    let mut findings = status.findings.iter();
+    if let Some(finding) = findings.find(|finding| finding.subject == "setting/api-vip") {
+        let _ = writeln!(std::io::stderr(), "warning: {}", clean(&finding.to_string()));
     }
 }
 
 /// Changes a member's class.
-pub(crate) async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError> {
+async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError> {
     let (class, words) = match args.class {
         NewClass::Control => (Class::Control, "is now a control member"),
         NewClass::Node => (
@@ -148,7 +189,7 @@ async fn revoke(
 }
 
 async fn change(target: &Target, request: AccessRequest) -> Result<(), CommandError> {
-    note_level(Client::open(target).await?.call(&request).await?.raised_level);
+    Client::open(target).await?.call(&request).await?;
     Ok(())
 }
 

@@ -3,12 +3,13 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use clap::Args;
 use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, Target};
 use serde_json::Value;
 
-use super::{now_ms, print_json, unencodable};
-use crate::cli::{Output, StatusArgs};
+use super::{Invocation, LOG_HINT, Profile, Run, Scope, block_on, now_ms, print_json, unencodable};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{
     CommandError, LAST_KNOWN, NO_QUORUM, changes, link_changes, print, print_screen, quorum_warning, rfc3339,
     status_json, status_table,
@@ -16,6 +17,37 @@ use crate::output::{
 
 /// Polling interval of `--watch`.
 const PERIOD: Duration = Duration::from_millis(500);
+
+/// Show the cluster's members, roles, leader and health
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho status\n  \
+    engenho status --watch\n  \
+    engenho status --ready    # for a health check\n  \
+    engenho status -o json | jq -r .leader")]
+pub struct StatusArgs {
+    /// Watch for changes until interrupted
+    #[arg(short, long)]
+    pub watch: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    /// Only check that this member has a quorum, serves the API and can run its pods; fail if not
+    #[arg(long, conflicts_with = "watch")]
+    pub ready: bool,
+}
+
+impl Run for StatusArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(LOG_HINT).wide()
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        match self.ready {
+            true => block_on(super::ready::ready(&self, &cx.target)),
+            false => block_on(status(self, &cx.target)),
+        }
+    }
+}
 
 /// Prints the status, once or until interrupted.
 pub(crate) async fn status(args: StatusArgs, target: &Target) -> Result<(), CommandError> {
@@ -127,7 +159,7 @@ mod tests {
             status.cluster.members = vec![voter; 3];
             status.cluster.members[2].state = state.to_owned();
             status.cluster.quorum = has_quorum;
-            status.warnings = vec!["other".to_owned()];
+            status.findings = vec![foundation::finding::Finding::notice("Other", "other", "")];
             as_json(&status).unwrap()["warnings"].take()
         };
         assert_eq!(warnings("alive", true), json!(["other"]));

@@ -1,7 +1,9 @@
 //! Formatting of the cluster status as a table, as the stable JSON output, and as a list of changes.
 
 use engenho_admin::api::{FullStatus, UpgradeStatus};
+use engenho_admin::findings::is_alarm;
 use engenho_admin::kubernetes::KubernetesStatus;
+use foundation::finding::Severity;
 use revoada::member::{LinkStatus, MemberStatus, Status, TransitionStatus};
 use revoada_core::MemberId;
 use serde_json::{Value, json};
@@ -96,15 +98,19 @@ pub fn status_table(
     if let Some(upgrade) = status.upgrade.as_ref().filter(|upgrade| upgrade.phase != "Completed") {
         lines.push(head("Upgrade", &upgrade_words(upgrade)));
     }
-    for alarm in &cluster.alarms {
-        lines.push(head("Alarm", &clean(&alarm.message)));
+    for alarm in status.findings.iter().filter(|finding| is_alarm(finding)) {
+        lines.push(head("Alarm", &clean(&alarm.to_string())));
     }
     let not_ready = status
         .pods_not_ready
         .iter()
         .map(|reason| format!("pods cannot run here: {reason}"));
     let warnings = not_ready.chain(formation::quorum_warning(cluster));
-    for warning in warnings.chain(status.warnings.iter().cloned()) {
+    let others = status
+        .findings
+        .iter()
+        .filter(|finding| finding.severity < Severity::Alarm);
+    for warning in warnings.chain(others.map(ToString::to_string)) {
         lines.push(head("Warning", &clean(&warning)));
     }
     for transition in &cluster.transitions {
@@ -124,7 +130,7 @@ pub fn status_table(
     }
     for controller in &status.controllers {
         for stuck in &controller.stuck {
-            if stuck.error.starts_with("quarantined ") {
+            if stuck.quarantined {
                 let (name, key, error) = (clean(&controller.name), clean(&stuck.key), clean(&stuck.error));
                 lines.push(head("Problem", &format!("controller {name} skips {key}: {error}")));
                 continue;
@@ -322,8 +328,9 @@ pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
             lines.push(describe_transition(new, transition));
         }
     }
-    for alarm in new.alarms.iter().filter(|alarm| !old.alarms.contains(alarm)) {
-        lines.push(format!("alarm: {}", clean(&alarm.message)));
+    let alarms = after.findings.iter().filter(|finding| is_alarm(finding));
+    for alarm in alarms.filter(|alarm| !before.findings.contains(alarm)) {
+        lines.push(format!("alarm: {}", clean(&alarm.to_string())));
     }
     if let Some(upgrade) = after.upgrade.as_ref().filter(|_| before.upgrade != after.upgrade) {
         lines.push(format!("upgrade {}", upgrade_words(upgrade)));
@@ -390,7 +397,7 @@ pub(crate) mod tests {
 
     pub fn status() -> FullStatus {
         FullStatus {
-            warnings: Vec::new(),
+            findings: Vec::new(),
             pods_not_ready: None,
             pod_encryption: None,
             cluster: Status {
@@ -415,7 +422,6 @@ pub(crate) mod tests {
                     sealed: 8,
                 },
                 format_level: 1,
-                alarms: vec![],
             },
             store: StoreStatus {
                 revision: 1200,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use engenho_host::copied::Stamp;
 use engenho_host::data_dir::DataDir;
-use engenho_host::warnings::Warnings;
+use foundation::finding::{Finding, Findings};
 use revoada::{Member, MembershipView};
 use revoada_core::consensus::Consensus as _;
 
@@ -15,9 +15,9 @@ use revoada_core::consensus::Consensus as _;
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps the replica in a copied data directory closed.
-pub(super) fn check(data_dir: &DataDir, view: &MembershipView, warnings: &Warnings) -> Result<()> {
+pub(super) fn check(data_dir: &DataDir, view: &MembershipView, findings: &Findings) -> Result<()> {
     let stamp = Stamp::of(data_dir.path());
-    if stamp.is_copy() && !goes_on_alone(view, warnings) {
+    if stamp.is_copy() && !goes_on_alone(view, findings) {
         let marked = revoada::mark_copied(&*data_dir.disk(), data_dir.path());
         marked.with_context(|| format!("failed to mark {} as a copy", data_dir.path().display()))?;
     }
@@ -26,18 +26,21 @@ pub(super) fn check(data_dir: &DataDir, view: &MembershipView, warnings: &Warnin
 }
 
 /// Returns true, and tells the user, if no other member could have a later state.
-fn goes_on_alone(view: &MembershipView, warnings: &Warnings) -> bool {
+fn goes_on_alone(view: &MembershipView, findings: &Findings) -> bool {
     let is_alone = view.members().len() == 1;
     if is_alone {
         let text = "this member started from a copy of its data directory, so the cluster has the state of that copy \
                     (a restart clears this warning)";
-        warnings.set("copied data directory", vec![text.to_owned()]);
+        findings.set(
+            "copied data directory",
+            [Finding::notice("DataDirectoryCopied", text, "")],
+        );
     }
     is_alone
 }
 
 /// Repeats the check, and renews the stamp after writes. Never returns.
-pub(super) async fn watch(member: Member, data_dir: PathBuf, warnings: Arc<Warnings>) {
+pub(super) async fn watch(member: Member, data_dir: PathBuf, findings: Arc<Findings>) {
     let mut stamped = None;
     loop {
         member.tick(INTERVAL).await;
@@ -49,7 +52,7 @@ pub(super) async fn watch(member: Member, data_dir: PathBuf, warnings: Arc<Warni
         let Ok((is_copy, stamp)) = tokio::task::spawn_blocking(read).await else {
             continue;
         };
-        if is_copy && !goes_on_alone(&member.membership_view(), &warnings) && member.mark_copied().await.is_err() {
+        if is_copy && !goes_on_alone(&member.membership_view(), &findings) && member.mark_copied().await.is_err() {
             continue;
         }
         let applied = Some(member.consensus().status().applied);

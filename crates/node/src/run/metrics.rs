@@ -15,7 +15,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use engenho_attest::Attestation;
 use engenho_control::Component;
 use engenho_host::process_metrics;
 use engenho_images::ImageService;
@@ -23,9 +22,9 @@ use engenho_member::api::{LocalApi, Stores};
 use engenho_member::certificates::Certificates;
 use engenho_pods::KubeletSlot;
 use engenho_volume_backup::cluster::Report;
+use foundation::finding::Findings;
 use foundation::task;
 use revoada::Member;
-use revoada_core::format::STORAGE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -50,8 +49,7 @@ pub(crate) struct Metrics {
     kubelet: Arc<KubeletSlot>,
     snapshots: Arc<engenho_backup::Snapshots>,
     volume_backups: Arc<engenho_volume_backup::VolumeBackups>,
-    attestation: Arc<Attestation>,
-    warnings: Arc<engenho_host::warnings::Warnings>,
+    findings: Arc<Findings>,
     data_dir: std::path::PathBuf,
     /// The components that are not disabled.
     components: Vec<Component>,
@@ -74,8 +72,7 @@ impl Metrics {
             kubelet: Arc::clone(&cx.kubelet),
             snapshots: Arc::clone(&maintenance.snapshots),
             volume_backups: Arc::clone(&pods.volume_backups),
-            attestation: Arc::clone(&control_plane.attestation),
-            warnings: Arc::clone(&cx.warnings),
+            findings: Arc::clone(&cx.findings),
             data_dir: cx.data_dir.path().to_owned(),
             components: components::enabled(cx.config),
         })
@@ -118,20 +115,12 @@ impl Metrics {
             }
         }
         let mut records = self.volume_backups.records();
-        // Below that level, or without the built-in controllers, no leader tells whether there are backups.
-        let may_have_backups = status.format_level < STORAGE || !records.is_empty();
+        // Without the built-in controllers, no leader tells whether there are backups.
+        let may_have_backups = !records.is_empty();
         let server = self.local.server().map(|server| server.loopback());
         let server = server.filter(|server| may_have_backups || Report::is_in_use(server));
         let backups = server.map(|server| Report::read(&server)).unwrap_or_default();
-        let mut alarms = self.attestation.alarms();
-        alarms.extend(self.warnings.alarms());
-        alarms.extend(
-            backups
-                .alarms()
-                .into_iter()
-                .map(|(kind, message)| revoada::Alarm::new(kind, message)),
-        );
-        lifecycle::collect(&mut out, &status, &self.snapshots.last(), &alarms);
+        lifecycle::collect(&mut out, &status, &self.snapshots.last(), &self.findings.all());
         volumes::collect_deadlines(&mut out, &backups);
         lifecycle::collect_task_panics(&mut out);
         backups.amend_from_objects(&mut records);

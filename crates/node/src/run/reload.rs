@@ -13,14 +13,15 @@ use anyhow::{Result, anyhow, bail};
 use engenho_apiconfig::authentication::Authentication;
 use engenho_apiconfig::{admission, audit, authorization, file};
 use engenho_apiserver::outbound::{Https, Outbound};
-use engenho_host::warnings::Warnings;
 use engenho_images::ImageService;
+use foundation::finding::{Finding, Findings};
 use tokio::signal::unix::Signal;
 
 use super::components::{Context, Pods, ReloadableConfig};
 use super::config::{LiveConfig, Mode, RunConfig};
 use super::host::HostMonitor;
-use crate::cli::{self, Command, ConfigKey, EffectiveConfig, ParseError};
+use crate::cli::{self, ConfigKey, EffectiveConfig, ParseError};
+use crate::commands::Command;
 use crate::output::CommandError;
 use crate::settings::document::without_memory_paths;
 use crate::settings::overlay::{Loaded, Overlay};
@@ -33,9 +34,6 @@ const INTERVAL: Duration = Duration::from_millis(300);
 const POLLS_PER_RETRY: u32 = 10;
 /// Number of polls after which a refused authentication configuration is retried, because its issuer may be back.
 const POLLS_PER_ISSUER_RETRY: u32 = 50;
-
-/// Start of the warning about settings in the configuration file that the member has not applied.
-pub(crate) const RESTART_WARNING: &str = "restart the member to apply the change of";
 
 /// The inputs from which the configuration is computed again.
 pub struct ConfigSource {
@@ -134,7 +132,7 @@ pub(super) struct Reloader {
     api: ReloadableConfig,
     content: Arc<ImageService>,
     host: Arc<HostMonitor>,
-    warnings: Arc<Warnings>,
+    findings: Arc<Findings>,
 }
 
 impl Reloader {
@@ -142,7 +140,7 @@ impl Reloader {
     pub(crate) fn start(cx: &Context<'_>, source: ConfigSource, api: ReloadableConfig, pods: &Pods) {
         if source.effective.file.is_none() && rustix::process::geteuid().is_root() {
             let unread = cli::unread_file_warning(Path::new(cli::CONFIG_FILE), &cx.config.data_dir);
-            cx.warnings.set("unread configuration", Vec::from_iter(unread));
+            cx.findings.set("unread configuration", unread);
         }
         let reloader = Self {
             source,
@@ -153,7 +151,7 @@ impl Reloader {
             api,
             content: Arc::clone(&pods.images),
             host: Arc::clone(&cx.host),
-            warnings: Arc::clone(&cx.warnings),
+            findings: Arc::clone(&cx.findings),
         };
         cx.supervise("configuration", Box::pin(reloader.run()));
     }
@@ -222,9 +220,11 @@ impl Reloader {
                 let is_valid = |key: &ConfigKey| key.is_live() && errors.is_empty();
                 self.publish(&keys, &current, &mut digests, is_valid);
                 let pending = self.needs_restart(&keys, &current);
-                self.warnings
-                    .set("configuration", errors.values().cloned().chain(pending).collect());
-                self.warnings.set("empty files", self.empty_files());
+                let invalid = errors
+                    .values()
+                    .map(|error| Finding::warning("ConfigurationInvalid", error, ""));
+                self.findings.set("configuration", invalid.chain(pending));
+                self.findings.set("empty files", self.empty_files());
                 self.cluster.loaded.send_replace(Loaded {
                     overlay: self.overlay.clone(),
                     own: current.clone(),
@@ -325,7 +325,7 @@ impl Reloader {
 
     /// Returns a warning for each protection that an empty file has turned off. Such a file is valid, but a failed
     /// `generate >FILE` or a full disk leaves one too.
-    fn empty_files(&self) -> Vec<String> {
+    fn empty_files(&self) -> Vec<Finding> {
         let admission = match &self.live.admission {
             Some(path) => Some(self.api.admission_included.as_ref().unwrap_or(path)),
             None if self.overlay.is_complete => None,
@@ -333,21 +333,26 @@ impl Reloader {
             None => None,
         };
         let audit = self.api.audit.as_ref().and(self.live.audit_policy.as_ref());
-        let warning = |path: Option<&PathBuf>, effect: &str| {
+        let warning = |path: Option<&PathBuf>, effect: &str, key: &str| {
             let path = path.filter(|path| file::read_text(path).is_ok_and(|text| file::is_blank(&text)))?;
             let name = without_memory_paths(&path.to_string_lossy());
-            Some(format!("{name} is empty, so {effect}"))
+            Some(Finding::warning(
+                "ConfigurationEmpty",
+                format!("{name} is empty, so {effect}"),
+                format!("correct or remove {key}"),
+            ))
         };
         let admission = warning(
             admission,
-            "your Pod Security defaults are not enforced: correct or remove admission-control-config-file",
+            "your Pod Security defaults are not enforced",
+            "admission-control-config-file",
         );
-        let audit = warning(audit, "no request is audited: correct or remove audit-policy");
+        let audit = warning(audit, "no request is audited", "audit-policy");
         admission.into_iter().chain(audit).collect()
     }
 
     /// Returns a warning if keys have changed that are not applied. Audit and authorization cannot be switched on or off.
-    fn needs_restart(&self, keys: &[ConfigKey], current: &EffectiveConfig) -> Option<String> {
+    fn needs_restart(&self, keys: &[ConfigKey], current: &EffectiveConfig) -> Option<Finding> {
         let is_pending = |key: &&ConfigKey| match key.name.as_str() {
             name if self.cluster.is_overridden(name) => false,
             name @ ("audit-policy" | "authorization-config") => {
@@ -356,7 +361,10 @@ impl Reloader {
             name => !key.is_live() && self.source.effective.values(name) != current.values(name),
         };
         let names: Vec<&str> = keys.iter().filter(is_pending).map(|key| key.name.as_str()).collect();
-        (!names.is_empty()).then(|| format!("{RESTART_WARNING} {}", names.join(", ")))
+        (!names.is_empty()).then(|| {
+            let remedy = format!("restart the member to apply the change of {}", names.join(", "));
+            Finding::warning("RestartNeeded", "the configuration has changed", remedy)
+        })
     }
 
     /// Updates the digests of the shared keys that `wanted` selects, and gossips all digests.

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use engenho_host::data_dir::DataDir;
-use engenho_host::warnings::Warnings;
 use engenho_member::os::{OsClock, OsEntropy};
-use engenho_member::settings::RequestedSettings;
+use engenho_member::settings::{RequestedSettings, check_new_level};
 use foundation::failure::refused;
+use foundation::finding::{Finding, Findings};
 use foundation::task;
 use revoada::member::{Arrival, Rendezvous};
 use revoada::quic::QuicJoinDialer;
 use revoada::{JoinDialer, Member, MembershipView, RequestedName};
 use revoada_core::chain::Block;
-use revoada_core::join_secret::{self, JoinSecret};
+use revoada_core::join_secret::JoinSecret;
 use revoada_core::key::SecretKey;
 use revoada_mesh::quic::JoinListener;
 use revoada_mesh::{AddressSource, Identity, QuicMesh};
@@ -46,12 +46,8 @@ impl FirstStart<'_> {
     /// Waits until this machine has joined, or must create the cluster. Returns `None` after `stop`.
     pub(crate) async fn wait(&self, settings: SecretSettings, stop: &CancellationToken) -> Result<Option<Arrival>> {
         let config = self.config;
-        if config.format_level < join_secret::LEVEL {
-            let level = join_secret::LEVEL;
-            return Err(refused(format!(
-                "a join secret needs format level {level}: omit --format-level"
-            )));
-        }
+        // Otherwise the founder would fail only after the others have chosen it.
+        check_new_level(config.format_level).map_err(|error| refused(error.to_string()))?;
         let describe = |reason: &str| format!("this machine is waiting to join a cluster: {reason}");
         let status = watch::Sender::new(describe(&format!("it is asking {}", settings.peers.join(", "))));
         let report = |reason: String| {
@@ -128,15 +124,15 @@ pub(super) fn settings_of_member(flags: &EffectiveConfig) -> Option<SecretSettin
 }
 
 /// Records the secret in a cluster that was just created from it, and warns for as long as the cluster does not know it.
-pub(super) async fn record(member: &Member, secret: &JoinSecret, warnings: &Arc<Warnings>) -> Result<()> {
+pub(super) async fn record(member: &Member, secret: &JoinSecret, findings: &Arc<Findings>) -> Result<()> {
     member.add_founding_secret(secret).await?;
-    let (mut views, secret, warnings) = (member.watch_membership_view(), secret.clone(), Arc::clone(warnings));
+    let (mut views, secret, findings) = (member.watch_membership_view(), secret.clone(), Arc::clone(findings));
     let watching = member.stop_token().run_until_cancelled_owned(async move {
         loop {
             let unknown = unknown_secret(&views.borrow_and_update(), &secret);
-            let warning = unknown.map(|cause| format!("{cause}; {UNKNOWN_SECRET_HINT}"));
-            warnings.set("join secret", Vec::from_iter(warning.clone()));
-            if warning.is_none() || views.changed().await.is_err() {
+            let finding = unknown.map(|cause| Finding::warning("JoinSecretUnknown", cause, UNKNOWN_SECRET_HINT));
+            findings.set("join secret", finding.clone());
+            if finding.is_none() || views.changed().await.is_err() {
                 return;
             }
         }

@@ -11,7 +11,6 @@ use engenho_host::announcer::Announcer;
 use engenho_host::copied::Stamp;
 use engenho_host::data_dir::DataDir;
 use engenho_host::machine_info::cache_bytes;
-use engenho_host::warnings::Warnings;
 use engenho_host::{addresses, identity, listen};
 use engenho_images::ImageThreads;
 use engenho_member::api::Stores;
@@ -22,6 +21,7 @@ use engenho_member::settings::{ClusterSettings, RequestedSettings, minor_version
 use engenho_peers::Socket;
 use foundation::failure::refused;
 use foundation::file;
+use foundation::finding::Findings;
 use foundation::paths::Paths;
 use revoada::calls::CallTable;
 use revoada::quic::serve_joins;
@@ -45,11 +45,13 @@ use super::halt::HaltGuard;
 use super::host::{HostMonitor, Listeners};
 use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
-use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, copy_guard, fixed_settings, ip_family, rendezvous};
+use super::{
+    COMMIT, ExitReason, VERSION, announce, bootstrap, copy_guard, fixed_settings, ip_family, older_data, rendezvous,
+};
 use crate::cli::{EffectiveConfig, ignored, join_secret};
 use crate::container::{self, LAST_WAIT_MAX};
 use crate::output::progress::Progress;
-use crate::settings::{Settings, Started, keys};
+use crate::settings::{Settings, Started};
 
 /// File in the data directory with the peers' addresses.
 pub(super) const ADDRESS_BOOK: &str = "peers.json";
@@ -71,6 +73,10 @@ pub async fn run(
     let data_dir = open_data_dir(&config)?;
     let paths = Paths::choose(data_dir.path(), config.standard_paths)?;
     let (key, stored) = load_identity(&data_dir).await?;
+    if let Some((known, _)) = &stored {
+        Box::pin(older_data::prepare(&config, &key, known)).await?;
+    }
+    identity::store_key(data_dir.path(), &key)?;
     let boot = data_dir.next_boot(OsClock.unix_ms())?;
     let key_store = open_key_store(&config, &data_dir, &key).await?;
     ip_family::adapt(&mut config, &source.effective, &key_store, stored.is_none()).await?;
@@ -143,9 +149,9 @@ pub async fn run(
     let calls = MeshCallHandler::default();
     let call_table = Arc::new(calls.table(&key_store, &startup.config.data_dir));
     let options = startup.member_options(announcement.clone(), &stores, &call_table, &mesh);
-    let warnings = Arc::new(Warnings::with_control_keys(keys::of_control_members()));
+    let findings = Arc::new(Findings::new(startup.name));
     if is_resuming {
-        copy_guard::check(&data_dir, &trust.membership_view(), &warnings)?;
+        copy_guard::check(&data_dir, &trust.membership_view(), &findings)?;
     } else {
         Stamp::of(data_dir.path()).renew();
     }
@@ -160,18 +166,19 @@ pub async fn run(
     let member = TokioContext::new(start, consensus.handle().clone()).await?;
     let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
     call_table.connect(&member);
-    let guard = copy_guard::watch(member.clone(), data_dir.path().to_owned(), Arc::clone(&warnings));
+    let guard = copy_guard::watch(member.clone(), data_dir.path().to_owned(), Arc::clone(&findings));
     let guard = member.stop_token().run_until_cancelled_owned(guard);
     member.supervise("copy detection", async move {
         guard.await;
     });
-    let settings = Settings::new(at_start, &member, &stores, &key_store, &warnings);
+    let settings = Settings::new(at_start, &member, &stores, &key_store, &findings);
     Box::pin(startup.prepare_cluster(&member, &trust, founding, &settings)).await?;
     if is_resuming {
+        older_data::raise_level(&member);
         rendezvous::resolve_peers(&member, &mesh, &source.effective);
     }
     if let Some(secret) = &secret {
-        let recorded = Box::pin(rendezvous::record(&member, &secret.secret, &warnings)).await;
+        let recorded = Box::pin(rendezvous::record(&member, &secret.secret, &findings)).await;
         recorded.context("failed to record the join secret in the new cluster")?;
     }
     let _ = calls.settings.set(Arc::clone(&settings));
@@ -189,7 +196,7 @@ pub async fn run(
         key_store,
         stores,
         kubelet: Arc::default(),
-        warnings,
+        findings,
         settings: Arc::clone(&settings),
         progress,
         ending: member.stop_token().child_token(),
@@ -226,12 +233,10 @@ fn open_data_dir(config: &RunConfig) -> Result<DataDir> {
 /// Returns the member's key, which the first start creates. A member of a cluster also has a membership view, and a
 /// reason if it is fenced.
 async fn load_identity(data_dir: &DataDir) -> Result<(SecretKey, Option<(MembershipView, Option<String>)>)> {
-    let (key, stored) = match identity::load(data_dir.path()).await? {
+    Ok(match identity::load(data_dir.path()).await? {
         Some(identity) => (identity.key, Some((identity.known, identity.fenced))),
         None => (identity::first_key(data_dir.path())?, None),
-    };
-    identity::store_key(data_dir.path(), &key)?;
-    Ok((key, stored))
+    })
 }
 
 async fn open_key_store(config: &RunConfig, data_dir: &DataDir, key: &SecretKey) -> Result<Arc<KeyStore>> {
@@ -449,14 +454,12 @@ impl Startup<'_> {
         if let Some(settings) = founding {
             let raised = member.set_initial_level(self.config.format_level).await;
             raised.context("failed to set the format level of the new cluster")?;
-            if self.config.format_level >= revoada_core::format::APPLICATION {
-                let recorded = member
-                    .raise_application(settings.encode(None), "the cluster was created".to_owned())
-                    .await;
-                recorded.context("failed to record the Kubernetes settings of the new cluster")?;
-                // The next start compares its flags with the member file.
-                trust.save()?;
-            }
+            let recorded = member
+                .raise_application(settings.encode(None), "the cluster was created".to_owned())
+                .await;
+            recorded.context("failed to record the Kubernetes settings of the new cluster")?;
+            // The next start compares its flags with the member file.
+            trust.save()?;
         }
         if self.data_dir.join(bootstrap::FOUNDING_FILE).exists() && member.membership_view().members().len() == 1 {
             let seeded = stored.seed().await;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use engenho_host::warnings::Warnings;
 use engenho_member::api::{ApiRouter, Stores};
 use engenho_member::keys::KeyStore;
 use foundation::failure::Failure;
+use foundation::finding::{Finding, Findings};
 use futures_util::future::{BoxFuture, join4};
 use parking_lot::Mutex;
 use revoada::Member;
@@ -73,7 +73,7 @@ pub(crate) struct Settings {
     pub(super) edited: watch::Sender<BTreeSet<String>>,
     pub(super) member: Member,
     pub(super) replicas: Replicas,
-    pub(super) warnings: Arc<Warnings>,
+    pub(super) findings: Arc<Findings>,
     pub(super) received: watch::Sender<Received>,
     pub(super) report: Mutex<Report>,
     /// Ends a poll, whose replica may be cut off.
@@ -86,7 +86,7 @@ impl Settings {
         member: &Member,
         stores: &Arc<Stores>,
         key_store: &Arc<KeyStore>,
-        warnings: &Arc<Warnings>,
+        findings: &Arc<Findings>,
     ) -> Arc<Self> {
         let cached = started.cached.as_ref().map(|(record, _)| record);
         let mut overlay = Overlay {
@@ -128,7 +128,7 @@ impl Settings {
             refusal: OnceLock::new(),
             edited: watch::Sender::default(),
             member: member.clone(),
-            warnings: Arc::clone(warnings),
+            findings: Arc::clone(findings),
             received: watch::Sender::new(received),
             report: Mutex::default(),
             refetch: Notify::new(),
@@ -164,7 +164,7 @@ impl Settings {
 
     async fn receive(&self) {
         let mut views = self.member.watch_membership_view();
-        let is_stored = || self.member.membership_view().state().level() >= format::STORAGE;
+        let is_stored = || format::has_base(self.member.level());
         if self.started.cached.is_none() && !is_stored() {
             self.received.send_replace(Received {
                 record: Some(Arc::default()),
@@ -286,9 +286,10 @@ impl Settings {
         let mut settings: BTreeMap<String, Effective> = used
             .map(|key| (key.name.clone(), self.effective(key, record, &loaded, problems)))
             .collect();
-        let mut warnings = Vec::new();
+        let mut findings = Vec::new();
         for (key, (state, reason)) in problems {
-            warnings.push(format!("the cluster's setting of {key} is not applied: {reason}"));
+            let message = format!("the cluster's setting of {key} is not applied: {reason}");
+            findings.push(Finding::warning("SettingNotApplied", message, ""));
             settings.entry(key.clone()).or_insert_with(|| Effective {
                 state: *state,
                 reason: Some(reason.clone()),
@@ -296,19 +297,20 @@ impl Settings {
             });
         }
         if let Some(error) = cache_error {
-            warnings.push(format!("this member cannot start without a quorum: {error}"));
+            let message = format!("this member cannot start without a quorum: {error}");
+            findings.push(Finding::warning("SettingsNotSaved", message, "check its disk"));
         }
         if !self.may_serve.is_cancelled() && !problems.is_empty() {
-            let warning = "this member serves no API and starts no pods until it can apply the cluster's settings: \
-                           undo the setting, or fix the cause and restart the member";
-            warnings.push(warning.to_owned());
+            let message = "this member serves no API and starts no pods until it can apply the cluster's settings";
+            let remedy = "undo the setting, or fix the cause and restart the member";
+            findings.push(Finding::warning("SettingNotApplied", message, remedy));
         }
         *self.report.lock() = Report {
             revision: Some(record.revision),
             settings,
         };
         if !self.must_restart.is_cancelled() {
-            self.warnings.set("cluster settings", warnings);
+            self.findings.set("cluster settings", findings);
         }
     }
 
@@ -406,9 +408,10 @@ impl Applier {
         let is_usable = is_serving || fits && (received.is_fresh || self.since.elapsed() >= FRESH_WAIT);
         let Some(record) = received.record.as_ref().filter(|_| is_usable) else {
             if self.since.elapsed() >= WARN_AFTER {
-                let warning = "this member has not got the cluster's settings, so it serves no API and starts no pods; \
-                               start a quorum of voters, or check the connection to them";
-                settings.warnings.set("cluster settings", vec![warning.to_owned()]);
+                let message = "this member has not got the cluster's settings, so it serves no API and starts no pods";
+                let remedy = "start a quorum of voters, or check the connection to them";
+                let finding = Finding::warning("SettingsMissing", message, remedy);
+                settings.findings.set("cluster settings", [finding]);
             }
             return false;
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use foundation::failure::Failure;
-use revoada::Alarm;
+use foundation::finding::Finding;
 use revoada_core::format;
 
 use super::document::Document;
@@ -15,11 +15,8 @@ use super::failed;
 use super::follower::Settings;
 use super::keys::{self, REPOSITORY, S3_CREDENTIALS};
 use super::plan::{self, OwnValues, Values};
-use super::record::{Author, COMPLETE_LEVEL, Record, Value, as_edits};
+use super::record::{Author, Record, Value, as_edits};
 use crate::cli::{ConfigKey, EffectiveConfig, Origin};
-
-/// Kind of the alarm for a flag that differs from the store, and for members with different security settings.
-pub(crate) const ALARM: &str = "SettingsDiffer";
 
 /// Interval between reads of the files. A change counts once two reads agree, so that a half-written file is skipped.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -116,15 +113,15 @@ impl Settings {
 
     /// Stores this member's flags in the cluster that it is creating, before any other member can ask for them.
     pub(crate) async fn seed(&self) -> Result<(), Failure> {
-        let level = self.member.membership_view().state().level();
+        let is_complete = format::has_custody(self.member.level());
         let own = self.started.own_values.iter();
         let values = Values::from_iter(own.filter_map(|(key, value)| Some((key.clone(), value.clone().ok()?))));
-        if level < format::STORAGE || level < COMPLETE_LEVEL && values.is_empty() {
+        if !is_complete && values.is_empty() {
             return Ok(());
         }
         let change = |record: &mut Record, stamp| {
             record.edit(&as_edits(&values), Author::Founder, self.member.id(), stamp);
-            record.complete = level >= COMPLETE_LEVEL;
+            record.complete = is_complete;
             Ok(())
         };
         self.replicas.complete("its flags", change).await
@@ -144,9 +141,7 @@ impl Settings {
             let flags = self.flags_now().await.unwrap_or_else(|_| seen.clone());
             let is_settled = std::mem::replace(&mut seen, flags) == seen;
             if is_settled {
-                let alarms = self.alarms(&part, &seen).into_iter();
-                self.warnings
-                    .set_alarms("flags", alarms.map(|message| Alarm::new(ALARM, message)).collect());
+                self.findings.set("flags", self.alarms(&part, &seen));
             }
             if reads_own_files && let Ok(now) = self.own_now().await {
                 let edited = in_use.keys().filter(|key| now.get(*key) != in_use.get(*key));
@@ -165,7 +160,8 @@ impl Settings {
         }
     }
 
-    fn alarms(&self, part: &Record, flags: &OwnValues) -> Vec<String> {
+    fn alarms(&self, part: &Record, flags: &OwnValues) -> Vec<Finding> {
+        let differ = |message: String, remedy: String| Finding::alarm("SettingsDiffer", message, remedy);
         let own = &self.loaded.borrow().own.clone();
         let is_alone = self.member.membership_view().members().len() == 1;
         let mut alarms = Vec::new();
@@ -179,24 +175,23 @@ impl Settings {
                 Some(Err(_)) => "is unreadable",
                 _ => "differs from the cluster's",
             };
-            alarms.push(format!(
-                "the {key} from {} {fault}, and {effect}: run `engenho config set {}` to change it on all members, or \
-                 remove it here",
-                describe_origin(key, own),
+            let message = format!("the {key} from {} {fault}, and {effect}", describe_origin(key, own));
+            let remedy = format!(
+                "run `engenho config set {}` to change it on all members, or remove it here",
                 as_argument(key, own)
-            ));
+            );
+            alarms.push(differ(message, remedy));
         }
         for key in plan::dropped(part, self.member.id(), flags) {
-            alarms.push(format!(
-                "this member no longer sets {key}, but the cluster's copy stays in effect: run `engenho config unset \
-                 {key}` to revoke it, or `engenho config set` to keep it"
+            alarms.push(differ(
+                format!("this member no longer sets {key}, but the cluster's copy stays in effect"),
+                format!("run `engenho config unset {key}` to revoke it, or `engenho config set` to keep it"),
             ));
         }
         for key in &part.disputed {
-            alarms.push(format!(
-                "the members have had different values of {key} since before the upgrade: see `engenho config get \
-                 {key}`, and choose one with `engenho config set` or `unset`"
-            ));
+            let message = format!("the members have had different values of {key} since before the upgrade");
+            let remedy = format!("see `engenho config get {key}`, and choose one with `engenho config set` or `unset`");
+            alarms.push(differ(message, remedy).about("setting", key));
         }
         alarms
     }

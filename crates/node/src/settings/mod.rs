@@ -26,7 +26,6 @@ use foundation::failure::{Failure, FailureKind};
 pub(crate) use self::cache::{delete_copy, has_copy};
 pub(crate) use self::check::check_flags;
 pub(crate) use self::follower::Settings;
-pub(crate) use self::local::ALARM;
 pub(crate) use self::merge::machine_config;
 pub(crate) use self::start::Started;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use engenho_member::api::member_name;
 use foundation::failure::Failure;
+use foundation::finding::Finding;
 use futures_util::future::try_join_all;
 use revoada::calls::{CallError, Callers, Empty, Json};
 use revoada::mesh_call;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::follower::Settings;
 use super::keys::POD_ENCRYPTION;
 use super::plan::{InUse, Values, is_same};
-use super::record::{Author, COMPLETE_LEVEL, Edits, Record, Stamp, Value};
+use super::record::{Author, Edits, Record, Stamp, Value};
 use super::{failed, keys};
 
 /// Returns the values that a member uses.
@@ -26,7 +27,7 @@ mesh_call!(GetUsage as Empty => Result<Usage, Failure> as Json, "settings-in-use
 
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);
-const WARNING: &str = "settings upgrade";
+const SOURCE: &str = "settings upgrade";
 
 /// The values that a member uses.
 #[derive(Serialize, Deserialize)]
@@ -150,19 +151,20 @@ impl Settings {
         loop {
             let now = received.borrow_and_update().clone();
             let is_due = leadership.borrow_and_update().is_some()
-                && self.member.membership_view().state().level() >= COMPLETE_LEVEL
+                && revoada_core::format::has_custody(self.member.level())
                 && now.is_fresh;
             let mut warning = None;
             if let Some(part) = now.record.filter(|part| is_due && !part.complete) {
                 warning = self.store_in_use(part.revision).await.err().map(|error| {
-                    format!(
+                    let message = format!(
                         "the members' flags still apply, because the cluster has not stored their values: {}",
                         error.message
-                    )
+                    );
+                    Finding::warning("SettingsNotStored", message, "").about_cluster()
                 });
             }
             let must_retry = warning.is_some();
-            self.warnings.set(WARNING, Vec::from_iter(warning));
+            self.findings.set(SOURCE, warning);
             tokio::select! {
                 _ = received.changed() => {}
                 Ok(()) = views.changed() => {}

@@ -1,10 +1,11 @@
-//! Warnings about the virtual IPs that a restored cluster leaves to another host.
+//! Findings about the virtual IPs that a restored cluster leaves to another host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use engenho_vip::DesiredState;
+use foundation::finding::Finding;
 use tokio::time::Instant;
 
 /// Time after which the speaker has taken any address that no other host answers for.
@@ -19,12 +20,12 @@ impl Awaited {
         self.0.get(address) == Some(&None)
     }
 
-    pub(crate) fn warnings(&mut self, desired: &DesiredState) -> Vec<String> {
+    pub(crate) fn findings(&mut self, desired: &DesiredState) -> Vec<Finding> {
         let wanted = desired.restored_epoch.and(desired.addresses.as_deref());
         let wanted = wanted.unwrap_or_default();
         self.0.retain(|address, _| wanted.contains(address));
         let mut own = None;
-        let mut warnings = Vec::new();
+        let mut findings = Vec::new();
         for address in wanted {
             let since = self.0.entry(*address).or_insert_with(|| Some(Instant::now()));
             let Some(waited) = since.map(|since| since.elapsed()) else {
@@ -34,13 +35,10 @@ impl Awaited {
             match own.contains(address) {
                 true => *since = None,
                 false if waited < TAKEN_WITHIN => {}
-                false => warnings.push(format!(
-                    "this restored cluster does not take the virtual IP {address}, because another host answers for it: \
-                     stop the original cluster and run `engenho reset` on its machines, or choose another address"
-                )),
+                false => findings.push(Finding::warning("VirtualIpTaken", format!("this restored cluster does not take the virtual IP {address}, because another host answers for it"), "stop the original cluster and run `engenho reset` on its machines, or choose another address")),
             }
         }
-        warnings
+        findings
     }
 }
 
@@ -59,11 +57,11 @@ mod tests {
             ..DesiredState::default()
         };
         let mut awaited = Awaited::default();
-        assert!(awaited.warnings(&desired).is_empty());
+        assert!(awaited.findings(&desired).is_empty());
         assert_eq!(addresses.map(|address| awaited.is_taken(&address)), [true, false]);
         tokio::time::advance(TAKEN_WITHIN).await;
-        assert!(matches!(&awaited.warnings(&desired)[..], [text] if text.contains("203.0.113.77")));
+        assert!(matches!(&awaited.findings(&desired)[..], [it] if it.message.contains("203.0.113.77")));
         desired.addresses = Some(Vec::new());
-        assert!(awaited.warnings(&desired).is_empty() && !awaited.is_taken(&addresses[0]));
+        assert!(awaited.findings(&desired).is_empty() && !awaited.is_taken(&addresses[0]));
     }
 }

@@ -9,11 +9,11 @@ use engenho_gateway::Supervisor;
 use engenho_gateway_config::Delta;
 use engenho_gateway_config::outside::Faults;
 use engenho_host::announcer::Announcer;
-use engenho_host::warnings::Warnings;
 use engenho_member::announce::TrafficReport;
 use engenho_routing::{MemberReport, Poll, Reply};
 use engenho_vip::{DesiredState, HEARTBEAT_INTERVAL_MS, SpeakerClient};
 use foundation::Backoff;
+use foundation::finding::{Finding, Findings};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
@@ -55,8 +55,8 @@ pub struct FollowerDeps {
     pub data_dir: PathBuf,
     /// Publishes the member's abilities.
     pub announcer: Arc<Announcer>,
-    /// Sink for warnings in `engenho status`.
-    pub warnings: Arc<Warnings>,
+    /// The registry of findings.
+    pub findings: Arc<Findings>,
     /// Tells the member the API's virtual IP. Returns whether it can already serve the API there.
     pub set_api_vip: Box<dyn Fn(Option<IpAddr>) -> bool + Send + Sync>,
 }
@@ -194,8 +194,8 @@ impl Follower {
                 Ok(true) => return tracing::info!("stopped the gateway, because this is not a control member"),
                 Ok(false) => return,
                 Err(error) => {
-                    let warning = format!("failed to stop the gateway, which still holds private keys: {error}");
-                    self.deps.warnings.set("gateway", vec![warning]);
+                    let message = format!("failed to stop the gateway, which still holds private keys: {error}");
+                    self.deps.findings.set("gateway", [gateway_failure(message)]);
                     sleep(REPAIR_INTERVAL).await;
                 }
             }
@@ -324,8 +324,10 @@ impl Follower {
             self.report(|report| report.contracts.get_or_insert_default().error = error);
         }
         set(&self.has_gateway, is_needed);
-        let warnings = match applied {
-            Err(error) => vec![format!("failed to start or update the gateway's data plane: {error}")],
+        let findings = match applied {
+            Err(error) => vec![gateway_failure(format!(
+                "failed to start or update the gateway's data plane: {error}"
+            ))],
             Ok(mut failed) => {
                 failed.extend(self.refused.lock().errors());
                 let errors: Vec<_> = failed
@@ -336,11 +338,14 @@ impl Follower {
                 self.report(|report| report.socket_errors.clone_from(&errors));
                 errors
                     .iter()
-                    .map(|(socket, error)| format!("the gateway failed to listen on {socket}: {error}"))
+                    .map(|(socket, error)| {
+                        let message = format!("the gateway failed to listen on {socket}: {error}");
+                        Finding::warning("GatewayPortFailed", message, "free that port, or change the listener")
+                    })
                     .collect()
             }
         };
-        self.deps.warnings.set("gateway", warnings);
+        self.deps.findings.set("gateway", findings);
     }
 
     async fn repair_gateway(&self) {
@@ -361,11 +366,15 @@ impl Follower {
         loop {
             let desired = self.desired_state(addresses.borrow_and_update().clone());
             let applied = speaker.apply(&desired);
-            let warnings = match &applied {
-                Ok(_) => awaited.warnings(&desired),
-                Err(error) => vec![format!("failed to hold the virtual IPs: {error}")],
+            let findings = match &applied {
+                Ok(_) => awaited.findings(&desired),
+                Err(error) => vec![Finding::warning(
+                    "VirtualIpFailed",
+                    format!("failed to hold the virtual IPs: {error}"),
+                    "run `engenho doctor`",
+                )],
             };
-            self.deps.warnings.set("virtual IPs", warnings);
+            self.deps.findings.set("virtual IPs", findings);
             let taken = self.api_vip.borrow().filter(|address| awaited.is_taken(address));
             if std::mem::replace(&mut reported, taken) != taken {
                 self.report(|report| report.took_api_at = taken);
@@ -460,6 +469,10 @@ impl Follower {
             self.deps.announcer.update(|_, extra| extra.traffic = Some(report));
         }
     }
+}
+
+fn gateway_failure(message: String) -> Finding {
+    Finding::warning("GatewayFailed", message, "see the member's log")
 }
 
 #[cfg(test)]

@@ -1,49 +1,13 @@
 //! Alarms: conditions that need an operator's attention, reported in `status` and metrics.
 
+use foundation::finding::Finding;
 use revoada_core::MemberId;
-use serde::{Deserialize, Serialize};
 
 use super::{Member, Shared};
 
-/// One active alarm.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Alarm {
-    /// A stable name, such as `StateMismatch`.
-    pub kind: String,
-    /// Description and remedy.
-    pub message: String,
-}
-
-impl Alarm {
-    /// The kinds that do not come from the health model. [`Alarm::kinds`] has all.
-    pub const KINDS: [&str; 5] = [
-        "ChainForked",
-        "DiskFull",
-        "RecoveryRefused",
-        "ReplicaRebuilding",
-        "StateMismatch",
-    ];
-
-    pub(super) const MOST_UNHEALTHY: &str = "MostMembersUnhealthy";
-    pub(super) const PATH_FAULTY: &str = "PathFaulty";
-
-    /// Returns the kinds that [`Member::alarms`] returns.
-    pub fn kinds() -> impl Iterator<Item = &'static str> {
-        let causes = revoada_core::health::Cause::ALL.iter().map(|cause| cause.name());
-        let kinds = Self::KINDS.into_iter().chain(causes);
-        kinds.chain([Self::MOST_UNHEALTHY, Self::PATH_FAULTY])
-    }
-
-    /// Creates an alarm.
-    pub fn new(kind: &str, message: String) -> Self {
-        let kind = kind.to_owned();
-        Self { kind, message }
-    }
-}
-
 impl Member {
     /// Returns the cluster's alarms, as this member sees them.
-    pub fn alarms(&self) -> Vec<Alarm> {
+    pub fn findings(&self) -> Vec<Finding> {
         self.shared.alarms()
     }
 
@@ -54,7 +18,7 @@ impl Member {
 }
 
 impl Shared {
-    pub(super) fn alarms(&self) -> Vec<Alarm> {
+    fn alarms(&self) -> Vec<Finding> {
         let membership = self.trust.membership_view();
         let name = |id: &MemberId| {
             membership
@@ -68,14 +32,17 @@ impl Shared {
             let both: Vec<String> = proof.signed_both().iter().map(name).collect();
             let message = format!(
                 "block {} was sealed as both {} and {} (signers of both: [{}]), so a data directory was copied or keys \
-                 were stolen: keep the proof, chain-fork.json in the data directory of {}, and save a snapshot on each replica",
+                 were stolen",
                 left.index,
                 left.hash.short(),
                 right.hash.short(),
-                both.join(", "),
+                both.join(", ")
+            );
+            let remedy = format!(
+                "keep the proof, chain-fork.json in the data directory of {}, and save a snapshot on each replica",
                 name(&self.me)
             );
-            alarms.push(Alarm::new("ChainForked", message));
+            alarms.push(Finding::alarm("ChainForked", message, remedy).about_cluster());
         }
         if let Some(mismatch) = self.mismatch() {
             let outvoted: Vec<String> = mismatch.outvoted.iter().map(name).collect();
@@ -83,8 +50,8 @@ impl Shared {
                 [] => "no state has a majority; save a snapshot on each replica before changing anything".to_owned(),
                 names => format!("check the memory and disk of {}", names.join(", ")),
             };
-            let message = format!("the replicas' states differ at index {}: {advice}", mismatch.index);
-            alarms.push(Alarm::new("StateMismatch", message));
+            let message = format!("the replicas' states differ at index {}", mismatch.index);
+            alarms.push(Finding::alarm("StateMismatch", message, advice).about_cluster());
         }
         let peer_states = self.gossip.peer_states().borrow().clone();
         let live = || {
@@ -96,11 +63,12 @@ impl Shared {
             if peer_state.heartbeat.copied {
                 let message = format!(
                     "{} started from a copy of its data directory, which may lack acknowledged writes, and does not vote \
-                     until a quorum of the other voters rebuilds it: start those; if there are none, or they are lost or \
-                     copies too, run `engenho recover` on a voter or standby",
+                     until a quorum of the other voters rebuilds it",
                     name(id)
                 );
-                alarms.push(Alarm::new("ReplicaRebuilding", message));
+                let remedy = "start those; if there are none, or they are lost or copies too, run `engenho recover` on a \
+                              voter or standby";
+                alarms.push(Finding::alarm("ReplicaRebuilding", message, remedy).about_member(&name(id)));
                 continue;
             }
             let loss = self.loss().filter(|_| *id == self.me);
@@ -109,14 +77,11 @@ impl Shared {
                 "{} lost its replica{cause} and does not vote until it is rebuilt, which needs a quorum of the other voters",
                 name(id)
             );
-            alarms.push(Alarm::new("ReplicaRebuilding", message));
+            alarms.push(Finding::alarm("ReplicaRebuilding", message, "").about_member(&name(id)));
         }
         for (id, _) in live().filter(|(_, peer_state)| peer_state.heartbeat.disk_full) {
-            let message = format!(
-                "the disk of {} is full, so its replica takes no writes: free some space there",
-                name(id)
-            );
-            alarms.push(Alarm::new("DiskFull", message));
+            let message = format!("the disk of {} is full, so its replica takes no writes", name(id));
+            alarms.push(Finding::alarm("DiskFull", message, "free some space there").about_member(&name(id)));
         }
         let mut survivors: Vec<MemberId> = live()
             .filter_map(|(_, peer_state)| peer_state.heartbeat.refused_recovery)
@@ -129,10 +94,11 @@ impl Shared {
             .map(name)
         {
             let message = format!(
-                "{survivor} was recovered or restored while this cluster had a quorum, and now runs a separate cluster: \
-                 stop it, save a snapshot of it if it took writes, and run `engenho expel {survivor}` here"
+                "{survivor} was recovered or restored while this cluster had a quorum, and now runs a separate cluster"
             );
-            alarms.push(Alarm::new("RecoveryRefused", message));
+            let remedy =
+                format!("stop it, save a snapshot of it if it took writes, and run `engenho expel {survivor}` here");
+            alarms.push(Finding::alarm("RecoveryRefused", message, remedy).about_member(&survivor));
         }
         alarms
     }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use foundation::finding::Finding;
 use revoada_core::MemberId;
 use revoada_core::health::{Cause, FaultyPath, PathFault, PathLayer, Verdict, Verdicts};
 use serde::{Deserialize, Serialize};
 
-use super::{Alarm, Member};
+use super::Member;
 
 /// Number of paths that one alarm lists.
 const PATHS_LISTED: usize = 6;
@@ -41,12 +42,13 @@ fn shown(verdicts: &Verdicts) -> impl Iterator<Item = (&MemberId, &Verdict)> {
 }
 
 /// Returns an alarm for each verdict, and one for each kind of faulty path.
-pub(super) fn alarms(verdicts: &Verdicts, name: impl Fn(&MemberId) -> String) -> Vec<Alarm> {
-    let alarm = |(id, verdict): (&MemberId, &Verdict)| Alarm::new(verdict.cause().name(), describe(&name(id), verdict));
+pub(super) fn alarms(verdicts: &Verdicts, name: impl Fn(&MemberId) -> String) -> Vec<Finding> {
+    let alarm = |(id, verdict): (&MemberId, &Verdict)| describe(&name(id), verdict);
     let mut alarms = Vec::from_iter(shown(verdicts).map(alarm));
     if verdicts.is_widespread() && verdicts.iter().any(|(id, _)| verdicts.is_degraded(id)) {
-        let message = "most members are dead or unhealthy, so no pod is moved: look for a cause that they share";
-        alarms.push(Alarm::new(Alarm::MOST_UNHEALTHY, message.to_owned()));
+        let message = "most members are dead or unhealthy, so no pod is moved";
+        alarms
+            .push(Finding::alarm("MostMembersUnhealthy", message, "look for a cause that they share").about_cluster());
     }
     let mut pairs: BTreeMap<FaultyPath, Vec<String>> = BTreeMap::new();
     for ((from, to), path) in verdicts.paths() {
@@ -63,12 +65,12 @@ pub(super) fn alarms(verdicts: &Verdicts, name: impl Fn(&MemberId) -> String) ->
         let more = pairs.len().saturating_sub(PATHS_LISTED);
         pairs.truncate(PATHS_LISTED);
         pairs.extend((more > 0).then(|| format!("{more} more pairs")));
-        alarms.push(Alarm::new(Alarm::PATH_FAULTY, describe_paths(path, &pairs.join(", "))));
+        alarms.push(describe_paths(path, &pairs.join(", ")));
     }
     alarms
 }
 
-fn describe(name: &str, verdict: &Verdict) -> String {
+fn describe(name: &str, verdict: &Verdict) -> Finding {
     let (cause, detail) = (verdict.cause(), &verdict.finding.detail);
     let fault = match detail.is_empty() {
         true => format!("{name} {}", cause.predicate()),
@@ -83,10 +85,10 @@ fn describe(name: &str, verdict: &Verdict) -> String {
         _ if cause.is_network() => "check its cable, switch port and firewall",
         _ => "run `engenho status` there",
     };
-    format!("{fault}: {advice}")
+    Finding::alarm(cause.name(), fault, advice).about_member(name)
 }
 
-fn describe_paths(path: FaultyPath, pairs: &str) -> String {
+fn describe_paths(path: FaultyPath, pairs: &str) -> Finding {
     let (network, port) = match path.layer {
         PathLayer::Vxlan => ("pod network", Some("VXLAN's UDP port 8472")),
         PathLayer::WireGuard => ("pod network", Some("WireGuard's UDP port 8473")),
@@ -98,7 +100,8 @@ fn describe_paths(path: FaultyPath, pairs: &str) -> String {
         (PathFault::Mtu, Some(_)) => "set --pod-mtu to what the links between them carry".to_owned(),
         _ => "check the cables, switches and firewalls between them".to_owned(),
     };
-    format!("the {network} {} between {pairs}: {advice}", path.fault.predicate())
+    let message = format!("the {network} {} between {pairs}", path.fault.predicate());
+    Finding::alarm("PathFaulty", message, advice).about_cluster()
 }
 
 #[cfg(test)]
@@ -115,7 +118,7 @@ mod tests {
             .map(|(n, report)| Subject::new(MemberId([n; 32]), true, alive, report));
         let verdicts = Verdicts::default().judge(&Vec::from_iter(subjects), 0);
         let alarms = alarms(&verdicts, |id| format!("m{}", id.0[0]));
-        Vec::from_iter(alarms.iter().map(|alarm| format!("{}: {}", alarm.kind, alarm.message)))
+        Vec::from_iter(alarms.iter().map(|alarm| format!("{}: {alarm}", alarm.code)))
     }
 
     #[test]

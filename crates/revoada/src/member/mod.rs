@@ -67,7 +67,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use admin::AdminError;
-pub use alarms::Alarm;
 pub use copy::mark_copied;
 pub use departure::Departure;
 pub use file::MEMBER_FILE;

@@ -6,7 +6,7 @@ use revoada_core::{ClusterId, Hash32, MemberId, Role};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-use super::{Alarm, Member};
+use super::Member;
 use crate::raft::state_snapshot::StateHash;
 
 /// The cluster as this member sees it.
@@ -34,9 +34,6 @@ pub struct Status {
     /// The cluster's format level.
     #[serde(default = "first_level")]
     pub format_level: u32,
-    /// Active alarms.
-    #[serde(default)]
-    pub alarms: Vec<Alarm>,
 }
 
 fn first_level() -> u32 {
@@ -301,7 +298,6 @@ impl Member {
                 sealed: chain.sealed_count(),
             },
             format_level: membership.state().level(),
-            alarms: shared.alarms(),
         }
     }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use revoada::Status;
 use revoada_mesh::Trust;
 use tokio::test;
 
@@ -28,8 +27,8 @@ async fn three(root: &Path) -> [Node; 3] {
     [first, second, third]
 }
 
-fn has_alarm(status: &Status, kind: &str) -> bool {
-    status.alarms.iter().any(|alarm| alarm.kind == kind)
+fn has_alarm(node: &Node, code: &str) -> bool {
+    node.member.findings().iter().any(|finding| finding.code == code)
 }
 
 async fn restart(root: &Path, n: u8, peers: &[&Node]) -> Node {
@@ -55,14 +54,14 @@ async fn voter_without_its_log_does_not_vote_until_it_is_rebuilt() {
 
     let third = restart(root.path(), 3, &[]).await;
     let second = restart(root.path(), 2, &[&third]).await;
-    wait(&third, "the loss is known", |status| {
-        has_alarm(status, "ReplicaRebuilding")
-    })
-    .await;
+    wait(&third, "the loss is known", |_| has_alarm(&third, "ReplicaRebuilding")).await;
     assert!(third.put("no majority").await.is_err());
 
     let first = restart(root.path(), 1, &[&second, &third]).await;
-    wait(&second, "rebuilt", |status| status.quorum && status.alarms.is_empty()).await;
+    wait(&second, "rebuilt", |status| {
+        status.quorum && second.member.findings().is_empty()
+    })
+    .await;
     assert_eq!(second.list().await, ["only on two"]);
     first.kill().await;
     wait(&second, "it votes again", |status| {
@@ -84,7 +83,9 @@ async fn diverged_replica_is_rebuilt_and_an_unknown_entry_stops_one() {
     wait(&third, "rebuilt", |_| third.local_list() == Some(vec!["a".into()])).await;
     wait(&first, "equal hashes", |status| {
         let hash = status.members[0].state_hash;
-        hash.is_some() && status.members.iter().all(|member| member.state_hash == hash) && status.alarms.is_empty()
+        hash.is_some()
+            && status.members.iter().all(|member| member.state_hash == hash)
+            && first.member.findings().is_empty()
     })
     .await;
 
@@ -187,8 +188,8 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
         let (id, addresses) = third.address();
         revoada_mesh::Mesh::update_addresses(node.mesh.as_ref(), id, addresses);
         let refusal = root.path().join(&node.name).join("refused-recovery");
-        wait(node, "refused", |status| {
-            has_alarm(status, "RecoveryRefused") && refusal.exists()
+        wait(node, "refused", |_| {
+            has_alarm(node, "RecoveryRefused") && refusal.exists()
         })
         .await;
     }

@@ -398,7 +398,7 @@ async fn upgrade_grants_what_tenants_use_and_nothing_else() {
         lines[1].starts_with(&format!("namespace team: {LABEL}=privileged, for pods/p-")),
         "{lines:?}"
     );
-    assert_eq!(grants::warnings(&lines).len(), 3);
+    assert_eq!(grants::findings(&lines).len(), 3);
     assert!(world.admits(&ann, "team", on_host()).await);
     assert!(world.admits(&ann, "shop", as_bot()).await);
     for namespace in ["shop", "idle"] {

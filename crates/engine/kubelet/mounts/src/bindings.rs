@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use engenho_client::{Client, Watch, WatchEvent};
+use foundation::finding::Finding;
 use foundation::ordered::Order;
 use foundation::versioned::Format;
 use futures_util::future::BoxFuture;
@@ -105,8 +106,8 @@ impl Hold {
     }
 }
 
-impl fmt::Display for Hold {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Hold {
+    fn finding(&self) -> Finding {
         let Self { claim, volume, .. } = self;
         let newer = self.newer.data.name();
         let (key, value) = self.release();
@@ -115,12 +116,18 @@ impl fmt::Display for Hold {
             (Data::Image(_), Data::Image(_)) | (Data::Directory { .. }, Data::Directory { .. }) => "stop its pods",
             _ => "stop its pods, delete the claim",
         };
-        write!(
-            f,
-            "claim {claim} is held, because it has older data than before the cluster was restored: {first}, and run \
-             `engenho volume adopt {newer} {claim} --yes` on the node where `engenho volume list` shows that orphan, or \
-             accept the older data with `kubectl annotate --overwrite pv {volume} {key}={value}`"
-        )
+        let message = format!("claim {claim} is held, because it has older data than before the cluster was restored");
+        let remedy = format!(
+            "{first}, and run `engenho volume adopt {newer} {claim} --yes` on the node where `engenho volume list` shows \
+             that orphan, or accept the older data with `kubectl annotate --overwrite pv {volume} {key}={value}`"
+        );
+        Finding::warning("ClaimHeld", message, remedy).about("claim", claim)
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.finding(), f)
     }
 }
 
@@ -238,25 +245,29 @@ impl Recorder {
         }
     }
 
-    fn warnings(&self) -> Vec<String> {
+    fn findings(&self) -> Vec<Finding> {
         let holds = self.bound.values().filter_map(|(_, hold)| hold.as_ref());
-        holds.take(WARNINGS_MAX).map(Hold::to_string).collect()
+        holds.take(WARNINGS_MAX).map(Hold::finding).collect()
     }
 }
 
+fn history_failure(message: String) -> Finding {
+    Finding::warning("ClaimHistoryFailed", message, "check the disk of the data directory")
+}
+
 /// Records the bindings of all claims until the future is dropped. `client` must be allowed to watch PersistentVolumes.
-/// `report` gets the current warnings about held claims.
+/// `report` gets the current findings about held claims.
 pub fn record_bindings(
     inventory: Inventory,
     client: Client,
-    report: Box<dyn Fn(Vec<String>) + Send + Sync>,
+    report: Box<dyn Fn(Vec<Finding>) + Send + Sync>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let history = loop {
             let records = inventory.live.clone();
             match blocking(move || History::read(&records)).await {
                 Ok(history) => break history,
-                Err(error) => report(vec![format!("pods with claims cannot start: {error}")]),
+                Err(error) => report(vec![history_failure(format!("pods with claims cannot start: {error}"))]),
             }
             tokio::time::sleep(RETRY).await;
         };
@@ -273,7 +284,7 @@ pub fn record_bindings(
             } else if let Ok(event) = tokio::time::timeout(RETRY, events.next()).await {
                 recorder.handle(event);
             }
-            let mut warnings = recorder.warnings();
+            let mut findings = recorder.findings();
             if saved != recorder.history.changes {
                 let bound = recorder.bound.values().map(|(claim, _)| claim.as_str());
                 recorder.history.trim(&bound.collect());
@@ -281,10 +292,13 @@ pub fn record_bindings(
                 let records = inventory.live.clone();
                 match blocking(move || history.write(&records)).await {
                     Ok(()) => saved = recorder.history.changes,
-                    Err(error) => warnings.push(format!("failed to record the volumes of claims: {error}")),
+                    Err(error) => {
+                        let message = format!("failed to record the volumes of claims: {error}");
+                        findings.push(history_failure(message));
+                    }
                 }
             }
-            report(warnings);
+            report(findings);
         }
     })
 }

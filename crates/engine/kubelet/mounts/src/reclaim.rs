@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_client::Client;
+use foundation::finding::Finding;
 use futures_util::future::{BoxFuture, select_all};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
@@ -121,7 +122,7 @@ fn reconcile(
     name: &str,
     volume: &State<PersistentVolume>,
     mounts: &[Mount],
-) -> Result<Option<String>, VolumeError> {
+) -> Result<Option<Finding>, VolumeError> {
     let Some(record) = records.get(name) else {
         return Ok(None);
     };
@@ -139,7 +140,11 @@ fn reconcile(
     }
     Ok(match volume {
         State::Present(volume) if is_superseded(volume, &record) => moved_to(volume).map(|host| {
-            format!("local-path volume {name} was restored on {host}: move {path} away if this is another node")
+            Finding::notice(
+                "VolumeRestored",
+                format!("local-path volume {name} was restored on {host}"),
+                format!("move {path} away if this is another node"),
+            )
         }),
         State::Present(volume) if is_missing && has_directory(volume, &record.path) => {
             Some(missing_data(name, &record.path))
@@ -147,28 +152,35 @@ fn reconcile(
         State::Missing(Some(last)) if is_handed_over(last, &record, Timestamp::now()) => None,
         State::Missing(_) if !is_missing && !records.kept_file(name).exists() => {
             let claim = record.claim.as_ref().map(|claim| format!(" of claim {claim}"));
-            Some(format!(
-                "local-path volume {name}{} has no PersistentVolume, and its data is kept in {path}: bind it again, or \
-                 run `engenho volume delete {name}`",
+            let message = format!(
+                "local-path volume {name}{} has no PersistentVolume, and its data is kept in {path}",
                 claim.unwrap_or_default()
-            ))
+            );
+            let remedy = format!("bind it again, or run `engenho volume delete {name}`");
+            Some(Finding::warning("VolumeOrphaned", message, remedy))
         }
         _ => None,
     })
 }
 
-fn reconcile_all(records: &Records, volumes: &[(String, State<PersistentVolume>)]) -> Result<Vec<String>, VolumeError> {
+fn failure(message: String) -> Finding {
+    Finding::warning("VolumeReclaimFailed", message, "check its disk")
+}
+
+fn reconcile_all(
+    records: &Records,
+    volumes: &[(String, State<PersistentVolume>)],
+) -> Result<Vec<Finding>, VolumeError> {
     let mounts = mountinfo::read()?;
     let warnings = volumes.iter().filter_map(|(name, volume)| {
         reconcile(records, name, volume, &mounts)
-            .unwrap_or_else(|error| Some(format!("failed to reclaim local-path volume {name}: {error}")))
+            .unwrap_or_else(|error| Some(failure(format!("failed to reclaim local-path volume {name}: {error}"))))
     });
-    let mut warnings: Vec<String> = warnings.collect();
+    let mut warnings: Vec<Finding> = warnings.collect();
     if warnings.len() > WARNINGS_MAX {
         let more = warnings.split_off(WARNINGS_MAX).len();
-        warnings.push(format!(
-            "{more} more local-path volumes need attention: run `engenho volume list`"
-        ));
+        let message = format!("{more} more local-path volumes need attention");
+        warnings.push(Finding::notice("Omitted", message, "run `engenho volume list`"));
     }
     Ok(warnings)
 }
@@ -201,7 +213,7 @@ pub fn run_reclaimer(
     dir: &Path,
     roots: Vec<PathBuf>,
     client: Client,
-    report: Box<dyn Fn(Vec<String>) + Send + Sync>,
+    report: Box<dyn Fn(Vec<Finding>) + Send + Sync>,
     stop: CancellationToken,
 ) -> BoxFuture<'_, Result<(), VolumeError>> {
     Box::pin(async move {
@@ -234,7 +246,7 @@ pub fn run_reclaimer(
                 break;
             };
             let warnings =
-                warnings.unwrap_or_else(|error| vec![format!("failed to check local-path volumes: {error}")]);
+                warnings.unwrap_or_else(|error| vec![failure(format!("failed to check local-path volumes: {error}"))]);
             let interval = if warnings.is_empty() {
                 RESCAN_INTERVAL
             } else {

@@ -321,7 +321,7 @@ impl ContainerStarter {
         let volumes = self.volumes.clone();
         let find = move || writable.into_iter().find(|(_, volume)| volumes.is_full(volume));
         let (claim, volume) = blocking::run("full claim lookup", find).await??;
-        Some(disk_state::full_claim_message(&claim, &volume))
+        Some(disk_state::full_claim(&claim, &volume).to_string())
     }
 
     /// Returns false if the pod's runtime handler cannot be NVIDIA's. Any handler of an external runtime can, also the

@@ -238,7 +238,7 @@ async fn empty_dir_is_kept_after_a_failover_but_not_after_a_deletion() {
     let kept = Vec::from_iter(kept.map(|entry| entry.unwrap().path()));
     let read = |dir: &std::path::PathBuf| std::fs::read_to_string(dir.join("work/frame")).unwrap();
     assert_eq!(Vec::from_iter(kept.iter().map(read)), ["moved"]);
-    let warnings = kubelet.handle().disk_warnings();
-    assert!(warnings[0].contains(kept[0].to_str().unwrap()), "{warnings:?}");
+    let warnings = kubelet.handle().disk_findings();
+    assert!(warnings[0].message.contains(kept[0].to_str().unwrap()), "{warnings:?}");
     kubelet.stop().await;
 }

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use engenho_client::Client;
+use foundation::finding::Findings;
 use foundation::task;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use hickory_server::Server;
@@ -60,9 +61,6 @@ use zone::Zone;
 /// A correction of EndpointSlices, if they need one.
 pub type SliceAmendment = Option<Arc<dyn Fn(&mut EndpointSlice) + Send + Sync>>;
 
-/// Replaces the current warnings of one source.
-pub type Warn = Arc<dyn Fn(&'static str, Vec<String>) + Send + Sync>;
-
 /// Options of the cluster DNS server.
 #[derive(Clone)]
 pub struct DnsSetup {
@@ -83,8 +81,8 @@ pub struct DnsSetup {
     pub resolv_conf: PathBuf,
     /// The correction of EndpointSlices while no controller can update them.
     pub slice_amendment: Receiver<SliceAmendment>,
-    /// Receives the warnings about settings, forwarding loops and TLS. By default they are logged.
-    pub warn: Warn,
+    /// Receives the findings about settings, forwarding loops and TLS.
+    pub findings: Arc<Findings>,
     /// The client that writes Events about settings, and the name of its node.
     pub events: Option<(Client, String)>,
     /// Stops the server.
@@ -102,11 +100,7 @@ impl DnsSetup {
             upstreams: Vec::new(),
             resolv_conf: "/etc/resolv.conf".into(),
             slice_amendment: tokio::sync::watch::channel(None).1,
-            warn: Arc::new(|source, warnings| {
-                for warning in warnings {
-                    tracing::warn!(source, "{warning}");
-                }
-            }),
+            findings: Arc::default(),
             events: None,
             stop,
         }
@@ -149,7 +143,7 @@ struct Shared {
     /// The host records of the Nodes.
     nodes: RwLock<corefile::HostTable>,
     upstream: Upstream,
-    warn: Warn,
+    findings: Arc<Findings>,
     counters: Arc<Counters>,
 }
 
@@ -206,7 +200,7 @@ impl Dns {
                 changed: Notify::new(),
                 nodes: RwLock::default(),
                 upstream: Upstream::new(counters.clone(), &addresses, corefile),
-                warn: options.warn.clone(),
+                findings: Arc::clone(&options.findings),
                 counters,
             });
             if let Some(settings) = options.memory.as_deref().and_then(snapshot::load_settings) {
@@ -287,7 +281,7 @@ async fn run(
         tokio::join!(
             join_all(conversations),
             upstream::follow(&shared.upstream, upstreams, &resolv_conf, &addresses),
-            Box::pin(shared.upstream.report_faults(&shared.warn)),
+            Box::pin(shared.upstream.report_faults(&shared.findings)),
         )
     };
     tokio::select! {

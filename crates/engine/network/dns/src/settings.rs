@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use engenho_client::{Client, Key, Kind, Selector, Subscription, Watch, WatchEvent, skip_on_panic};
+use foundation::finding::Finding;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, EventSource, Node, ObjectReference, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -230,7 +231,7 @@ async fn apply_changes(
         }
         problems.retain(|problem| problem.map == KUBE_DNS || is_replaced == Some(false));
         problems.truncate(PROBLEMS_MAX);
-        (shared.warn)("DNS settings", problems.iter().map(message).collect());
+        shared.findings.set("DNS settings", problems.iter().map(finding));
         for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
             if let Some((client, node)) = reporter {
                 record_event(client, node, problem, uids.get(problem.map).cloned().flatten()).await;
@@ -240,13 +241,17 @@ async fn apply_changes(
     }
 }
 
-fn message(problem: &Problem) -> String {
-    let effect = match problem.effect {
-        Effect::Ignored => "runs without this setting: change it, or install CoreDNS",
-        Effect::Closed => "fails the queries that this setting is for: change it, or install CoreDNS",
-        Effect::Malformed => "keeps the previous version of this ConfigMap, or else fails the names that it may be for",
+fn finding(problem: &Problem) -> Finding {
+    const CHANGE: &str = "change it, or install CoreDNS";
+    let (effect, remedy) = match problem.effect {
+        Effect::Ignored => ("runs without this setting", CHANGE),
+        Effect::Closed => ("fails the queries that this setting is for", CHANGE),
+        Effect::Malformed => (
+            "keeps the previous version of this ConfigMap, or else fails the names that it may be for",
+            "",
+        ),
     };
-    format!("{problem}; cluster DNS {effect}")
+    Finding::warning("DnsSettingInvalid", format!("{problem}; cluster DNS {effect}"), remedy).about_cluster()
 }
 
 async fn record_event(client: &Client, node: &str, problem: &Problem, uid: Option<String>) {
@@ -266,7 +271,7 @@ async fn record_event(client: &Client, node: &str, problem: &Problem, uid: Optio
         },
         type_: Some("Warning".to_owned()),
         reason: Some("SettingIgnored".to_owned()),
-        message: Some(message(problem)),
+        message: Some(finding(problem).to_string()),
         source: Some(EventSource {
             component: Some("engenho-dns".to_owned()),
             host: Some(node.to_owned()),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use foundation::finding::{Finding, Findings};
 use foundation::ordered::Order;
 use hickory_server::net::{DnsError, NetError};
 use hickory_server::proto::op::{Message, Query, ResponseCode};
@@ -18,7 +19,6 @@ use hickory_server::resolver::{Resolver, ResponseCache, TtlConfig};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::Warn;
 use crate::connector::Connector;
 use crate::corefile::{Corefile, Forward, Target};
 use crate::custom::Custom;
@@ -198,10 +198,10 @@ impl Upstream {
 
     /// Warns of servers that pass queries back to cluster DNS, or to which TLS fails. Only those that fail queries are
     /// checked. Never returns.
-    pub(crate) async fn report_faults(&self, warn: &Warn) {
+    pub(crate) async fn report_faults(&self, findings: &Findings) {
         let mut warnings = Vec::new();
         loop {
-            warn("DNS forwarding", warnings.clone());
+            findings.set("DNS forwarding", warnings.clone());
             match warnings.is_empty() {
                 true => self.failed.notified().await,
                 false => tokio::time::sleep(LOOP_CHECK_INTERVAL).await,
@@ -217,14 +217,14 @@ impl Upstream {
                 }
             }
             if warnings.is_empty() {
-                warn("DNS forwarding", Vec::new());
+                findings.clear("DNS forwarding");
                 tokio::time::sleep(LOOP_CHECK_INTERVAL).await;
             }
         }
     }
 
     /// Sends a query through a forward, and returns the warning about its servers, if any.
-    async fn fault(&self, routing: &Routing, index: usize) -> Option<String> {
+    async fn fault(&self, routing: &Routing, index: usize) -> Option<Finding> {
         let forward = &routing.corefile.forwards[index];
         // A second label, because LAN resolvers keep plain names to themselves.
         let name = Name::from_ascii(format!("{}.check", self.loop_label));
@@ -236,26 +236,30 @@ impl Upstream {
                 is_loop.then(|| loop_warning(forward))
             }
             Err(NetError::Dns(_)) => None,
-            Err(_) => Some(format!(
-                "failed to connect over TLS to the DNS server {}, so the names of the zone {} do not resolve; check the \
-                 server, and the options tls and tls_servername",
-                routing.forwarders[index].connector.fault()?,
-                forward.zone
+            Err(_) => Some(Finding::warning(
+                "DnsTlsFailed",
+                format!(
+                    "failed to connect over TLS to the DNS server {}, so the names of the zone {} do not resolve",
+                    routing.forwarders[index].connector.fault()?,
+                    forward.zone
+                ),
+                "check the server, and the options tls and tls_servername",
             )),
         }
     }
 }
 
-fn loop_warning(forward: &Forward) -> String {
+fn loop_warning(forward: &Forward) -> Finding {
     let servers = match &forward.target {
         Target::Servers(servers) => Vec::from_iter(servers.iter().map(ToString::to_string)).join(", "),
         Target::Host | Target::Itself => "the host's resolver".to_owned(),
     };
-    format!(
+    let message = format!(
         "forwarding loop: cluster DNS asks {servers} for the zone {}, which asks cluster DNS in turn, so those names do \
-         not resolve; give that server an upstream outside the cluster",
+         not resolve",
         forward.zone
-    )
+    );
+    Finding::warning("DnsLoop", message, "give that server an upstream outside the cluster")
 }
 
 /// Asks the resolvers in turn, until one answers.

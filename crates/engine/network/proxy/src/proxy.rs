@@ -6,6 +6,7 @@ use std::sync::Arc;
 use engenho_client::{Client, Selector, Watch};
 use engenho_nft::reserved::Reserved;
 use engenho_nft::{Protocol, Table, Version};
+use foundation::finding::Finding;
 use foundation::task;
 use futures_util::future::BoxFuture;
 use ipnet::IpNet;
@@ -302,7 +303,7 @@ pub fn probe() -> Result<(), ProxyError> {
 ///
 /// # Errors
 /// Returns the first failure. The other steps still run.
-pub fn reserve_ports(reserved: &Reserved, proxy: Option<&Proxy>) -> Result<Vec<String>, ProxyError> {
+pub fn reserve_ports(reserved: &Reserved, proxy: Option<&Proxy>) -> Result<Vec<Finding>, ProxyError> {
     // Once the proxy knows the Services, it removes their rules itself.
     let released = match proxy.is_some_and(|proxy| proxy.stats().services > 0) {
         true => Ok(()),
@@ -312,14 +313,17 @@ pub fn reserve_ports(reserved: &Reserved, proxy: Option<&Proxy>) -> Result<Vec<S
     let overridden = engenho_nft::hostports::list_all()?.into_iter().filter_map(|port| {
         let (number, protocol, pod) = (port.host_port, port.protocol, port.pod_ip);
         let holder = reserved.host_port_holder(port.host_ip, protocol, number)?;
-        Some(match holder {
-            crate::Holder::Gateway => format!(
-                "port {number}/{protocol} does not reach {holder}, because the pod {pod} had it first: change the pod's hostPort, or set --lb-pool"
+        let (message, remedy) = match holder {
+            crate::Holder::Gateway => (
+                format!("port {number}/{protocol} does not reach {holder}, because the pod {pod} had it first"),
+                "change the pod's hostPort, or set --lb-pool",
             ),
-            _ => format!(
-                "host port {number}/{protocol} does not reach the pod {pod}, because {holder} uses it: change the pod's hostPort"
+            _ => (
+                format!("host port {number}/{protocol} does not reach the pod {pod}, because {holder} uses it"),
+                "change the pod's hostPort",
             ),
-        })
+        };
+        Some(Finding::warning("HostPortConflict", message, remedy))
     });
     Ok(overridden.take(OVERRIDDEN_MAX).collect())
 }

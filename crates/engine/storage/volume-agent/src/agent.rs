@@ -9,8 +9,8 @@ use std::sync::Arc;
 use anyhow::Result;
 use engenho_client::Key;
 use engenho_datapath::{Client, Device, Info, Statistics, Status};
-use engenho_host::warnings::Warnings;
 use engenho_volume_api::{ClaimRef, Volume};
+use foundation::finding::Findings;
 use foundation::sync::KeyedMutex;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
@@ -69,14 +69,14 @@ pub struct AgentSetup {
     pub kubelet_dir: PathBuf,
     /// The member.
     pub host: Arc<dyn Host>,
-    /// Sink for warnings.
-    pub warnings: Arc<Warnings>,
+    /// The registry of findings.
+    pub findings: Arc<Findings>,
     /// True if the pods and the data path end with the member, as in a container.
     pub is_container: bool,
 }
 
 impl AgentSetup {
-    /// Returns a setup with the usual data path and port, whose warnings nobody reads.
+    /// Returns a setup with the usual data path and port, whose findings nobody reads.
     pub fn new(
         client: engenho_client::Client,
         node: String,
@@ -92,7 +92,7 @@ impl AgentSetup {
             port: crate::PORT,
             kubelet_dir,
             host,
-            warnings: Arc::default(),
+            findings: Arc::default(),
             is_container: false,
         }
     }

@@ -14,6 +14,7 @@ use engenho_mounts::csi::v1::volume_capability::AccessType;
 use engenho_mounts::csi::v1::volume_usage::Unit;
 use engenho_mounts::csi::v1::*;
 use engenho_volume_api::{DRIVER, SnapshotHandle};
+use foundation::finding::Finding;
 use foundation::helper::ControlSocket;
 use foundation::sync::KeyedMutex;
 use foundation::task;
@@ -26,8 +27,8 @@ use crate::{Agent, AgentSetup, mount};
 
 const PLUGINS: &str = "plugins_registry";
 const SOCKET: &str = "volume.engenho.io.sock";
-/// Source of the warnings.
-const WARNINGS: &str = "volume driver";
+/// Source of the findings.
+const SOURCE: &str = "volume driver";
 const RETRY: Duration = Duration::from_secs(10);
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -42,10 +43,9 @@ struct Service {
 pub(crate) async fn serve(agent: &Arc<Agent>) {
     loop {
         if let Err(error) = listen(agent).await {
-            agent.options.warnings.set(
-                WARNINGS,
-                vec![format!("failed to serve the CSI driver {DRIVER}: {error:#}")],
-            );
+            let message = format!("failed to serve the CSI driver {DRIVER}: {error:#}");
+            let finding = Finding::warning("VolumeDriverFailed", message, "run `engenho doctor`");
+            agent.options.findings.set(SOURCE, [finding]);
         }
         tokio::time::sleep(RETRY).await;
     }
@@ -78,7 +78,7 @@ async fn listen(agent: &Arc<Agent>) -> Result<()> {
     let socket = Bound(ControlSocket::new(&dir, SOCKET));
     let listener = socket.0.bind()?;
     listener.set_nonblocking(true)?;
-    agent.options.warnings.set(WARNINGS, Vec::new());
+    agent.options.findings.clear(SOURCE);
     let service = Arc::new(Service {
         agent: agent.clone(),
         measuring: KeyedMutex::default(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_replication::Report;
+use foundation::finding::Finding;
 use foundation::versioned::{Error, Format};
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +19,8 @@ use crate::{Agent, Directories};
 /// The data path's store while the disk is missing. Nothing can be created there, so it reports each replica as failed,
 /// and still serves volumes from other nodes' replicas.
 pub(crate) const NO_STORE: &str = "/dev/null/the-disk-of-volume-images-is-not-mounted";
-/// Source of the warning.
-const WARNINGS: &str = "volume disk identity";
+/// Source of the finding.
+const SOURCE: &str = "volume disk identity";
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The file on the disk.
 const MARKER: &str = ".disk.json";
@@ -105,20 +106,27 @@ fn adopt(directories: &Directories) -> Result<()> {
     Ok(FORMAT.write(&record, &identity)?)
 }
 
-/// Keeps [`Agent::has_disk`] and the warning current. Never returns.
+/// Keeps [`Agent::has_disk`] and the finding current. Never returns.
 pub(crate) async fn run(agent: &Agent) {
     loop {
         let directories = agent.options.directories.clone();
         let check = move || adopt(&directories).and_then(|()| missing_disk(&directories));
-        let (has_disk, warning) = match foundation::sync::try_blocking(check, Into::into).await {
-            Ok(missing) => (missing.is_none(), missing.map(|missing| missing.to_string())),
+        let (has_disk, finding) = match foundation::sync::try_blocking(check, Into::into).await {
+            Ok(missing) => (
+                missing.is_none(),
+                missing.map(|missing| Finding::warning("VolumeDiskMissing", missing.problem, missing.advice)),
+            ),
             // An error is no reason to take working replicas away.
             Err(error) => (
                 agent.has_disk.borrow().unwrap_or(true),
-                Some(format!("failed to identify the disk of the volumes: {error:#}")),
+                Some(Finding::warning(
+                    "VolumeDiskUnidentified",
+                    format!("failed to identify the disk of the volumes: {error:#}"),
+                    "check that disk",
+                )),
             ),
         };
-        agent.options.warnings.set(WARNINGS, Vec::from_iter(warning));
+        agent.options.findings.set(SOURCE, finding);
         agent
             .has_disk
             .send_if_modified(|known| known.replace(has_disk) != Some(has_disk));

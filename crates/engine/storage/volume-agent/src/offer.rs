@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use engenho_client::Patch;
 use engenho_replica_store::Store;
 use engenho_volume_api::{NodeStorage, Volume};
+use foundation::finding::Finding;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 use tokio::sync::watch;
@@ -132,10 +133,14 @@ async fn publish(agent: &Agent, measured: Result<Room>, problem: Option<String>)
     *agent.space.lock() = space;
     let is_full = space.is_some_and(|space| space.is_full()) && options.directories.has_assignments();
     let store = options.directories.store.display();
-    let advice = "free some space, and see `engenho volume usage`";
-    let warning =
-        is_full.then(|| format!("the disk of {store} is almost full, so writes to volumes can fail: {advice}"));
-    options.warnings.set("volume disk", Vec::from_iter(warning));
+    let finding = is_full.then(|| {
+        Finding::warning(
+            "VolumeDiskLow",
+            format!("the disk of {store} is almost full, so writes to volumes can fail"),
+            "free some space, and see `engenho volume usage`",
+        )
+    });
+    options.findings.set("volume disk", finding);
 
     let published = NodeStorage::of(&*options.host.node().context("the Node is not known yet")?);
     // A data path that is not running has the same key at its next start, unless a reset has removed it.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use engenho_client::Selector;
 use foundation::file;
+use foundation::finding::Finding;
 use foundation::versioned::{Error, Format};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde::Deserialize;
@@ -17,8 +18,8 @@ use serde_json::json;
 
 use crate::{Agent, objects};
 
-/// Source of the warning.
-const WARNINGS: &str = "volume port";
+/// Source of the finding.
+const SOURCE: &str = "volume port";
 /// Number of consecutive ports that are tried. If all are in use, the first is taken.
 const CANDIDATES: usize = 9;
 const FORMAT: Format = Format { version: 1 };
@@ -52,15 +53,15 @@ pub(crate) async fn acquire(agent: &Agent, preferred: SocketAddr) -> Result<u16>
         None if first == 0 || agent.options.directories.has_assignments() => first,
         None => choose(agent, preferred).await.context("failed to choose its port")?,
     };
-    let warning = format!(
-        "volume replication uses TCP {port} because {first} was in use: open {port} in the firewall, or free {first}, \
-         delete {} and restart the member",
-        path.display()
+    let finding = Finding::notice(
+        "VolumePortMoved",
+        format!("volume replication uses TCP {port} because {first} was in use"),
+        format!(
+            "open {port} in the firewall, or free {first}, delete {} and restart the member",
+            path.display()
+        ),
     );
-    agent
-        .options
-        .warnings
-        .set(WARNINGS, Vec::from_iter((port != first).then_some(warning)));
+    agent.options.findings.set(SOURCE, (port != first).then_some(finding));
     *agent.port.lock() = Some(port);
     Ok(port)
 }
@@ -69,7 +70,7 @@ pub(crate) async fn acquire(agent: &Agent, preferred: SocketAddr) -> Result<u16>
 pub(crate) fn release(agent: &Agent) {
     if agent.port.lock().take().is_some() {
         let _ = fs::remove_file(path(agent));
-        agent.options.warnings.set(WARNINGS, Vec::new());
+        agent.options.findings.clear(SOURCE);
     }
 }
 

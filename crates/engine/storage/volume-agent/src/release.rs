@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_datapath::{Client, Device, Status, Users};
 use engenho_volume_api::Volume;
+use foundation::finding::Finding;
 use foundation::task::Thread;
 use foundation::{Wait, file, input};
 use futures_util::future::join_all;
@@ -40,7 +41,7 @@ const STOP_MAX: Duration = Duration::from_secs(25);
 /// Time for which the next member warns of volumes that were cut off.
 const NOTICE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Source of that warning.
-const WARNINGS: &str = "volume cut-off";
+const SOURCE: &str = "volume cut-off";
 /// Each signal for the pods at a shutdown without a kubelet, and the time that they get after it.
 const SIGNALS: [(Signal, Duration); 2] = [
     (Signal::TERM, Duration::from_secs(20)),
@@ -210,7 +211,7 @@ async fn stop(client: &Client, state: &Path) -> Vec<String> {
     problems
 }
 
-/// Shows the notice of the last shutdown in this member's warnings.
+/// Shows the notice of the last shutdown in this member's findings.
 pub(crate) async fn show_notice(agent: &Agent) {
     let path = notice(&agent.options.directories.state);
     let take = move || {
@@ -219,10 +220,11 @@ pub(crate) async fn show_notice(agent: &Agent) {
         Some(text)
     };
     if let Some(text) = foundation::sync::run_blocking(take).await.flatten() {
-        let warnings = &agent.options.warnings;
-        warnings.set(WARNINGS, text.lines().map(str::to_owned).collect());
+        let findings = &agent.options.findings;
+        let finding = |line: &str| Finding::warning("VolumeCutOff", line, "check the data of its application");
+        findings.set(SOURCE, text.lines().map(finding));
         tokio::time::sleep(NOTICE_MAX).await;
-        warnings.set(WARNINGS, Vec::new());
+        findings.clear(SOURCE);
     }
 }
 

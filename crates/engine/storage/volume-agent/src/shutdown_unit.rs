@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use foundation::finding::Finding;
 use foundation::{file, input};
 
 use crate::program::Program;
@@ -16,8 +17,8 @@ use crate::{Agent, AgentSetup, Directories};
 pub const SHUTDOWN_COMMAND: &str = "volume-shutdown";
 
 const UNITS: &str = "/run/systemd/system";
-/// Source of the warning.
-const WARNINGS: &str = "volume shutdown";
+/// Source of the finding.
+const SOURCE: &str = "volume shutdown";
 const RETRY: Duration = Duration::from_secs(60);
 /// Timeout of a query to systemd.
 const QUERY_MAX: Duration = Duration::from_secs(3);
@@ -64,15 +65,20 @@ pub(crate) async fn run(agent: &Agent) {
     // The unit requires the disk's mount.
     let _ = agent.has_disk.subscribe().wait_for(|has| *has == Some(true)).await;
     while let Err(error) = start(&agent.options, &service).await {
-        let warning = format!(
+        let message = format!(
             "failed to start {} ({error:#}), so a shutdown while the member is stopped can lose unflushed writes of \
-             volumes: drain the node before you stop the member",
+             volumes",
             name(&agent.options.directories)
         );
-        agent.options.warnings.set(WARNINGS, vec![warning]);
+        let finding = Finding::warning(
+            "VolumeShutdownUnitFailed",
+            message,
+            "drain the node before you stop the member",
+        );
+        agent.options.findings.set(SOURCE, [finding]);
         tokio::time::sleep(RETRY).await;
     }
-    agent.options.warnings.set(WARNINGS, Vec::new());
+    agent.options.findings.clear(SOURCE);
 }
 
 /// Returns the system service in which this process runs, if systemd is its parent.

@@ -7,12 +7,13 @@ use std::time::Duration;
 use anyhow::Result;
 use engenho_datapath::{Config, Status};
 use foundation::Backoff;
+use foundation::finding::Finding;
 use tokio::time::Instant;
 
 use crate::{Agent, abandoned, disk, port};
 
-/// Source of the warnings.
-const WARNINGS: &str = "volume data path";
+/// Source of the findings.
+const SOURCE: &str = "volume data path";
 const RESTART: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// Time after which a data path's failure counts as the first.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
@@ -26,7 +27,7 @@ pub(crate) async fn run(agent: &Agent) {
     let _ = tokio::time::timeout(CHECK_MAX, has_disk.wait_for(Option::is_some)).await;
     while !agent.shutdown.is_cancelled() {
         if agent.own_volumes().is_empty() && !agent.options.directories.has_assignments() {
-            agent.options.warnings.set(WARNINGS, Vec::new());
+            agent.options.findings.clear(SOURCE);
             port::release(agent);
             let _ = volumes.changed().await;
             continue;
@@ -40,10 +41,9 @@ pub(crate) async fn run(agent: &Agent) {
         if let Err(error) = ended
             && !agent.shutdown.is_cancelled()
         {
-            agent.options.warnings.set(
-                WARNINGS,
-                vec![format!("the volume data path is not running: {error:#}")],
-            );
+            let message = format!("the volume data path is not running: {error:#}");
+            let finding = Finding::warning("VolumeDataPathDown", message, "run `engenho doctor`");
+            agent.options.findings.set(SOURCE, [finding]);
         }
         tokio::time::sleep(restart.next_delay()).await;
     }
@@ -65,10 +65,10 @@ async fn follow(agent: &Agent) -> Result<()> {
         };
         let is_unused = status.volumes.is_empty() && agent.own_volumes().is_empty();
         seen = status.revision;
-        // A missing disk fails every replica, and has a warning of its own.
+        // A missing disk fails every replica, and has a finding of its own.
         let has_disk = started_with.store == agent.options.directories.store;
         let problems = if has_disk { problems(&status) } else { Vec::new() };
-        agent.options.warnings.set(WARNINGS, problems);
+        agent.options.findings.set(SOURCE, problems);
         agent.status.send_replace(Some(status));
         if is_unused && client.stop_if_unused().await? {
             break;
@@ -131,9 +131,16 @@ fn config(agent: &Agent) -> Config {
     }
 }
 
-fn problems(status: &Status) -> Vec<String> {
+fn problems(status: &Status) -> Vec<Finding> {
     let volumes = status.volumes.iter();
     volumes
-        .filter_map(|(name, volume)| Some(format!("volume {name}: {}", volume.problem.as_ref()?)))
+        .filter_map(|(name, volume)| {
+            let message = format!("volume {name}: {}", volume.problem.as_ref()?);
+            Some(Finding::warning(
+                "VolumeCopyFailed",
+                message,
+                "see `engenho volume status`",
+            ))
+        })
         .collect()
 }

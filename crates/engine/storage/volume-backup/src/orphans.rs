@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::ensure;
 use engenho_mounts::local_path::LocalVolume;
 use engenho_replica_store::Entry;
+use foundation::finding::Finding;
 use serde::{Deserialize, Serialize};
 
 use crate::mount::MountedImage;
@@ -16,7 +17,7 @@ use crate::tree;
 /// Number of entries after which the search for a directory's last change gives up.
 const ENTRIES_MAX: u64 = 1_000_000;
 /// Number of images that `engenho status` names.
-const WARNINGS_MAX: usize = 10;
+const NAMED_MAX: usize = 10;
 /// The time of a change that may be later than any backup.
 pub(crate) const UNKNOWN_MS: u64 = u64::MAX;
 
@@ -87,22 +88,25 @@ pub(crate) fn image_modified_ms(image: &Path, fs_type: Option<&str>) -> u64 {
     }
 }
 
-/// Returns a warning for each image that two searches in a row have found. One that is being created or deleted can look
+/// Returns a finding for each image that two searches in a row have found. One that is being created or deleted can look
 /// orphaned once.
-pub(crate) fn image_warnings(found: &[Orphan], earlier: &[Orphan]) -> Vec<String> {
+pub(crate) fn image_findings(found: &[Orphan], earlier: &[Orphan]) -> Vec<Finding> {
     let describe = |Orphan { name, claim, .. }: &Orphan| {
         let owner = claim.as_ref().map(|claim| format!(" of the claim {claim}"));
-        format!(
+        let message = format!(
             "the image {name}{} is on this machine, but no volume uses it; after a restore of the cluster it can be \
-             newer than the claim's data: see `engenho volume list`, and then `engenho volume adopt {name}` or \
-             `engenho volume delete {name}`",
+             newer than the claim's data",
             owner.unwrap_or_default()
-        )
+        );
+        let remedy = format!(
+            "see `engenho volume list`, and then `engenho volume adopt {name}` or `engenho volume delete {name}`"
+        );
+        Finding::warning("VolumeOrphaned", message, remedy)
     };
     let lasting = found
         .iter()
         .filter(|orphan| orphan.is_image && earlier.contains(orphan));
-    lasting.take(WARNINGS_MAX).map(describe).collect()
+    lasting.take(NAMED_MAX).map(describe).collect()
 }
 
 /// Returns the claim in an image's label.
@@ -146,10 +150,12 @@ mod tests {
             earlier[0].clone(),
             earlier[2].clone(),
         ];
-        let warnings = image_warnings(&found, &earlier);
+        let warnings = image_findings(&found, &earlier);
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(
-            warnings[0].starts_with("the image old of the claim shop/data is"),
+            warnings[0]
+                .message
+                .starts_with("the image old of the claim shop/data is"),
             "{warnings:?}"
         );
     }

@@ -8,7 +8,7 @@ use engenho_apiserver::is_restricted_node_label;
 use engenho_member::api::member_name;
 use engenho_member::revocation::is_revoked;
 use engenho_pki::{ClientSubject, IssuedCertificate, Serial};
-use revoada::member::AbsentMembers;
+use foundation::finding::Finding;
 use revoada::{AdminError, Member};
 use revoada_core::chain::{AccessChange, Event, is_serial};
 use revoada_core::rotation::KeyKinds;
@@ -68,13 +68,13 @@ pub(crate) fn lists(member: &Member) -> AccessLists {
 /// Applies an access change.
 pub(crate) async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<AccessReply> {
     member.require_control()?;
-    let (lists, was_recorded) = (lists(member), member.records_access());
+    let lists = lists(member);
     let change = match request {
         AccessRequest::Class { member: name, class } => {
             let id = member.find(&name)?;
             let view = member.membership_view();
             if view.chain().class(&id) == Some(class) {
-                return Ok(AccessReply { raised_level: false });
+                return Ok(AccessReply::default());
             }
             if class == Class::Node
                 && view.chain().class(&id) == Some(Class::Control)
@@ -98,11 +98,8 @@ pub(crate) async fn change(member: &Member, request: AccessRequest) -> anyhow::R
             AccessChange::CertificateRevoked { serial }
         }
     };
-    require_level(member).await?;
     member.change_access(change, &reason()).await?;
-    Ok(AccessReply {
-        raised_level: !was_recorded,
-    })
+    Ok(AccessReply::default())
 }
 
 /// Expels a member, and reports the credentials that end with it.
@@ -125,16 +122,6 @@ pub(crate) async fn expel(member: &Member, id: MemberId, request: &ExpelRequest)
         kept,
         rotated,
     })
-}
-
-/// Raises the format level if it has no blocks for access changes. A member may be down, as it is after a theft.
-pub(crate) async fn require_level(member: &Member) -> Result<(), AdminError> {
-    if !member.records_access() {
-        member
-            .raise_level_to(revoada_core::format::IMPLICIT_MAX, AbsentMembers::TrustLastHeartbeat)
-            .await?;
-    }
-    Ok(())
 }
 
 /// Returns the only ID that starts with `wanted`.
@@ -173,11 +160,17 @@ pub(crate) async fn record(
 }
 
 /// Returns a warning for each `--label` that NodeRestriction forbids for a member of class `node`.
-pub fn ignored_labels(member: &Member, labels: &[(String, String)]) -> Vec<String> {
+pub fn ignored_labels(member: &Member, labels: &[(String, String)]) -> Vec<Finding> {
     let ignored = labels
         .iter()
         .filter(|(key, _)| member.class() == Some(Class::Node) && is_restricted_node_label(key));
     ignored
-        .map(|(key, _)| format!("--label {key} is ignored on a node: set it with `kubectl label node`"))
+        .map(|(key, _)| {
+            Finding::notice(
+                "LabelIgnored",
+                format!("--label {key} is ignored on a node"),
+                "set it with `kubectl label node`",
+            )
+        })
         .collect()
 }

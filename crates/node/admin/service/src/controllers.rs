@@ -9,6 +9,7 @@ use engenho_apiserver::import::HOLD_KEY;
 use engenho_control::ControllerHealth;
 use engenho_control::runtime::Key;
 use engenho_member::api::{ListControllerNames, LocalApi};
+use foundation::finding::Finding;
 use revoada::calls::{CallTable, Callers, Codec, Deferred, Empty, Json, Raw};
 use revoada::{Member, mesh_call};
 use serde::{Deserialize, Serialize};
@@ -67,12 +68,16 @@ pub(crate) async fn ask_leader(member: &Member, local: &LocalApi) -> Option<Vec<
     }
 }
 
-/// Returns the warning of `engenho status` if the leader has answered that it runs no controller.
-pub(crate) fn warning(answer: Option<&[ControllerStatus]>) -> Option<String> {
+/// Returns a finding if the leader has answered that it runs no controller.
+pub(crate) fn finding(answer: Option<&[ControllerStatus]>) -> Option<Finding> {
     answer?.is_empty().then(|| {
-        "the leader has not started its controllers, so no pod is created or scheduled; if this lasts for a minute, \
-         restart the leader"
-            .to_owned()
+        let message = "the leader has not started its controllers, so no pod is created or scheduled";
+        Finding::warning(
+            "ControllersStopped",
+            message,
+            "if this lasts for a minute, restart the leader",
+        )
+        .about_cluster()
     })
 }
 
@@ -170,6 +175,7 @@ fn status(health: ControllerHealth) -> ControllerStatus {
                 key: stuck.key,
                 failures: stuck.failures,
                 error: stuck.error.text,
+                quarantined: stuck.is_quarantined,
             })
             .collect(),
     }
@@ -189,8 +195,8 @@ mod tests {
             error: None,
             stuck: Vec::new(),
         };
-        assert!(warning(Some(&[])).is_some_and(|text| text.contains("restart the leader")));
-        assert_eq!(warning(Some(&[running])), None);
-        assert_eq!(warning(None), None);
+        assert!(finding(Some(&[])).is_some_and(|found| found.remedy.contains("restart the leader")));
+        assert_eq!(finding(Some(&[running])), None);
+        assert_eq!(finding(None), None);
     }
 }

@@ -2,10 +2,11 @@
 
 mod access;
 pub mod controllers;
+mod findings;
 mod images;
 mod keys;
 mod links;
-mod node_warnings;
+mod nodes;
 mod pod_encryption;
 mod recovery;
 mod remote;
@@ -32,10 +33,8 @@ use engenho_admin::keys::{GetKeys, GetPassphrase, KeysRequest, KeysStatus, ListP
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesUpgrade};
 use engenho_admin::release::ReleaseRequest;
 use engenho_admin::replicas::Removal;
-use engenho_apiserver::grants;
 use engenho_backup::{Manifest, Snapshots};
 use engenho_host::announcer::Announcer;
-use engenho_host::warnings::Warnings;
 use engenho_images::ImageService;
 use engenho_member::api::{self, Stores, member_name};
 use engenho_member::certificates::Certificates;
@@ -44,6 +43,7 @@ use engenho_pki::ClientSubject;
 use engenho_tameshi::Attachments;
 use engenho_upgrade::Upgrades;
 use engenho_volume_api::backups::{VolumeBackup, latest_by_claim};
+use foundation::finding::Findings;
 use revoada::member::AbsentMembers;
 use revoada::{AdminError, Member, RecoverError};
 use revoada_core::chain::Bundle;
@@ -57,7 +57,6 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::access::ignored_labels;
 pub use self::remote::RemoteAdmin;
-pub use self::virtual_ips::API_VIP_WARNING;
 pub use self::volumes::restart_obstacle;
 
 /// Maximum lifetime of a ticket.
@@ -88,8 +87,8 @@ pub struct AdminService {
     pub announcer: Arc<Announcer>,
     /// Returns the virtual IP that goes into kubeconfigs and tickets, if there is one.
     pub api_vip: Box<dyn Fn() -> Option<ApiVip> + Send + Sync>,
-    /// Warnings for `engenho status`.
-    pub warnings: Arc<Warnings>,
+    /// The registry of findings.
+    pub findings: Arc<Findings>,
     /// Returns the recent log and the metrics.
     pub diagnostics: Box<dyn Fn() -> Diagnostics + Send + Sync>,
     /// The image store.
@@ -270,29 +269,15 @@ impl AdminService {
 
     async fn status(&self, _: GetStatus) -> Result<FullStatus, Failure> {
         let answer = controllers::ask_leader(&self.member, &self.local).await;
-        let (idle_leader, controllers) = (controllers::warning(answer.as_deref()), answer.unwrap_or_default());
-        let (mut cluster, snapshot) = (self.member.status(), self.snapshots.last());
-        let failed_snapshot =
-            |error| revoada::Alarm::new("SnapshotFailed", format!("the latest snapshot failed: {error}"));
-        cluster.alarms.extend(snapshot.error.as_ref().map(failed_snapshot));
-        cluster.alarms.extend(self.attestation.alarms());
-        cluster.alarms.extend(self.warnings.alarms());
-        let backups = volume_backups::report(&self.local).alarms().into_iter();
-        cluster
-            .alarms
-            .extend(backups.map(|(kind, message)| revoada::Alarm::new(kind, message)));
-        // Controllers cannot start without a quorum, and a restart would not help.
-        let idle_leader = idle_leader.filter(|_| cluster.quorum);
+        let cluster = self.member.status();
+        let findings = self.findings_with(answer.as_deref(), cluster.quorum);
         let missing = if cluster.quorum {
             Vec::new()
         } else {
             self.names(&self.member.missing_voters())
         };
         let store = self.stores.current().map(|store| store.stats());
-        let running = Vec::from_iter(controllers.iter().map(|controller| controller.name.as_str()));
-        let import = engenho_import_target::warning(self.stores.current().as_deref(), &running);
-        let granted = self.stores.current().map(|store| grants::listed(&store));
-        let volumes = self.stored_rows();
+
         Ok(FullStatus {
             cluster,
             replica: store.is_some(),
@@ -302,35 +287,17 @@ impl AdminService {
                 bytes: stats.bytes,
             }),
             missing,
-            controllers,
+            controllers: answer.unwrap_or_default(),
             halted: self.member.watch_halted().borrow().clone(),
-            snapshot,
+            snapshot: self.snapshots.last(),
             upgrade: self.upgrades.status(),
-            warnings: [
-                Vec::from_iter(idle_leader.into_iter().chain(import)),
-                grants::warnings(&granted.unwrap_or_default()),
-                self.warnings.all(&self.member),
-                recovery::warnings(&self.member),
-                Vec::from_iter(self.member.save_failure().map(|cause| {
-                    format!(
-                        "this member failed to save the cluster's members and release keys ({cause}): check its disk"
-                    )
-                })),
-                links::warnings(&self.member, |ids| self.names(ids)),
-                self.virtual_ip_warnings(),
-                self.node_warnings(),
-                self.store_size_warnings(),
-                volumes::warnings(&volumes),
-                self.switch_warnings(),
-                self.snapshot_warnings(),
-            ]
-            .concat(),
+            findings,
             pod_encryption: pod_encryption::summary(&self.member),
             pods_not_ready: self.announcer.extra().agent.and_then(|agent| agent.not_ready),
             kubernetes: engenho_upgrade::kubernetes::status_with_nodes(&self.member, &self.local),
             volume_backups: self.backup_records(),
             backup_verifications: volume_backups::verifications(&self.member, &self.stores, &self.local),
-            volumes,
+            volumes: self.stored_rows(),
             release: self.upgrades.release_status(),
             links: self.member.links(),
             unhealthy: self.member.unhealthy(),
@@ -384,7 +351,6 @@ impl AdminService {
         } else {
             Class::of_flag(request.witness)
         };
-        let raised_level = request.node && !self.member.records_access();
         let mut ticket = self
             .member
             .issue_ticket(class, expires_ms, request.uses, &access::reason())
@@ -400,7 +366,6 @@ impl AdminService {
             ticket: ticket.encode().map_err(failed)?,
             expires_ms,
             uses: request.uses,
-            raised_level,
         })
     }
 

@@ -1,8 +1,9 @@
-//! Members behind NAT: the warnings about links, the guard of relays, and the address of `ticket --dial`.
+//! Members behind NAT: the findings about relays, the guard of relays, and the address of `ticket --dial`.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
 use engenho_admin::api::{Failure, FailureKind, TicketRequest};
+use foundation::finding::Finding;
 use revoada::member::SoleRelay;
 use revoada::quic::QuicJoinDialer;
 use revoada::{JoinDialer, Member};
@@ -11,16 +12,9 @@ use revoada_core::ticket::is_host_port;
 
 const DEFAULT_MESH_PORT: u16 = 7443;
 
-/// Returns a warning for each relay that the cluster depends on, and one for links that clock skew prevents.
-pub(crate) fn warnings(member: &Member, names: impl Fn(&[MemberId]) -> Vec<String>) -> Vec<String> {
-    let mut warnings = Vec::from_iter(member.sole_relays().iter().map(|sole| describe_loss(sole, &names)));
-    let skewed = names(&member.skewed_peers()).join(", ");
-    if !skewed.is_empty() {
-        warnings.push(format!(
-            "clock skew keeps this member from connecting to {skewed}: correct the clocks, for example with NTP"
-        ));
-    }
-    warnings
+/// Returns a finding for each relay that the cluster depends on.
+pub(crate) fn findings(member: &Member, names: impl Fn(&[MemberId]) -> Vec<String>) -> Vec<Finding> {
+    Vec::from_iter(member.sole_relays().iter().map(|sole| describe_loss(sole, &names)))
 }
 
 /// Refuses to remove a relay that the cluster depends on. Without a quorum, no other relay could join.
@@ -38,13 +32,19 @@ pub(crate) fn guard_relay(
     }
 }
 
-fn describe_loss(sole: &SoleRelay, names: impl Fn(&[MemberId]) -> Vec<String>) -> String {
+fn describe_loss(sole: &SoleRelay, names: impl Fn(&[MemberId]) -> Vec<String>) -> Finding {
     let effect = match &sole.cuts_off {
         Some(members) => format!("cut off {}", names(members).join(", ")),
         None => "end the quorum".to_owned(),
     };
     let relay = names(&[sole.relay]).concat();
-    format!("the loss of the relay {relay} would {effect}: make another member's mesh port reachable from outside")
+    let message = format!("the loss of the relay {relay} would {effect}");
+    Finding::notice(
+        "SoleRelay",
+        message,
+        "make another member's mesh port reachable from outside",
+    )
+    .about_member(&relay)
 }
 
 /// Checks an invitation, and resolves its address.

@@ -1,8 +1,9 @@
-//! Warnings of `engenho status` about a store that is outgrowing its quota, or the memory of a control member.
+//! Findings about a store that is outgrowing its quota, or the memory of a control member.
 
 use engenho_host::machine_info;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::{QUOTA_MEMORY_DIVISOR, member_name};
+use foundation::finding::Finding;
 use foundation::human::bytes;
 use revoada_core::Class;
 
@@ -25,7 +26,7 @@ impl Machine {
 }
 
 impl AdminService {
-    pub(crate) fn store_size_warnings(&self) -> Vec<String> {
+    pub(crate) fn store_size_findings(&self) -> Vec<Finding> {
         let (Some(store), Some(server)) = (self.stores.current(), self.local.server()) else {
             return Vec::new();
         };
@@ -48,7 +49,7 @@ impl AdminService {
     }
 }
 
-fn describe(stored: u64, quota: u64, machines: &[Machine], cgroup_limit: Option<u64>) -> Vec<String> {
+fn describe(stored: u64, quota: u64, machines: &[Machine], cgroup_limit: Option<u64>) -> Vec<Finding> {
     let is_near = |limit: u64| stored >= limit / 100 * WARNING_PERCENT;
     let smallest = |is_replica: bool| {
         let group = machines.iter().filter(|machine| machine.is_replica == is_replica);
@@ -57,39 +58,43 @@ fn describe(stored: u64, quota: u64, machines: &[Machine], cgroup_limit: Option<
     // There is none if `--store-quota` is set.
     let source = smallest(true).filter(|replica| replica.quota() == quota);
     let size = bytes(stored);
-    let mut warnings = Vec::new();
+    let mut findings = Vec::new();
     if is_near(quota) {
         let remedy = match source {
             Some(replica) => format!("add memory to {}, the replica with the least", replica.name),
             None => "raise it with `engenho config set store-quota`".to_owned(),
         };
-        warnings.push(format!(
-            "the store has {size}, and writes are refused above its quota of {}: delete objects, or {remedy}",
+        let message = format!(
+            "the store has {size}, and writes are refused above its quota of {}",
             bytes(quota)
-        ));
+        );
+        findings
+            .push(Finding::warning("StoreNearQuota", message, format!("delete objects, or {remedy}")).about_cluster());
     }
     if let Some(worker) = source.and(smallest(false))
         && worker.quota() < quota
         && is_near(worker.quota())
     {
-        warnings.push(format!(
-            "the store has {size}, and a promotion of {name} would lower its quota to {}: add memory to {name}, or \
-             give it the class node",
-            bytes(worker.quota()),
-            name = worker.name,
-        ));
+        let name = &worker.name;
+        let message = format!(
+            "the store has {size}, and a promotion of {name} would lower its quota to {}",
+            bytes(worker.quota())
+        );
+        let remedy = format!("add memory to {name}, or give it the class node");
+        findings.push(Finding::warning("StoreOutgrowsMemory", message, remedy).about_member(name));
     }
     if let Some(limit) = cgroup_limit
         && limit / QUOTA_MEMORY_DIVISOR < quota
         && is_near(limit / QUOTA_MEMORY_DIVISOR)
     {
-        warnings.push(format!(
-            "the store has {size}, and can outgrow the memory limit of this member's cgroup, {}: raise that limit, or \
-             give `engenho config set store-quota` an eighth of it",
+        let message = format!(
+            "the store has {size}, and can outgrow the memory limit of this member's cgroup, {}",
             bytes(limit)
-        ));
+        );
+        let remedy = "raise that limit, or give `engenho config set store-quota` an eighth of it";
+        findings.push(Finding::warning("StoreOutgrowsMemory", message, remedy));
     }
-    warnings
+    findings
 }
 
 #[cfg(test)]
@@ -107,7 +112,8 @@ mod tests {
             is_replica,
         });
         let cgroup_limit = cgroup_limit.map(|limit| limit * MIB);
-        describe(stored * MIB, quota * MIB, &machines, cgroup_limit)
+        let found = describe(stored * MIB, quota * MIB, &machines, cgroup_limit);
+        Vec::from_iter(found.iter().map(Finding::to_string))
     }
 
     #[test]

@@ -6,14 +6,12 @@ use std::net::IpAddr;
 use engenho_apimachinery::storage_key;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_routing::{ADDRESS_SETTINGS, API_VIP_KEY, POOL_KEY, Pool};
+use foundation::finding::Finding;
 use ipnet::IpNet;
 use revoada_core::Class;
 use serde_json::Value;
 
 use crate::{AdminService, ApiVip};
-
-/// The start of the warning about the API's address, by which commands that hand out the address find it.
-pub const API_VIP_WARNING: &str = "--api-vip ";
 
 /// Number of networks that a warning suggests.
 const NETWORKS_LISTED: usize = 3;
@@ -54,7 +52,7 @@ impl AdminService {
         is_taken.then_some(vip)
     }
 
-    pub(crate) fn virtual_ip_warnings(&self) -> Vec<String> {
+    pub(crate) fn virtual_ip_findings(&self) -> Vec<Finding> {
         let (view, peers) = (
             self.member.membership_view(),
             self.member.watch_peer_states().borrow().clone(),
@@ -78,24 +76,25 @@ impl AdminService {
         let stored: Option<Value> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
         let stored = |key: &str| stored.as_ref()?["data"][key].as_str();
         let followed = (self.api_vip)().map(|vip| vip.api.ip().to_string());
-        let mut all = warnings(
+        let mut all = findings(
             Setting::of(stored(API_VIP_KEY).or(followed.as_deref()), &api_vips),
             Setting::of(stored(POOL_KEY), &pools),
             &Vec::from_iter(networks),
         );
         let not_taken = followed.filter(|_| self.own_api_vip().is_none());
         all.extend(not_taken.map(|address| {
-            format!(
-                "{API_VIP_WARNING}{address} may lead to the original of this restored or recovered cluster, so new \
-                 kubeconfigs and tickets have this member's address until the cluster has taken it"
-            )
+            let message = format!(
+                "--api-vip {address} may lead to the original of this restored or recovered cluster, so new kubeconfigs \
+                 and tickets have this member's address until the cluster has taken it"
+            );
+            Finding::notice("ApiVipNotTaken", message, "").about("setting", API_VIP_KEY)
         }));
         all
     }
 }
 
 /// Members that cannot hold addresses announce no networks, so nothing is known if `networks` is empty.
-fn warnings(api_vip: Option<Setting<'_>>, pool: Option<Setting<'_>>, networks: &[IpNet]) -> Vec<String> {
+fn findings(api_vip: Option<Setting<'_>>, pool: Option<Setting<'_>>, networks: &[IpNet]) -> Vec<Finding> {
     if networks.is_empty() {
         return Vec::new();
     }
@@ -110,20 +109,21 @@ fn warnings(api_vip: Option<Setting<'_>>, pool: Option<Setting<'_>>, networks: &
     let api_vip = api_vip.and_then(|setting| {
         let address: IpAddr = setting.value.parse().ok()?;
         networks.iter().all(|network| !network.contains(&address)).then(|| {
-            format!(
-                "{API_VIP_WARNING}{address} is in no live member's network, so it is reachable only if a router sends \
-                 it to the members: {}, and issue kubeconfigs again",
-                remedy(API_VIP_KEY, setting)
-            )
+            let message = format!(
+                "--api-vip {address} is in no live member's network, so it is reachable only if a router sends it to \
+                 the members"
+            );
+            let remedy = format!("{}, and issue kubeconfigs again", remedy(API_VIP_KEY, setting));
+            Finding::notice("VirtualIpOutside", message, remedy).about("setting", API_VIP_KEY)
         })
     });
     let pool = pool.and_then(|setting| {
         let outside = setting.value.parse::<Pool>().ok()?.outside(networks)?;
-        Some(format!(
+        let message = format!(
             "--lb-pool has addresses in no live member's network ({outside}), so they are reachable only if a router \
-             sends them to the members: {}",
-            remedy(POOL_KEY, setting)
-        ))
+             sends them to the members"
+        );
+        Some(Finding::notice("VirtualIpOutside", message, remedy(POOL_KEY, setting)).about("setting", POOL_KEY))
     });
     api_vip.into_iter().chain(pool).collect()
 }
@@ -137,11 +137,8 @@ mod tests {
         let flags = ["192.0.2.50".to_owned()];
         let (api_vip, pool) = (Setting::of(None, &flags), Setting::of(Some("192.0.2.200/30"), &[]));
         let on = |networks: &[&str]| {
-            warnings(
-                api_vip,
-                pool,
-                &Vec::from_iter(networks.iter().map(|it| it.parse().unwrap())),
-            )
+            let networks = Vec::from_iter(networks.iter().map(|it| it.parse().unwrap()));
+            Vec::from_iter(findings(api_vip, pool, &networks).iter().map(Finding::to_string))
         };
         assert_eq!(on(&[]), [""; 0]);
         assert_eq!(on(&["198.51.100.0/24", "192.0.2.0/24"]), [""; 0]);

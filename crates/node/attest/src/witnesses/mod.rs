@@ -14,7 +14,8 @@ use engenho_apiserver::storage::TxnExtras;
 use engenho_apiserver::{Status, object};
 use engenho_controller_runtime::Readiness;
 use engenho_tameshi::cosigning;
-use revoada::{Alarm, Member};
+use foundation::finding::Finding;
+use revoada::Member;
 use serde_json::Value;
 
 pub(crate) use self::publisher::Publisher;
@@ -50,7 +51,7 @@ fn list(server: &Loopback) -> Result<Vec<Value>> {
 }
 
 /// Returns an alarm for each witness that knows another history.
-pub(crate) fn alarms(server: &Loopback) -> Vec<Alarm> {
+pub(crate) fn alarms(server: &Loopback) -> Vec<Finding> {
     let alarm = |witness: &Value| {
         let condition = Readiness::condition(witness);
         let message = format!(
@@ -58,7 +59,8 @@ pub(crate) fn alarms(server: &Loopback) -> Vec<Alarm> {
             object::name(witness),
             text(&condition["message"])
         );
-        (condition["reason"] == INCONSISTENT).then(|| Alarm::new("WitnessRefused", message))
+        (condition["reason"] == INCONSISTENT)
+            .then(|| Finding::alarm("WitnessRefused", message, "").about("chainwitness", object::name(witness)))
     };
     list(server).unwrap_or_default().iter().filter_map(alarm).collect()
 }

@@ -7,6 +7,7 @@ use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::{ApiServer, Status, grants};
 use engenho_controller_runtime::{ControlError, Key, Manager, Reconciler, Requeue, Watches, times};
 use engenho_store::Store;
+use foundation::finding::Finding;
 use serde_json::Value;
 
 use crate::id::Id;
@@ -25,34 +26,44 @@ pub fn add_held_controller(manager: &mut Manager) {
     });
 }
 
-/// Returns the warning for `engenho status`. A member without a replica tells by the leader's `controllers`.
-pub fn warning(store: Option<&Store>, controllers: &[&str]) -> Option<String> {
+/// Returns the finding about an unfinished import. A member without a replica tells by the leader's `controllers`.
+pub fn finding(store: Option<&Store>, controllers: &[&str]) -> Option<Finding> {
     const WAITING: &str = "is waiting, and workloads are stopped";
+    let unfinished =
+        |message: String, remedy: &str| Finding::warning("ImportUnfinished", message, remedy).about_cluster();
     let Some(store) = store else {
-        let text = format!("an import {WAITING}: run `engenho import finish` once it is complete");
-        return controllers.contains(&Import::NAME).then_some(text);
+        let finding = unfinished(
+            format!("an import {WAITING}"),
+            "run `engenho import finish` once it is complete",
+        );
+        return controllers.contains(&Import::NAME).then_some(finding);
     };
     let progress = match State::read(store) {
         Ok(state) => state?.progress,
-        Err(status) => return Some(status.message),
+        Err(status) => return Some(unfinished(status.message, "")),
     };
-    let text = match progress.phase {
-        Phase::Stopping | Phase::Copying => {
+    let (text, remedy) = match progress.phase {
+        Phase::Stopping | Phase::Copying => (
+            format!("{WAITING}; its copy is not complete"),
+            "run `engenho import --from KUBECONFIG` again if it was interrupted",
+        ),
+        Phase::Copied => (
+            WAITING.to_owned(),
+            "stop those of the source, then run `engenho import finish`",
+        ),
+        Phase::Finishing => ("is finishing, and workloads are about to start".to_owned(), ""),
+        Phase::Starting => (
             format!(
-                "{WAITING}; its copy is not complete: run `engenho import --from KUBECONFIG` again if it was interrupted"
-            )
-        }
-        Phase::Copied => format!("{WAITING}: stop those of the source, then run `engenho import finish`"),
-        Phase::Finishing => "is finishing, and workloads are about to start".to_owned(),
-        Phase::Starting => format!(
-            "is finished, but writes that need the admission webhooks behind {} fail until those Services have a ready \
-             pod: if this lasts, check their pods, and start the workloads that they need with `engenho import finish \
+                "is finished, but writes that need the admission webhooks behind {} fail until those Services have a \
+                 ready pod",
+                progress.webhooks.join(", ")
+            ),
+            "if this lasts, check their pods, and start the workloads that they need with `engenho import finish \
              --without-webhooks NAMESPACE/NAME`",
-            progress.webhooks.join(", ")
         ),
         Phase::Finished => return None,
     };
-    Some(format!("an import from {} {text}", progress.server))
+    Some(unfinished(format!("an import from {} {text}", progress.server), remedy))
 }
 
 struct Import {

@@ -28,7 +28,7 @@ mod webhooks;
 mod wire;
 
 pub use client::{Client, Error};
-pub use controller::{add_held_controller, warning};
+pub use controller::{add_held_controller, finding};
 pub use service::{Cluster, install};
 pub use webhooks::add_webhook_controller;
 pub use wire::{BASELINE, Begin, Facts, PATH, Phase, Problem, Progress, Sample, Written};

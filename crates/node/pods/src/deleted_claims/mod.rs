@@ -2,8 +2,8 @@
 //! local-path directories. The leader decides what is erased.
 
 mod disk;
+mod findings;
 mod plan;
-mod warnings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,14 +31,6 @@ type Known = watch::Sender<Option<BTreeMap<Key, Arc<DeletedClaim>>>>;
 /// Runs until the future is dropped. `client` has the node's identity. `marked` is cancelled once kept directories can
 /// be told from orphans.
 pub(crate) async fn run(deps: KubeletDeps, client: Client, marked: CancellationToken) {
-    let mut views = deps.member.watch_membership_view();
-    if deps.member.membership_view().state().level() < DeletedClaim::FORMAT_LEVEL {
-        marked.cancel();
-    }
-    // The member holds the sender, so this cannot fail.
-    let _ = views
-        .wait_for(|view| view.state().level() >= DeletedClaim::FORMAT_LEVEL)
-        .await;
     let api = client.custom::<DeletedClaim>("");
     let known = Known::default();
     tokio::join!(
@@ -74,8 +66,8 @@ async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known, marked
     let mut changes = known.subscribe();
     loop {
         let own = changes.borrow_and_update().as_ref().map(|all| {
-            let found = warnings::of(all.values().map(|deleted| &**deleted));
-            deps.warnings.set("kept data", found);
+            let found = findings::of(all.values().map(|deleted| &**deleted));
+            deps.findings.set("kept data", found);
             let own = all.values().filter(|deleted| deleted.spec.nodes.contains(&deps.name));
             let shared = all.values().filter(|deleted| is_shared(deleted));
             let shared = Vec::from_iter(shared.map(|deleted| deleted.name().to_owned()));
@@ -89,10 +81,10 @@ async fn tend(deps: &KubeletDeps, api: &Api<DeletedClaim>, known: &Known, marked
             let pass = move || {
                 let mut keeper = keeper.lock();
                 let copies = keeper.pass(&entries, &shared, &|path| kubelet.as_ref()?.disk_charges(path));
-                (copies, warnings::of_spared(&keeper.spared))
+                (copies, findings::of_spared(&keeper.spared))
             };
             let (copies, spared) = foundation::sync::run_blocking(pass).await.unwrap_or_default();
-            deps.warnings.set("kept data of other namespaces", spared);
+            deps.findings.set("kept data of other namespaces", spared);
             for (deleted, copy) in own.iter().zip(copies) {
                 Box::pin(report(api, &deps.name, deleted, copy)).await;
             }

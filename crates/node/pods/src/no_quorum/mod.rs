@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use engenho_client::{Client, Watch, WatchEvent};
 use engenho_dns::SliceAmendment;
-use engenho_host::warnings::Warnings;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::{ApiRouter, member_name};
+use foundation::finding::{Finding, Findings};
 use futures_util::future::{BoxFuture, join_all};
 use k8s_openapi::api::core::v1::Service;
 use parking_lot::Mutex;
@@ -76,17 +76,17 @@ pub fn observe_readiness(
     member: Member,
     router: Arc<ApiRouter>,
     slot: Arc<KubeletSlot>,
-    warnings: Arc<Warnings>,
+    findings: Arc<Findings>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
             lasts(&member, BEGIN_AFTER, lacks_quorum).await;
-            let client = Arc::clone(&router).client(crate::client::network(&member));
+            let client = Arc::clone(&router).client(crate::client::network());
             let always_ready = watch::Sender::new(None);
             tokio::select! {
                 () = follow_services(client.in_group(slot.watches()), &always_ready) => {}
                 () = hurry_watches(&member, &router, &slot) => {}
-                () = observe(&member, &slot, &warnings, &always_ready) => {}
+                () = observe(&member, &slot, &findings, &always_ready) => {}
                 () = lasts(&member, END_AFTER, |member| !lacks_quorum(member)) => {}
             }
             slot.no_quorum
@@ -144,7 +144,7 @@ async fn follow_services(client: Client, always_ready: &watch::Sender<Option<BTr
 async fn observe(
     member: &Member,
     slot: &KubeletSlot,
-    warnings: &Warnings,
+    findings: &Findings,
     always_ready: &watch::Sender<Option<BTreeSet<String>>>,
 ) {
     let (mut of_peers, mut published) = (BTreeMap::<MemberId, Report>::new(), None);
@@ -172,7 +172,7 @@ async fn observe(
             slot.no_quorum.amendment.send_replace(amendment);
         }
         let unserved = lacks_quorum(member).then(|| unserved(slot));
-        warnings.set("pods without a quorum", unserved.unwrap_or_default());
+        findings.set("pods without a quorum", unserved.unwrap_or_default());
         member.tick(INTERVAL).await;
     }
 }
@@ -186,13 +186,13 @@ fn live_nodes(member: &Member) -> Vec<MemberId> {
     nodes.map(|(id, _)| *id).collect()
 }
 
-/// Returns a member's report. An older release has none.
+/// Returns a member's report.
 async fn ask(member: &Member, peer: MemberId) -> Option<Report> {
     member.request(peer, &GetReadiness, CALL_DEADLINE).await.ok()
 }
 
 /// Returns the warnings about the pods of this machine that get no traffic.
-fn unserved(slot: &KubeletSlot) -> Vec<String> {
+fn unserved(slot: &KubeletSlot) -> Vec<Finding> {
     let (mut unready, mut moved) = (Vec::new(), Vec::new());
     let views = slot.get().map(|handles| handles.kubelet.pods()).unwrap_or_default();
     let unrecorded = slot.no_quorum.unrecorded.lock();
@@ -205,9 +205,10 @@ fn unserved(slot: &KubeletSlot) -> Vec<String> {
             moved.push(name);
         }
     }
-    let warnings = [
+    let findings = [
         plan::warning("are not ready", &unready),
         plan::warning("have new IPs, which Services do not lead to", &moved),
     ];
-    warnings.into_iter().flatten().collect()
+    let finding = |message: String| Finding::notice("PodsUnserved", message, "");
+    findings.into_iter().flatten().map(finding).collect()
 }

@@ -14,9 +14,9 @@ use std::time::Duration;
 use engenho_cni::{Options, Protocol};
 use engenho_host::addresses;
 use engenho_host::announcer::Announcer;
-use engenho_host::warnings::Warnings;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_proxy::{self as proxy, Reserved};
+use foundation::finding::{Finding, Findings};
 use futures_util::future::BoxFuture;
 use revoada::Member;
 use revoada_mesh::QuicMesh;
@@ -39,8 +39,8 @@ pub struct PortDeps {
     pub mesh: Arc<QuicMesh>,
     /// Publishes this host's ports.
     pub announcer: Arc<Announcer>,
-    /// Sink for warnings about overridden host ports.
-    pub warnings: Arc<Warnings>,
+    /// The registry of findings.
+    pub findings: Arc<Findings>,
     /// Passes the reserved ports to the Service proxy and the pod network.
     pub slot: Arc<KubeletSlot>,
     /// The member's configured TCP listeners, such as those of metrics and etcd.
@@ -124,8 +124,11 @@ impl Reservation {
             self.host_ports = held.iter().map(|port| (port.protocol, port.host_port)).collect();
         }
         let failed = self.recent.update(&self.host_ports).err();
-        let failed = failed.map(|error| format!("failed to save the list of the pods' host ports: {error}"));
-        deps.warnings.set("host ports", Vec::from_iter(failed));
+        let failed = failed.map(|error| {
+            let message = format!("failed to save the list of the pods' host ports: {error}");
+            Finding::warning("HostPortsNotSaved", message, "check the disk of the data directory")
+        });
+        deps.findings.set("host ports", failed);
         reserved.keep_for_pods(self.recent.ports());
         // Tell the proxy first, or it could restore a rule that is deleted below.
         let is_changed = deps.slot.set_reserved(reserved.clone());
@@ -139,12 +142,11 @@ impl Reservation {
         let enforced = proxy::reserve_ports(reserved, proxy.as_ref());
         let is_enforced = enforced.is_ok();
         let failed = |error| {
-            vec![format!(
-                "failed to keep Services and host ports off the members' ports: {error}"
-            )]
+            let message = format!("failed to keep Services and host ports off the members' ports: {error}");
+            vec![Finding::warning("PortsNotReserved", message, "run `engenho doctor`")]
         };
         self.deps
-            .warnings
+            .findings
             .set("reserved ports", enforced.unwrap_or_else(failed));
         is_enforced
     }

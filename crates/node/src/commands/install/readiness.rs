@@ -7,11 +7,13 @@ use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, ClientError};
 use engenho_host::identity::has_been_member;
 use foundation::failure::FailureKind;
+use foundation::finding::Severity;
 use serde::Serialize;
 
+use super::Init;
 use super::running::{is_alive, last_pid};
 use super::service::ServiceState;
-use crate::cli::{Init, hostname_label};
+use crate::cli::hostname_label;
 use crate::output::CommandError;
 use crate::run::join_wait;
 
@@ -81,7 +83,11 @@ impl Outcome {
         };
         let members = status.cluster.members.iter();
         let members = Vec::from_iter(members.map(|member| (member.name.as_str(), member.state.as_str())));
-        let mut warnings = status.warnings;
+        let warnings = status
+            .findings
+            .iter()
+            .filter(|finding| finding.severity < Severity::Alarm);
+        let mut warnings = Vec::from_iter(warnings.map(ToString::to_string));
         warnings.extend(me.and_then(|me| name_warning(&me.name, &hostname_label(), &members)));
         Self { warnings, ..outcome }
     }

@@ -9,14 +9,15 @@ use engenho_admin::{Client, is_answered};
 use foundation::failure::FailureKind;
 use foundation::input;
 use revoada::MembershipView;
+use revoada::older_members::OlderMember;
 
+use super::Init;
 use super::changes::Action;
 use super::files::{PENDING_RESTART, Root, has_content};
 use super::service::ServiceState;
-use crate::cli::{CONFIG_FILE, Init};
+use crate::cli::CONFIG_FILE;
 use crate::output::CommandError;
 use crate::run::VERSION;
-use crate::run::reload::RESTART_WARNING;
 
 /// Time in which a member notices an edit of its configuration file.
 const RELOAD_TIME: Duration = Duration::from_millis(1500);
@@ -53,8 +54,8 @@ impl Service {
             tokio::time::sleep(RELOAD_TIME.saturating_sub(age.unwrap_or(RELOAD_TIME))).await;
             status = Client::new(data_dir).call(&GetStatus).await.ok();
         }
-        let mut warnings = status.iter().flat_map(|status| &status.warnings);
-        let has_old_settings = warnings.any(|warning| warning.starts_with(RESTART_WARNING));
+        let mut findings = status.iter().flat_map(|status| &status.findings);
+        let has_old_settings = findings.any(|finding| finding.code == "RestartNeeded");
         let runs_other = |pid: u32| !has_content(Path::new(&format!("/proc/{pid}/exe")), binary);
         let has_other_binary = is_answered && pid.is_some_and(runs_other);
         let is_marked = |pid| read_pid(Path::new(PENDING_RESTART)) == Some(pid);
@@ -110,6 +111,10 @@ impl Service {
                 message,
                 "stop that member first; its pods keep running",
             ));
+        }
+        let members = self.status.iter().flat_map(|status| &status.cluster.members);
+        if let Some(older) = OlderMember::among(members.filter(|member| !member.is_self)) {
+            return Err(foundation::failure::refused(older.to_string()).into());
         }
         let rollout = view.and_then(|view| view.state().rollout());
         let has_quorum = self.status.as_ref().is_some_and(|status| status.cluster.quorum);

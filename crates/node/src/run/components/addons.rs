@@ -6,13 +6,13 @@ use super::{Context, Endpoint};
 
 /// Starts the add-on manager.
 pub(crate) fn start(cx: &Context<'_>, endpoint: &Endpoint) {
-    let (router, warnings) = (Arc::clone(&endpoint.router), Arc::clone(&cx.warnings));
+    let (router, findings) = (Arc::clone(&endpoint.router), Arc::clone(&cx.findings));
     let task = engenho_addons::manage(
         cx.member.clone(),
         router,
         cx.kubelet.watches().clone(),
         cx.data_dir.join(foundation::paths::ADDONS_DIR),
-        warnings,
+        findings,
     );
     cx.supervise("add-ons", task);
 }

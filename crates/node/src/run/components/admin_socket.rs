@@ -43,15 +43,17 @@ impl AdminSocket {
             attestation: Arc::clone(&control_plane.attestation),
             rotator: Arc::clone(&credentials.rotator),
             announcer: Arc::clone(&cx.host.announcer),
-            warnings: Arc::clone(&cx.warnings),
+            findings: Arc::clone(&cx.findings),
             api_vip: Box::new(move || host.api_vip()),
             diagnostics: Box::new(move || Diagnostics {
                 log: crate::logging::recent(),
                 metrics: metrics.text(),
             }),
         };
+        let service = Arc::new(service);
+        service.add_checks(crate::settings::keys::of_control_members());
         let mut router = Router::default();
-        router.add(Arc::new(service), AdminService::handlers());
+        router.add(service, AdminService::handlers());
         router.add(Arc::clone(&cx.settings), Settings::handlers());
         let router = Arc::new(router);
         control_plane.remote_admin.connect(&router);

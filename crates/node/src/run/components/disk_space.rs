@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::finding::Finding;
 use foundation::human::bytes;
 
 use super::Context;
@@ -17,13 +18,13 @@ const COPY_ON_WRITE: [(u32, &str); 2] = [(0x9123_683e, "Btrfs"), (0x2fc1_2fc1, "
 /// Starts checking the file system of the data directory.
 pub(crate) fn start(cx: &Context<'_>) {
     let directory = cx.config.data_dir.clone();
-    let warnings = Arc::clone(&cx.warnings);
+    let findings = Arc::clone(&cx.findings);
     let member = cx.member.clone();
     let monitor = async move {
         loop {
             let directory = directory.clone();
             let found = tokio::task::spawn_blocking(move || check(&directory)).await;
-            warnings.set("disk space", Vec::from_iter(found.ok().flatten()));
+            findings.set("disk space", found.ok().flatten());
             member.tick(INTERVAL).await;
         }
     };
@@ -31,7 +32,7 @@ pub(crate) fn start(cx: &Context<'_>) {
 }
 
 /// Blocks.
-fn check(directory: &Path) -> Option<String> {
+fn check(directory: &Path) -> Option<Finding> {
     // The type is signed, and of 32 bits on some platforms.
     let kind = rustix::fs::statfs(directory).ok()?.f_type as u32;
     let stat = rustix::fs::statvfs(directory).ok()?;
@@ -39,14 +40,15 @@ fn check(directory: &Path) -> Option<String> {
     describe(kind, free, capacity)
 }
 
-fn describe(kind: u32, free_bytes: u64, capacity_bytes: u64) -> Option<String> {
+fn describe(kind: u32, free_bytes: u64, capacity_bytes: u64) -> Option<Finding> {
     let (_, name) = COPY_ON_WRITE.iter().find(|(magic, _)| *magic == kind)?;
     let limit_bytes = FREE_BYTES_MIN.min(capacity_bytes / 10);
     (free_bytes < limit_bytes).then(|| {
-        format!(
-            "the data directory has less than {} free, and on a full {name} this member can exit; free some space",
+        let message = format!(
+            "the data directory has less than {} free, and on a full {name} this member can exit",
             bytes(limit_bytes)
-        )
+        );
+        Finding::warning("DiskLow", message, "free some space")
     })
 }
 

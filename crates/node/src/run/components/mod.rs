@@ -20,10 +20,10 @@ pub(crate) mod traffic;
 use std::sync::Arc;
 
 use engenho_host::data_dir::DataDir;
-use engenho_host::warnings::Warnings;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
 use engenho_pods::KubeletSlot;
+use foundation::finding::Findings;
 use foundation::paths::Paths;
 use futures_util::future::BoxFuture;
 use revoada::Member;
@@ -56,7 +56,7 @@ pub(crate) struct Context<'a> {
     pub key_store: Arc<KeyStore>,
     pub stores: Arc<Stores>,
     pub kubelet: Arc<KubeletSlot>,
-    pub warnings: Arc<Warnings>,
+    pub findings: Arc<Findings>,
     pub settings: Arc<Settings>,
     pub progress: Arc<dyn Progress>,
     /// Cancelled to stop the components.

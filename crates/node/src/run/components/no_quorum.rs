@@ -4,6 +4,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::finding::Finding;
+
 use super::{Context, ControlPlane, Endpoint};
 use crate::run::calls::MeshCallHandler;
 
@@ -24,7 +26,7 @@ pub(crate) fn start(cx: &Context<'_>, calls: &MeshCallHandler, control_plane: &C
         cx.member.clone(),
         Arc::clone(&endpoint.router),
         Arc::clone(&cx.kubelet),
-        Arc::clone(&cx.warnings),
+        Arc::clone(&cx.findings),
     );
     cx.supervise("readiness observer", observing);
 }
@@ -35,10 +37,12 @@ pub(crate) async fn warn_while_waiting<T>(cx: &Context<'_>, certificate: impl Fu
     if let Ok(issued) = tokio::time::timeout(WARN_AFTER, &mut certificate).await {
         return issued;
     }
-    let warning = "this member has not got its certificates from a replica since it started, so it starts no pods, \
-                   Services, DNS or routes; start a voter or a standby, or check the connection to them";
-    cx.warnings.set("no replica", vec![warning.to_owned()]);
+    let message = "this member has not got its certificates from a replica since it started, so it starts no pods, \
+                   Services, DNS or routes";
+    let remedy = "start a voter or a standby, or check the connection to them";
+    cx.findings
+        .set("no replica", [Finding::warning("CertificatesMissing", message, remedy)]);
     let issued = certificate.await;
-    cx.warnings.set("no replica", Vec::new());
+    cx.findings.clear("no replica");
     issued
 }

@@ -7,6 +7,7 @@ use engenho_images::{ImageService, ImageServiceOptions};
 use engenho_peers::Socket;
 use engenho_pods::{EncryptionSetting, KubeletDeps, KubeletSlot, PortDeps};
 use engenho_volume_backup::{BackupSetup, VolumeBackups};
+use foundation::finding::Finding;
 use revoada_mesh::QuicMesh;
 use rustls::server::ResolvesServerCert;
 use tokio::runtime::Handle;
@@ -34,10 +35,11 @@ impl Pods {
             socket,
             threads,
             running_runtime: Box::new(move || kubelet.get().map(|parts| parts.runtime)),
+            announcer: Arc::clone(&cx.host.announcer),
         };
         let images = ImageService::start(&cx.member, options);
         let ignored = engenho_admin_service::ignored_labels(&cx.member, &cx.config.labels);
-        cx.warnings.set("labels", ignored);
+        cx.findings.set("labels", ignored);
         let volume_backups = Arc::new(VolumeBackups::new(cx.data_dir.path(), cx.config.volume_backups.clone()));
         Self { images, volume_backups }
     }
@@ -52,7 +54,7 @@ impl Pods {
             member: cx.member.clone(),
             mesh: Arc::clone(mesh),
             announcer: Arc::clone(&cx.host.announcer),
-            warnings: Arc::clone(&cx.warnings),
+            findings: Arc::clone(&cx.findings),
             slot: Arc::clone(&cx.kubelet),
             listeners: config.metrics.into_iter().chain(config.etcd.address).collect(),
             kubelet_dir: cx.paths.kubelet.clone(),
@@ -77,7 +79,7 @@ impl Pods {
             let guard = engenho_pods::guard_uninstallers(
                 cx.paths.clone(),
                 Arc::clone(&cx.kubelet),
-                Arc::clone(&cx.warnings),
+                Arc::clone(&cx.findings),
                 cx.ending.clone(),
             );
             cx.member.supervise("uninstaller guard", guard);
@@ -94,7 +96,7 @@ impl Pods {
             announcer: Arc::clone(&cx.host.announcer),
             host_changes: cx.host.changes(),
             renewals: Arc::clone(&credentials.certificates),
-            warnings: Arc::clone(&cx.warnings),
+            findings: Arc::clone(&cx.findings),
             runtime: config.runtime.clone(),
             network: config.network.clone(),
             kubelet: Arc::clone(&config.kubelet),
@@ -110,10 +112,9 @@ impl Pods {
             Err(error) => tracing::error!(%error, "failed to start the volume agent"),
         }
         if let Err(error) = self.start_volume_backups(cx, &deps) {
-            cx.warnings.set(
-                "volume backups",
-                vec![format!("failed to start volume backups: {error:#}")],
-            );
+            let message = format!("failed to start volume backups: {error:#}");
+            cx.findings
+                .set("volume backups", [Finding::warning("BackupsOff", message, "")]);
         }
         cx.supervise(
             "kubelet marker",
@@ -132,7 +133,7 @@ impl Pods {
             kubelet: Arc::clone(&cx.kubelet),
         });
         let mut node = BackupSetup::new(client, reader, cluster, cx.name.to_owned(), inventory, host);
-        node.warnings = Arc::clone(&cx.warnings);
+        node.findings = Arc::clone(&cx.findings);
         let kubelet = Arc::clone(&cx.kubelet);
         let runtime = move || kubelet.get().map(|parts| parts.runtime);
         let running = Arc::clone(&self.volume_backups).run(node, runtime, cx.ending.clone());

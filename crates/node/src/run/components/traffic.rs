@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use engenho_traffic::{FollowerDeps, Leader};
+use foundation::finding::Finding;
 
 use super::{Context, Credentials};
 
@@ -10,8 +11,11 @@ use super::{Context, Credentials};
 pub(crate) fn start(cx: &Context<'_>, leader: &Arc<Leader>, credentials: &Credentials) {
     let config = &cx.config.traffic;
     if (config.pool.is_some() || config.api_vip.is_some()) && !engenho_traffic::may_hold_addresses() {
-        let warning = "this member cannot hold the addresses of --lb-pool or --api-vip, because that requires root";
-        cx.warnings.set("virtual IP rights", vec![warning.to_owned()]);
+        let message = "this member cannot hold the addresses of --lb-pool or --api-vip, because that requires root";
+        cx.findings.set(
+            "virtual IP rights",
+            [Finding::warning("VirtualIpFailed", message, "run it as root")],
+        );
     }
     let (member, host, certificates) = (
         cx.member.clone(),
@@ -24,7 +28,7 @@ pub(crate) fn start(cx: &Context<'_>, leader: &Arc<Leader>, credentials: &Creden
         config: config.clone(),
         data_dir: cx.data_dir.path().to_owned(),
         announcer: Arc::clone(&cx.host.announcer),
-        warnings: Arc::clone(&cx.warnings),
+        findings: Arc::clone(&cx.findings),
         set_api_vip: Box::new(move |address| host.set_api_vip(address) && !certificates.is_outdated(&member)),
     };
     cx.supervise("traffic", engenho_traffic::follow(deps));

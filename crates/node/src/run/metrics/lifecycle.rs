@@ -1,19 +1,34 @@
-//! Metrics of the format level, alarms, snapshots and task panics.
+//! Metrics of the format level, findings, snapshots and task panics.
 
 use std::collections::BTreeMap;
 
+use engenho_admin::findings::is_alarm;
 use engenho_backup::LastSnapshot;
+use foundation::finding::Finding;
 use prometheus::proto::MetricType;
-use revoada::{Alarm, Status};
+use revoada::Status;
+use revoada_core::health::Cause;
 
 use super::Families;
 
-/// The kinds of alarms that `engenho status` adds to those of the distribution layer.
-const SNAPSHOT_FAILED: &str = "SnapshotFailed";
-const WITNESS_REFUSED: &str = "WitnessRefused";
+/// The alarms that have a series in `engenho_alarms` while they are not raised, besides the causes of ill health.
+const ALWAYS_EXPORTED: [&str; 13] = [
+    "BackupCheckFailed",
+    "BackupDamaged",
+    "BackupOverdue",
+    "ChainForked",
+    "DiskFull",
+    "MostMembersUnhealthy",
+    "PathFaulty",
+    "RecoveryRefused",
+    "ReplicaRebuilding",
+    "SettingsDiffer",
+    "SnapshotFailed",
+    "StateMismatch",
+    "WitnessRefused",
+];
 
-/// `others` are the alarms of the chain's outside witnesses, of the cluster's settings and of volume backups.
-pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapshot, others: &[Alarm]) {
+pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapshot, findings: &[Finding]) {
     out.gauge(
         "engenho_format_level",
         "Data format level of the cluster.",
@@ -24,7 +39,14 @@ pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapsh
         "Number of active alarms, by kind, as shown by `engenho status`.",
         MetricType::GAUGE,
         "kind",
-        count_alarms(status.alarms.iter().chain(others), snapshot),
+        count_alarms(findings),
+    );
+    out.labelled(
+        "engenho_findings",
+        "Number of findings that need a person, by code, as shown by `engenho status`.",
+        MetricType::GAUGE,
+        "code",
+        count(findings.iter().filter(|finding| finding.needs_person())),
     );
     out.gauge(
         "engenho_snapshot_last_success_timestamp_seconds",
@@ -38,18 +60,18 @@ pub(super) fn collect(out: &mut Families, status: &Status, snapshot: &LastSnapsh
     );
 }
 
-/// Returns the number of alarms by kind. A known kind has an entry even while its count is zero.
-fn count_alarms<'a>(alarms: impl Iterator<Item = &'a Alarm>, snapshot: &LastSnapshot) -> BTreeMap<&'a str, f64> {
-    let mut counts: BTreeMap<&'a str, f64> = BTreeMap::new();
-    for kind in Alarm::kinds()
-        .chain([WITNESS_REFUSED, crate::settings::ALARM])
-        .chain(engenho_volume_backup::cluster::ALARM_KINDS)
-    {
-        counts.insert(kind, 0.0);
+fn count<'a>(findings: impl Iterator<Item = &'a Finding>) -> BTreeMap<&'a str, f64> {
+    let mut counts: BTreeMap<&str, f64> = BTreeMap::new();
+    for finding in findings {
+        *counts.entry(&finding.code).or_default() += 1.0;
     }
-    counts.insert(SNAPSHOT_FAILED, f64::from(snapshot.error.is_some()));
-    for alarm in alarms {
-        *counts.entry(alarm.kind.as_str()).or_default() += 1.0;
+    counts
+}
+
+fn count_alarms(findings: &[Finding]) -> BTreeMap<&str, f64> {
+    let mut counts = count(findings.iter().filter(|finding| is_alarm(finding)));
+    for code in Cause::ALL.iter().map(|cause| cause.name()).chain(ALWAYS_EXPORTED) {
+        counts.entry(code).or_default();
     }
     counts
 }
@@ -70,29 +92,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_alarm_kinds_have_a_series_without_an_alarm() {
-        let counts = count_alarms(std::iter::empty(), &LastSnapshot::default());
-        for kind in Alarm::kinds().chain(["SnapshotFailed", "WitnessRefused"]) {
-            assert_eq!(counts.get(kind), Some(&0.0), "{kind}");
-        }
-    }
-
-    #[test]
-    fn alarms_of_every_kind_are_counted() {
-        let kinds = ["DiskFull", "WitnessRefused", "WitnessRefused", "Unlisted"];
-        let alarms = kinds.map(|kind| Alarm::new(kind, String::new()));
-        let snapshot = LastSnapshot {
-            last: None,
-            error: Some("no space".to_owned()),
-        };
-        let mut counts = count_alarms(alarms.iter(), &snapshot);
+    fn alarms_are_counted_by_code_and_known_ones_start_at_zero() {
+        let codes = ["DiskFull", "WitnessRefused", "WitnessRefused", "Unlisted", "MemberDead"];
+        let mut findings = codes.map(|code| Finding::alarm(code, "", "")).to_vec();
+        findings.push(Finding::warning("DiskLow", "", ""));
+        let mut counts = count_alarms(&findings);
+        assert_eq!([counts["SnapshotFailed"], counts["DiskStalled"]], [0.0, 0.0]);
         counts.retain(|_, count| *count > 0.0);
-        let expected = [
-            ("DiskFull", 1.0),
-            ("SnapshotFailed", 1.0),
-            ("Unlisted", 1.0),
-            ("WitnessRefused", 2.0),
-        ];
+        let expected = [("DiskFull", 1.0), ("Unlisted", 1.0), ("WitnessRefused", 2.0)];
         assert_eq!(counts, BTreeMap::from(expected));
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use engenho_gateway::Supervisor;
 use engenho_gateway_config::{Delta, Entries};
 use engenho_member::keys::replicas;
+use foundation::finding::Finding;
 use parking_lot::Mutex;
 use revoada::Member;
 use tokio::time::{Instant, sleep};
@@ -30,7 +31,7 @@ const BEGIN_AFTER: Duration = Duration::from_secs(3);
 /// Time with a leader after which its endpoints alone count. A kubelet retries a status within 25 s.
 const END_AFTER: Duration = Duration::from_secs(30);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
-const WARNINGS: &str = "routes without a quorum";
+const SOURCE: &str = "routes without a quorum";
 
 /// The follower's side.
 #[derive(Default)]
@@ -90,9 +91,10 @@ impl Fallback {
             if self.0.lock().has_leader() {
                 warnings.clear();
             }
-            deps.warnings.set(WARNINGS, warnings.clone());
+            let finding = |message: &String| Finding::notice("RoutesLimited", message, "");
+            deps.findings.set(SOURCE, warnings.iter().map(finding));
         }
-        deps.warnings.set(WARNINGS, Vec::new());
+        deps.findings.clear(SOURCE);
         let delta = self.0.lock().set_stored(Entries::new());
         if is_control(member) && delta != Delta::default() {
             deltas.push(delta).await;

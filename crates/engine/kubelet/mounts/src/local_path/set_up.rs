@@ -5,6 +5,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use foundation::finding::Finding;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
 use super::lock::{NEW_CLAIM, require_no_restore};
@@ -138,7 +139,7 @@ impl LocalPath {
     }
 
     fn lost(&self, name: &str) -> VolumeError {
-        VolumeError::Invalid(missing_data(name, &self.path))
+        VolumeError::Invalid(missing_data(name, &self.path).to_string())
     }
 }
 
@@ -161,12 +162,14 @@ pub(super) fn require_mounted(path: &Path, records: &Records, mounts: &[Mount]) 
 }
 
 /// Returns the message for a volume whose directory is missing.
-pub(crate) fn missing_data(name: &str, path: &Path) -> String {
-    format!(
-        "the data of local-path volume {name} is missing: the directory {path} does not exist; mount its disk or move \
-         the directory back; if no pod ever mounted the volume, or to start with an empty one, run `mkdir -p -m 777 {path}` on the node",
-        path = path.display()
-    )
+pub(crate) fn missing_data(name: &str, path: &Path) -> Finding {
+    let path = path.display();
+    let message = format!("the data of local-path volume {name} is missing: the directory {path} does not exist");
+    let remedy = format!(
+        "mount its disk or move the directory back; if no pod ever mounted the volume, or to start with an empty one, \
+         run `mkdir -p -m 777 {path}` on the node"
+    );
+    Finding::warning("VolumeDataMissing", message, remedy)
 }
 
 fn is_new(volume: &PersistentVolume, pod: &Pod) -> bool {

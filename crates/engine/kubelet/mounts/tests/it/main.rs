@@ -19,6 +19,7 @@ use std::time::Duration;
 use engenho_apimachinery::quantity::Quantity;
 use engenho_mounts::{VolumeEvent, Volumes, VolumesSetup};
 use foundation::Wait;
+use foundation::finding::Finding;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -100,7 +101,9 @@ impl Fixture {
         let agent = dir.path().join("agent");
         let (roots, (warn, warnings)) = (vec![dir.path().join("volumes")], watch::channel(Vec::new()));
         let running = tokio::spawn(async move {
-            let report = Box::new(move |warnings| drop(warn.send_replace(warnings)));
+            let report = Box::new(move |found: Vec<Finding>| {
+                warn.send_replace(Vec::from_iter(found.iter().map(Finding::to_string)));
+            });
             let reclaiming = engenho_mounts::run_reclaimer(&agent, roots, client, report, ended.clone());
             let ((), reclaimed) = tokio::join!(running.run(&[], ended.clone()), reclaiming);
             reclaimed.unwrap();

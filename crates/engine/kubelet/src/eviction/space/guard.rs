@@ -19,7 +19,7 @@ use super::survey::{PodWriter, Survey};
 use super::watch::Watch;
 use super::{SURVEY_INTERVAL, SURVEY_INTERVAL_MIN, SURVEY_INTERVAL_STOPPED, SpaceGuard, rest_after};
 use crate::disk;
-use crate::disk_state::{DiskState, REASON, full_claim_message};
+use crate::disk_state::{DiskState, REASON, full_claim};
 use crate::eviction::{GRACE_S, Signal};
 use crate::pod_view::PodView;
 
@@ -200,7 +200,7 @@ impl Guard {
         let title = format!("{}/{}", claim.namespace, claim.claim);
         let message = format!(
             "Killed at a use of {usage}: {}",
-            full_claim_message(&title, &claim.volume)
+            full_claim(&title, &claim.volume).to_string()
         );
         for pod in pods {
             for container in pod

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use foundation::finding::Findings;
 use hickory_server::proto::op::{Message, MessageType, ResponseCode};
 use hickory_server::proto::rr::{Record, RecordType};
 use rcgen::{CertifiedKey, KeyPair};
@@ -15,7 +16,6 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
 use super::*;
-use crate::Warn;
 use crate::corefile::{self, Data, Target, name};
 use crate::upstream::Upstream;
 
@@ -109,12 +109,13 @@ async fn server_that_is_not_verified_gets_no_query_and_is_reported() {
     ] {
         let (upstream, _) = forwarder(options).await;
         assert_eq!(ask(&upstream, 0).await, ResponseCode::ServFail, "{options}");
-        let (sender, mut warnings) = tokio::sync::watch::channel(Vec::new());
-        let warn: Warn = Arc::new(move |_, found| drop(sender.send_replace(found)));
-        let found = tokio::select! {
-            () = Box::pin(upstream.report_faults(&warn)) => unreachable!(),
-            found = warnings.wait_for(|found| !found.is_empty()) => found.unwrap().clone(),
-        };
-        assert!(found[0].contains("certificate"), "{options}: {found:?}");
+        let findings = Findings::default();
+        tokio::select! {
+            biased;
+            () = findings.changed() => {}
+            () = Box::pin(upstream.report_faults(&findings)) => unreachable!(),
+        }
+        let found = findings.all();
+        assert!(found[0].message.contains("certificate"), "{options}: {found:?}");
     }
 }

@@ -481,9 +481,8 @@ fn tls_servers_get_their_names_and_outrank_the_default_forwarders() {
 
 #[tokio::test]
 async fn upstream_that_forwards_back_is_reported() {
-    let (sender, mut warnings) = tokio::sync::watch::channel(Vec::new());
-    let mut setup = setup();
-    setup.warn = Arc::new(move |_, found| drop(sender.send_replace(found)));
+    let setup = setup();
+    let findings = Arc::clone(&setup.findings);
     let (asking, other) = (
         Dns::start(setup).await.unwrap(),
         Dns::start(self::setup()).await.unwrap(),
@@ -500,8 +499,11 @@ async fn upstream_that_forwards_back_is_reported() {
     let asked = name("a.example").unwrap();
     let reply = upstream.ask(&upstream.routing(), 1, &asked, RecordType::A).await;
     assert_eq!(reply.code, ResponseCode::ServFail);
-    let found = warnings.wait_for(|found| !found.is_empty()).await.unwrap().clone();
-    assert!(found[0].starts_with("forwarding loop"), "{found:?}");
+    while findings.all().is_empty() {
+        findings.changed().await;
+    }
+    let found = findings.all();
+    assert!(found[0].message.starts_with("forwarding loop"), "{found:?}");
     assert!(asking.counters().read().forwarded < 100);
 }
 

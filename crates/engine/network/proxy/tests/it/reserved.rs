@@ -58,7 +58,8 @@ fn captured_ports_are_released_without_the_api_server() {
     let reserved = Arc::new(reserved);
     let enforce = || {
         let reserved = reserved.clone();
-        testbed.one.run(move || reserve_ports(&reserved, None)).unwrap()
+        let found = testbed.one.run(move || reserve_ports(&reserved, None)).unwrap();
+        Vec::from_iter(found.iter().map(ToString::to_string))
     };
     assert!(enforce()[0].starts_with("host port 82/TCP does not reach the pod 10.1.1.1"));
     assert_eq!(steady(), "one 192.0.2.9");

@@ -24,7 +24,7 @@ use engenho_apiserver::extension::Extensions;
 use engenho_controller_runtime::Manager;
 
 pub use self::ledger::Ledger;
-pub use self::report::{ALARM_KINDS, Report};
+pub use self::report::Report;
 
 /// The API group of the kinds.
 pub const GROUP: &str = "backup.engenho.io";
@@ -40,14 +40,10 @@ pub const CONTROLLER: (&str, &str) = ("system:engenho:control", "system:masters"
 /// Returns whether the member with a name gets the credentials of its tasks, and needs no relay.
 pub type GetsCredentials = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// Adds the kinds to an API server. `format_level` returns the cluster's format level.
-pub fn install(
-    extensions: &mut Extensions,
-    format_level: Box<dyn Fn() -> u32 + Send + Sync>,
-    gets_credentials: GetsCredentials,
-) {
+/// Adds the kinds to an API server.
+pub fn install(extensions: &mut Extensions, gets_credentials: GetsCredentials) {
     extensions.kinds.push(include_str!("kinds.yaml"));
-    extensions.admitters.push(Arc::new(admission::Admission(format_level)));
+    extensions.admitters.push(Arc::new(admission::Admission));
     extensions.admitters.push(Arc::new(hook_admission::HookAdmission));
     extensions.handlers.push(Arc::new(dispatch::Dispatch(gets_credentials)));
 }

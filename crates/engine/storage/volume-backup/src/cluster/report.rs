@@ -6,6 +6,7 @@ use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_client::Kind;
 use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
+use foundation::finding::Finding;
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume};
 use kube::ResourceExt;
@@ -17,13 +18,9 @@ use super::summary::{self, Failure, Summary};
 use crate::service::duty::Peer;
 use crate::{api, notice};
 
-const OVERDUE: &str = "BackupOverdue";
-const DAMAGED: &str = "BackupDamaged";
-const CHECK_FAILED: &str = "BackupCheckFailed";
-/// The kinds of [`Report::alarms`].
-pub const ALARM_KINDS: [&str; 3] = [OVERDUE, DAMAGED, CHECK_FAILED];
 /// Number of claims that get an alarm of their own, for each kind.
 const NAMED_MAX: usize = 20;
+const CHECK: &str = "run `engenho volume check`";
 const NOT_RESTORABLE: &str = "its last backup is damaged";
 
 /// The cluster's knowledge of its scheduled backups.
@@ -33,7 +30,7 @@ pub struct Report {
     pub claims: Vec<(String, Ledger)>,
     now_ms: u64,
     /// The alarms that are not those of one claim.
-    general: Vec<(&'static str, String)>,
+    general: Vec<Finding>,
     failed: Vec<Failure>,
 }
 
@@ -103,9 +100,10 @@ impl Report {
         let summary = summary.unwrap_or_default();
         let mut report = Self::of(&volumes, &peers, &repositories, summary, server.now_unix_ms());
         if is_blind {
-            let message = "this member cannot read all records of volume backups, so it may miss overdue ones: \
-                check `kubectl get pv,nodes,backuprepositories`";
-            report.general.push((OVERDUE, message.to_owned()));
+            let message = "this member cannot read all records of volume backups, so it may miss overdue ones";
+            report
+                .general
+                .push(overdue(message, "check `kubectl get pv,nodes,backuprepositories`"));
         }
         report
     }
@@ -135,23 +133,22 @@ impl Report {
         }
         if summary.more_lost > 0 {
             let count = summary.more_lost;
-            let message = format!("{count} more scheduled claims have lost their volumes: see `kubectl get pvc -A`");
-            report.general.push((OVERDUE, message));
+            let message = format!("{count} more scheduled claims have lost their volumes");
+            report
+                .general
+                .push(overdue(message, "see `kubectl get pvc -A`").about_cluster());
         }
         report.claims.order_by(|(_, a), (_, b)| a.claim.cmp(&b.claim));
         for peer in peers {
             let name = &peer.name;
             let notice = &peer.notice;
             if let Some(damage) = &notice.damage {
-                let message = format!(
-                    "volume backups of {name}: {}: run `engenho volume check`",
-                    api::shorten(damage)
-                );
-                report.general.push((DAMAGED, message));
+                let message = format!("volume backups of {name}: {}", api::shorten(damage));
+                report.general.push(damaged(message, CHECK).about_member(name));
             }
             if let Some(error) = notice.check.as_ref().and_then(|check| check.error.as_ref()) {
                 let message = format!("{name} failed to check its backup repository: {}", api::shorten(error));
-                report.general.push((CHECK_FAILED, message));
+                report.general.push(check_failed(message, CHECK).about_member(name));
             }
         }
         for repository in repositories {
@@ -164,11 +161,17 @@ impl Report {
                 .clone()
                 .or_else(|| status.describe_unavailability())
                 .or(unpruned);
-            for (kind, text) in [(DAMAGED, damage), (CHECK_FAILED, failure.as_ref())] {
-                let message =
-                    text.map(|text| format!("BackupRepository {}: {}", repository.name(), api::shorten(text)));
-                report.general.extend(message.map(|message| (kind, message)));
-            }
+            let name = repository.name();
+            let message = |text: &String| format!("BackupRepository {name}: {}", api::shorten(text));
+            let remedy = format!("see `kubectl describe backuprepository {name}`");
+            let found = [
+                damage.map(|text| damaged(message(text), &remedy)),
+                failure.map(|text| check_failed(message(&text), &remedy)),
+            ];
+            let found = found.into_iter().flatten();
+            report
+                .general
+                .extend(found.map(|finding| finding.about("backuprepository", name)));
         }
         report
     }
@@ -178,21 +181,27 @@ impl Report {
         self.now_ms > ledger.deadline_ms
     }
 
-    /// Returns the kind and the message of each alarm.
-    pub fn alarms(&self) -> Vec<(&'static str, String)> {
+    /// Returns the alarms about backups.
+    pub fn findings(&self) -> Vec<Finding> {
         let ledgers = || self.claims.iter().map(|(_, ledger)| ledger);
-        let overdue = ledgers().filter(|ledger| self.is_overdue(ledger));
-        let overdue = overdue.map(|ledger| format!("{}: {}", ledger.describe_delay(), cause(ledger)));
-        let damaged = ledgers().filter(|ledger| ledger.is_damaged);
-        let damaged = damaged.map(|ledger| format!("claim {}: {NOT_RESTORABLE}: back it up again", ledger.claim));
-        let mut alarms = self.general.clone();
-        for (kind, messages) in [(OVERDUE, Vec::from_iter(overdue)), (DAMAGED, Vec::from_iter(damaged))] {
-            let more = messages.len().saturating_sub(NAMED_MAX);
-            alarms.extend(messages.into_iter().take(NAMED_MAX).map(|message| (kind, message)));
-            alarms
-                .extend((more > 0).then(|| (kind, format!("so it is for {more} more claims in the table of backups"))));
+        let late = ledgers().filter(|ledger| self.is_overdue(ledger));
+        let late = late.map(|ledger| overdue(ledger.describe_delay(), cause(ledger)).about("claim", &ledger.claim));
+        let lost = ledgers().filter(|ledger| ledger.is_damaged).map(|ledger| {
+            let message = format!("claim {}: {NOT_RESTORABLE}", ledger.claim);
+            damaged(message, "back it up again").about("claim", &ledger.claim)
+        });
+        let mut findings = self.general.clone();
+        for mut named in [Vec::from_iter(late), Vec::from_iter(lost)] {
+            let more = named.len().saturating_sub(NAMED_MAX);
+            named.truncate(NAMED_MAX + 1);
+            if let Some(rest) = named.get_mut(NAMED_MAX) {
+                rest.message = format!("so it is for {more} more claims");
+                rest.remedy = "see the table of backups".to_owned();
+                *rest = rest.clone().about_cluster();
+            }
+            findings.append(&mut named);
         }
-        alarms
+        findings
     }
 
     /// Corrects the members' records, of which `records` has one for each claim, and adds the missing ones.
@@ -271,6 +280,18 @@ impl Report {
     pub fn verifications(&self) -> impl Iterator<Item = &BackupVerification> {
         self.claims.iter().filter_map(|(_, ledger)| ledger.verified.as_ref())
     }
+}
+
+fn overdue(message: impl Into<String>, remedy: &str) -> Finding {
+    Finding::alarm("BackupOverdue", message, remedy)
+}
+
+fn damaged(message: String, remedy: &str) -> Finding {
+    Finding::alarm("BackupDamaged", message, remedy)
+}
+
+fn check_failed(message: String, remedy: &str) -> Finding {
+    Finding::alarm("BackupCheckFailed", message, remedy)
 }
 
 fn cause(ledger: &Ledger) -> &str {

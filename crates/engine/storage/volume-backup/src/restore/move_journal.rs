@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use engenho_client::Patch;
 use engenho_mounts::local_path::directory_of;
 use engenho_volume_api::{SavedBinding, SwitchCommit};
+use foundation::finding::Finding;
 use foundation::versioned::Format;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
@@ -33,13 +34,15 @@ struct Journal {
     policy: String,
 }
 
-/// Returns the warning about this machine's journal, if it has one.
-pub(super) fn warning(lock: &ImportLock) -> Result<Option<String>> {
+/// Returns the finding about this machine's journal, if it has one.
+pub(super) fn finding(lock: &ImportLock) -> Result<Option<Finding>> {
     let journal = FORMAT.read::<Box<Journal>>(&lock.directory.join(FILE))?;
     Ok(journal.map(|journal| {
-        format!(
-            "the move of claim {0} was interrupted before the upgrade: repeat `engenho volume move {0}` on this machine",
-            journal.name
+        let name = &journal.name;
+        Finding::warning(
+            "VolumeMoveInterrupted",
+            format!("the move of claim {name} was interrupted before the upgrade"),
+            format!("repeat `engenho volume move {name}` on this machine"),
         )
     }))
 }

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use engenho_host::warnings::Warnings;
 use engenho_replica_store::Store;
 use engenho_volume_agent::{Directories, missing_disk};
+use foundation::finding::{Finding, Findings};
 use foundation::versioned::Format;
 use serde::{Deserialize, Serialize};
 
@@ -59,8 +59,8 @@ pub(super) async fn remove(lock: &ImportLock, directories: &Directories) -> Resu
     Ok(foundation::versioned::remove(&path)?)
 }
 
-/// Cleans up unless a command runs. Returns the warning about a move that only its command can finish.
-async fn sweep_once(directories: &Directories) -> Result<Option<String>> {
+/// Cleans up unless a command runs. Returns the finding about a move that only its command can finish.
+async fn sweep_once(directories: &Directories) -> Result<Option<Finding>> {
     let own = directories.clone();
     let locked = blocking(move || {
         if !own.store.exists() || missing_disk(&own)?.is_some() {
@@ -82,18 +82,18 @@ async fn sweep_once(directories: &Directories) -> Result<Option<String>> {
     });
     let Some(lock) = locked.await? else { return Ok(None) };
     remove(&lock, directories).await?;
-    move_journal::warning(&lock)
+    move_journal::finding(&lock)
 }
 
 /// Cleans up after killed commands, for as long as the member runs.
-pub(crate) async fn sweep(data_dir: &Path, warnings: &Warnings) {
+pub(crate) async fn sweep(data_dir: &Path, findings: &Findings) {
     let directories = Directories::new(data_dir);
     loop {
-        let warning = sweep_once(&directories).await.unwrap_or_else(|error| {
+        let finding = sweep_once(&directories).await.unwrap_or_else(|error| {
             tracing::warn!(error = %format!("{error:#}"), "failed to remove the leftovers of a restore or move");
             None
         });
-        warnings.set("volume moves", Vec::from_iter(warning));
+        findings.set("volume moves", finding);
         tokio::time::sleep(SWEEP_INTERVAL).await;
     }
 }

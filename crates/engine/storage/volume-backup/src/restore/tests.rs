@@ -312,7 +312,10 @@ async fn move_that_an_earlier_release_left_without_a_claim_is_named_and_finished
                 fs::write(staged.join("rows"), "pvc-now").unwrap();
             }
         }
-        let warning = async || move_journal::warning(&world.local.lock_imports(None).await.unwrap()).unwrap();
+        let warning = async || {
+            let lock = world.local.lock_imports(None).await.unwrap();
+            move_journal::finding(&lock).unwrap().map(|finding| finding.to_string())
+        };
         let directory = world.local.store.restore_directory().unwrap();
         fs::write(directory.join(move_journal::FILE), journal.to_string()).unwrap();
         assert!(warning().await.unwrap().contains("volume move shop/data"));

@@ -24,9 +24,9 @@ use anyhow::Result;
 use bytes::Bytes;
 use engenho_client::{Client, Patch};
 use engenho_cri::Runtime;
-use engenho_host::warnings::Warnings;
 use engenho_mounts::local_path::Inventory;
 use engenho_volume_api::backups::{LastBackup, NODE_ANNOTATION, VolumeBackup};
+use foundation::finding::{Finding, Findings};
 use futures_util::future::{BoxFuture, join_all};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
@@ -81,12 +81,12 @@ pub struct BackupSetup {
     pub inventory: Inventory,
     /// The kubelet and the membership.
     pub host: Arc<dyn Host>,
-    /// Sink for failures.
-    pub warnings: Arc<Warnings>,
+    /// The registry of findings.
+    pub findings: Arc<Findings>,
 }
 
 impl BackupSetup {
-    /// Returns a setup whose warnings nobody reads.
+    /// Returns a setup whose findings nobody reads.
     pub fn new(
         client: Client,
         reader: Client,
@@ -102,7 +102,7 @@ impl BackupSetup {
             reader,
             inventory,
             host,
-            warnings: Arc::default(),
+            findings: Arc::default(),
         }
     }
 }
@@ -113,7 +113,7 @@ pub struct VolumeBackups {
     config: BackupConfig,
     state: Mutex<State>,
     /// The reason to make no backups and leave the state file alone.
-    refusal: Option<String>,
+    refusal: Option<Finding>,
 }
 
 /// Returns the records that the member in `data_dir` has saved. It need not be running.
@@ -139,7 +139,11 @@ impl VolumeBackups {
             data_dir: data_dir.to_owned(),
             config,
             refusal: state.as_ref().err().map(|newer| {
-                format!("volume backups are off, because {newer}, or remove the file and restart the member")
+                Finding::warning(
+                    "BackupsOff",
+                    format!("volume backups are off, because {newer}, or remove the file and restart the member"),
+                    "",
+                )
             }),
             state: Mutex::new(state.unwrap_or_default()),
         }
@@ -194,7 +198,7 @@ impl Service {
         Box::pin(async move {
             if let Some(refusal) = &self.backups.refusal {
                 tracing::error!(error = %refusal, "failed to load the state of volume backups");
-                self.node.warnings.set("volume backups", vec![refusal.clone()]);
+                self.node.findings.set("volume backups", [refusal.clone()]);
                 // Its tasks fail with that reason.
                 let tasks = self.stop.run_until_cancelled(Box::pin(self.run_tasks()));
                 tokio::join!(Box::pin(self.listen()), tasks);
@@ -211,7 +215,7 @@ impl Service {
                 Box::pin(self.find_orphans()),
                 Box::pin(crate::restore::scratch::sweep(
                     &self.backups.data_dir,
-                    &self.node.warnings,
+                    &self.node.findings,
                 )),
                 Box::pin(self.resume_post_hooks()),
             ];
@@ -279,26 +283,29 @@ impl Service {
     /// Changes, saves and publishes the state.
     async fn update(&self, change: impl FnOnce(&mut State) + Send) {
         self.with_state(change);
-        let describe = |record: &VolumeBackup| {
-            Some(format!(
-                "the latest backup of claim {} failed: {}",
-                record.claim,
-                record.error.as_ref()?
-            ))
-        };
-        let mut warnings: Vec<String> = self
-            .save()
-            .await
-            .err()
-            .iter()
-            .map(|error| format!("{error:#}"))
-            .collect();
-        warnings.extend(self.backups.records().iter().filter_map(describe));
+        let unsaved = self.save().await.err();
+        let unsaved = unsaved.map(|error| {
+            Finding::warning(
+                "BackupStateNotSaved",
+                format!("{error:#}"),
+                "check the disk of the data directory",
+            )
+        });
+        let failed = self.backups.records().into_iter().filter_map(|record| {
+            let message = format!("the latest backup of claim {} failed: {}", record.claim, record.error?);
+            Some(Finding::warning("BackupFailed", message, "").about("claim", &record.claim))
+        });
         let damage = self.with_state(|state| state.damage.clone());
-        warnings.extend(damage.filter(|_| self.backups.config.schedule.is_some()).map(|damage| {
-            format!("volume backups: {damage}; run `engenho volume check --read-data --repair` on this member")
-        }));
-        self.node.warnings.set("volume backups", warnings);
+        let damage = damage.filter(|_| self.backups.config.schedule.is_some()).map(|damage| {
+            Finding::warning(
+                "BackupRepairNeeded",
+                format!("volume backups: {damage}"),
+                "run `engenho volume check --read-data --repair` on this member",
+            )
+        });
+        self.node
+            .findings
+            .set("volume backups", unsaved.into_iter().chain(failed).chain(damage));
         self.changed.notify_one();
     }
 

@@ -19,7 +19,7 @@ use super::{PERIOD, Service};
 use crate::api;
 use crate::identity::{Expected, Identity};
 use crate::notice::{Notice, ORPHANS_MAX};
-use crate::orphans::{Orphan, image_warnings};
+use crate::orphans::{Orphan, image_findings};
 
 /// Orphans appear when a member starts in a restored cluster, so the first searches follow each other closely.
 const FIRST_PERIOD: Duration = Duration::from_secs(2);
@@ -119,8 +119,8 @@ impl Service {
             (found, directories) = spawn_blocking(search).await.unwrap_or_default();
             let earlier = std::mem::replace(&mut *self.orphans.lock(), found.clone());
             self.node
-                .warnings
-                .set("orphaned images", image_warnings(&found, &earlier));
+                .findings
+                .set("orphaned images", image_findings(&found, &earlier));
             self.changed.notify_one();
             if round >= FIRST_SEARCHES {
                 Box::pin(self.follow_damage()).await;

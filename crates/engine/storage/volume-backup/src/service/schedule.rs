@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use engenho_volume_api::backups::VolumeBackup;
+use foundation::finding::Finding;
 
 use super::duty::{Peer, scheduled_node};
 use super::state::FairQueue;
@@ -17,8 +18,6 @@ const PRUNE_INTERVAL_MS: u64 = 24 * 3_600_000;
 /// Delay after a prune that failed or found the repository in use.
 const PRUNE_RETRY_MS: u64 = 3_600_000;
 
-/// The beginning of a backup's warning of damage.
-const DAMAGE: &str = "the repository has ";
 const UNATTENDED: &str = "no member with a backup schedule has a current copy of the volume: \
     run `engenho config set volume-backup-repository`";
 
@@ -216,13 +215,16 @@ impl Service {
         for warning in &report.warnings {
             tracing::info!(claim = %source.claim, ?warning, "volume backup completed with a warning");
         }
-        if let Some(damage) = report.warnings.first().filter(|warning| warning.starts_with(DAMAGE)) {
+        if let Some(damage) = report.warnings.first().filter(|_| report.has_found_damage) {
             self.update(|state| (state.damage, state.is_suspect) = (Some(api::shorten(damage)), true))
                 .await;
         }
         let retention = report.retention.iter();
-        let retention = retention.map(|reason| format!("expired volume backups are kept: {reason}"));
-        self.node.warnings.set("volume backup retention", retention.collect());
+        let retention = retention.map(|reason| {
+            let message = format!("expired volume backups are kept: {reason}");
+            Finding::notice("BackupsKept", message, "")
+        });
+        self.node.findings.set("volume backup retention", retention);
     }
 
     async fn prune(&self, schedule: &Schedule) {
@@ -235,12 +237,11 @@ impl Service {
         let job = Job::Prune(schedule.repository.clone(), id);
         let result = self.run_job(schedule, &job).await;
         let is_pruned = result.as_ref().is_ok_and(|report| !report.needs_prune);
-        let warning = result
-            .err()
-            .map(|error| format!("failed to prune the repository of volume backups: {error:#}"));
-        self.node
-            .warnings
-            .set("volume backup repository", Vec::from_iter(warning));
+        let finding = result.err().map(|error| {
+            let message = format!("failed to prune the repository of volume backups: {error:#}");
+            Finding::warning("BackupPruneFailed", message, "run `engenho volume check`")
+        });
+        self.node.findings.set("volume backup repository", finding);
         self.update(|state| {
             state.needs_prune = !is_pruned;
             state.next_prune_ms = now_ms() + if is_pruned { PRUNE_INTERVAL_MS } else { PRUNE_RETRY_MS };

@@ -18,13 +18,13 @@ use engenho_apiserver::Identity;
 use engenho_client::{Api, Client, Patch, Selector};
 use engenho_member::api::{ApiRouter, MeshApi, Stores, member_name};
 use engenho_store::{KeyRange, RangeRequest};
-use engenho_volume_api::{FORMAT_LEVEL, Volume};
+use engenho_volume_api::Volume;
 use revoada::Member;
 use revoada_core::consensus::ProposeError;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::plan::warnings;
+pub(crate) use self::plan::findings;
 use crate::{AdminService, failed, refused};
 
 /// Timeout of a request to the API server, and the time for which a list is retried, as during an election.
@@ -103,9 +103,6 @@ impl AdminService {
 
     /// Returns the Volumes by a linearizable read.
     async fn current_volumes(&self) -> Result<Vec<Volume>, Failure> {
-        if self.member.membership_view().state().level() < FORMAT_LEVEL {
-            return Ok(Vec::new());
-        }
         let deadline = Instant::now() + API_DEADLINE;
         let error = loop {
             match call(self.volume_api().list(&Selector::all())).await {

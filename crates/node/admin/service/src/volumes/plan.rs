@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use engenho_admin::replicas::{CopyRow, Removal, VolumeRow, describe_last_copies};
 use engenho_replication::{Decision, Fault, Phase, ReplicaState};
 use engenho_volume_api::{ALLOW_RESTART, TOPOLOGY_KEY, Volume};
+use foundation::finding::Finding;
 use serde_json::{Value, json};
 
 /// Node annotations that announce a `leave` or `expel`, and a `drain`, until a time in Unix milliseconds.
@@ -73,59 +74,52 @@ pub(crate) fn row(volume: &Volume, alive: &Alive) -> VolumeRow {
     }
 }
 
-/// Returns the warnings for `engenho status`, the worst first.
-pub(crate) fn warnings(rows: &[VolumeRow]) -> Vec<String> {
+/// Returns the findings about volumes, the worst first.
+pub(crate) fn findings(rows: &[VolumeRow]) -> Vec<Finding> {
     let mut found = Vec::new();
     for row in rows {
-        let mut warn = |rank: u8, text: String| found.push((rank, format!("volume {} {text}", row.title())));
+        let title = row.title();
+        let mut add = |rank: u8, finding: Finding| found.push((rank, finding.about("volume", title)));
+        let repaired = |what: &str, node: &str| {
+            let message = format!("volume {title} had a damaged {what} on {node}, which was repaired");
+            Finding::warning("VolumeRepaired", message, "check that disk")
+        };
         if let Some(first) = row.damaged_snapshots.first() {
             let count = row.damaged_snapshots.len();
-            warn(
-                2,
-                format!(
-                    "has damaged snapshots ({count}), first {}/{first}; scrub it again when all nodes are up, or \
-                     delete them",
-                    row.name
-                ),
+            let message = format!(
+                "volume {title} has damaged snapshots ({count}), first {}/{first}",
+                row.name
             );
+            let remedy = "scrub it again when all nodes are up, or delete them";
+            add(2, Finding::warning("VolumeSnapshotsDamaged", message, remedy));
         }
         for node in row.repaired_snapshot_regions.keys() {
-            warn(
-                3,
-                format!("had a damaged snapshot on {node}, which was repaired; check that disk"),
-            );
+            add(3, repaired("snapshot", node));
         }
         if row.is_deleted() {
             continue;
         }
+        let is = |state: &str| format!("volume {title} is {state}: {}", row.message);
         match row.state.as_str() {
-            "Unavailable" => warn(0, format!("is unavailable: {}", row.message)),
-            "Degraded" => warn(2, format!("is degraded: {}", row.message)),
+            "Unavailable" => add(0, Finding::warning("VolumeUnavailable", is("unavailable"), "")),
+            "Degraded" => add(2, Finding::warning("VolumeDegraded", is("degraded"), "")),
             _ => {}
         }
         // The damage may have been the reason for a revert, and the claim no longer has it.
         if row.unrepaired_regions > 0 && !row.is_former() {
-            warn(1, "has damage that no copy can repair; restore a backup".to_owned());
+            let message = format!("volume {title} has damage that no copy can repair");
+            add(1, Finding::warning("VolumeDamaged", message, "restore a backup"));
         }
         for copy in row.copies.iter().filter(|copy| copy.repaired_regions > 0) {
-            warn(
-                3,
-                format!(
-                    "had a damaged copy on {}, which was repaired; check that disk",
-                    copy.node
-                ),
-            );
+            add(3, repaired("copy", &copy.node));
         }
     }
-    found.sort();
-    let more =
-        (found.len() > WARNINGS_MAX).then(|| "more volumes have problems; see `engenho volume status`".to_owned());
-    found
-        .into_iter()
-        .take(WARNINGS_MAX)
-        .map(|(_, text)| text)
-        .chain(more)
-        .collect()
+    found.sort_by(|a, b| (a.0, &a.1.message).cmp(&(b.0, &b.1.message)));
+    let more = (found.len() > WARNINGS_MAX).then(|| {
+        Finding::notice("Omitted", "more volumes have problems", "see `engenho volume status`").about_cluster()
+    });
+    let named = found.into_iter().take(WARNINGS_MAX).map(|(_, finding)| finding);
+    named.chain(more).collect()
 }
 
 /// Returns the volumes that depend on `node` until another replica has caught up.
@@ -569,7 +563,7 @@ mod tests {
         let names = |name| Vec::from_iter(scrubbed_with(&all, name).into_iter().map(Volume::name));
         assert_eq!(names("new"), ["new", "old"]);
         assert_eq!(names("old"), ["old"]);
-        let counts = all.each_ref().map(|volume| warnings(&[row(volume, &alive("a"))]).len());
+        let counts = all.each_ref().map(|volume| findings(&[row(volume, &alive("a"))]).len());
         assert_eq!(counts, [1, 0, 0]);
     }
 
@@ -606,8 +600,8 @@ mod tests {
             state: state.into(),
             ..VolumeRow::default()
         };
-        assert!(warnings(&[row("Healthy"), row("Creating")]).is_empty());
-        let found = warnings(&[vec![row("Degraded"); 50], vec![row("Unavailable")]].concat());
-        assert!(found.len() == WARNINGS_MAX + 1 && found[0].contains("unavailable"));
+        assert!(findings(&[row("Healthy"), row("Creating")]).is_empty());
+        let found = findings(&[vec![row("Degraded"); 50], vec![row("Unavailable")]].concat());
+        assert!(found.len() == WARNINGS_MAX + 1 && found[0].code == "VolumeUnavailable");
     }
 }

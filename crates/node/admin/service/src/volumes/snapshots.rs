@@ -1,10 +1,11 @@
-//! Warnings about snapshots: those that have lost copies or that the cluster has forgotten, and schedules that fail.
+//! Findings about snapshots: those that have lost copies or that the cluster has forgotten, and schedules that fail.
 
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::storage_key;
 use engenho_store::{KeyRange, RangeRequest};
 use engenho_volume_api::{GROUP, SnapshotState, Volume};
+use foundation::finding::Finding;
 use serde_json::Value;
 
 use crate::AdminService;
@@ -13,8 +14,8 @@ const WARNINGS_MAX: usize = 10;
 /// Time for all replicas to report a new snapshot.
 const SETTLING_MS: u64 = 60_000;
 
-/// Returns the warnings about a volume's snapshots. The copy of a member that is only down counts.
-fn of_volume(volume: &Volume, members: &BTreeSet<String>, now_ms: u64) -> Vec<String> {
+/// Returns the findings about a volume's snapshots. The copy of a member that is only down counts.
+fn of_volume(volume: &Volume, members: &BTreeSet<String>, now_ms: u64) -> Vec<Finding> {
     let (kept, mut lost, mut single) = (volume.kept_snapshots(), 0, 0);
     for (id, request) in &volume.spec.snapshots {
         if kept.contains_key(id) || now_ms.saturating_sub(request.requested_ms) < SETTLING_MS {
@@ -34,27 +35,36 @@ fn of_volume(volume: &Volume, members: &BTreeSet<String>, now_ms: u64) -> Vec<St
         |claim| format!("{}/{}", claim.namespace, claim.name),
     );
     let lost = (lost > 0).then(|| {
-        format!("volume {title} has lost snapshots ({lost}); delete the VolumeSnapshots that are not ready to use")
+        Finding::warning(
+            "VolumeSnapshotsLost",
+            format!("volume {title} has lost snapshots ({lost})"),
+            "delete the VolumeSnapshots that are not ready to use",
+        )
     });
     let single = (single > 0).then(|| {
-        format!(
-            "volume {title} has snapshots with only one copy ({single}), which are not replicated again; take a new \
-             snapshot, or restore them into new claims"
+        Finding::warning(
+            "VolumeSnapshotsSingle",
+            format!("volume {title} has snapshots with only one copy ({single}), which are not replicated again"),
+            "take a new snapshot, or restore them into new claims",
         )
     });
     let forgotten = volume.forgotten_snapshots();
     let forgotten = forgotten.first().map(|first| {
-        format!(
-            "volume {title} has snapshots on disk that the cluster does not know ({}), as after a restore; to use or \
-             delete one, create a VolumeSnapshotContent with its snapshotHandle, first {}/{first}",
-            forgotten.len(),
+        let message = format!(
+            "volume {title} has snapshots on disk that the cluster does not know ({}), as after a restore",
+            forgotten.len()
+        );
+        let remedy = format!(
+            "to use or delete one, create a VolumeSnapshotContent with its snapshotHandle, first {}/{first}",
             volume.name()
-        )
+        );
+        Finding::notice("VolumeSnapshotsUnknown", message, remedy)
     });
-    Vec::from_iter(lost.into_iter().chain(single).chain(forgotten))
+    let found = lost.into_iter().chain(single).chain(forgotten);
+    found.map(|finding| finding.about("volume", &title)).collect()
 }
 
-fn of_schedule(schedule: &Value) -> Option<String> {
+fn of_schedule(schedule: &Value) -> Option<Finding> {
     let mut conditions = schedule["status"]["conditions"].as_array()?.iter();
     let ready = conditions.find(|condition| condition["type"] == "Ready")?;
     let (namespace, name) = (
@@ -62,13 +72,16 @@ fn of_schedule(schedule: &Value) -> Option<String> {
         schedule["metadata"]["name"].as_str()?,
     );
     let message = ready["message"].as_str()?;
-    (ready["status"] == "False" && ready["reason"] != "Suspended")
-        .then(|| format!("snapshot schedule {namespace}/{name} is failing: {message:.400}"))
+    (ready["status"] == "False" && ready["reason"] != "Suspended").then(|| {
+        let title = format!("{namespace}/{name}");
+        let message = format!("snapshot schedule {title} is failing: {message:.400}");
+        Finding::warning("SnapshotScheduleFailed", message, "").about("snapshotschedule", &title)
+    })
 }
 
 impl AdminService {
-    /// Returns the warnings that the local replica shows.
-    pub(crate) fn snapshot_warnings(&self) -> Vec<String> {
+    /// Returns the findings that the local replica shows.
+    pub(crate) fn snapshot_findings(&self) -> Vec<Finding> {
         let range = RangeRequest::new(KeyRange::prefix(storage_key::resource(GROUP, "snapshotschedules")));
         let read = self.stores.current().and_then(|store| store.range(&range).ok());
         let schedules = read.iter().flat_map(|read| &read.kvs);
@@ -82,9 +95,8 @@ impl AdminService {
         }
         if found.len() > WARNINGS_MAX {
             found.truncate(WARNINGS_MAX);
-            found.push(
-                "more snapshots have problems; see `kubectl get snapshotschedules,volumesnapshots -A`".to_owned(),
-            );
+            let remedy = "see `kubectl get snapshotschedules,volumesnapshots -A`";
+            found.push(Finding::notice("Omitted", "more snapshots have problems", remedy).about_cluster());
         }
         found
     }
@@ -96,6 +108,10 @@ mod tests {
 
     use super::*;
 
+    fn text(findings: Vec<Finding>) -> String {
+        findings.iter().map(Finding::to_string).collect()
+    }
+
     #[test]
     fn snapshot_that_only_a_node_knows_is_named() {
         for (known, expected) in [(json!({}), true), (json!({"s": {"state": "Deleting"}}), false)] {
@@ -104,7 +120,7 @@ mod tests {
                 "spec": {"record": {"phase": "Active", "nodes": {"a": {}}, "snapshots": known}},
                 "status": {"nodes": {"a": {"report": {"snapshots": [{"id": "s", "finished": true}]}}}},
             });
-            let found = of_volume(&serde_json::from_value(volume).unwrap(), &BTreeSet::new(), 0).concat();
+            let found = text(of_volume(&serde_json::from_value(volume).unwrap(), &BTreeSet::new(), 0));
             assert_eq!(found.ends_with("first v/s"), expected, "{found}");
         }
     }
@@ -122,9 +138,9 @@ mod tests {
             let volume =
                 json!({"metadata": {}, "spec": {"replicas": replicas, "snapshots": {"s": {}}, "record": record}});
             let volume: Volume = serde_json::from_value(volume).unwrap();
-            let found = of_volume(&volume, &members, SETTLING_MS).concat();
+            let found = text(of_volume(&volume, &members, SETTLING_MS));
             assert!(
-                expected.map_or(found.is_empty(), |text| found.contains(text)),
+                expected.map_or(found.is_empty(), |part| found.contains(part)),
                 "{found}"
             );
             assert!(of_volume(&volume, &members, 0).is_empty());

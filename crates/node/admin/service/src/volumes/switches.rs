@@ -3,6 +3,7 @@
 use engenho_apimachinery::storage_key;
 use engenho_store::{KeyRange, RangeRequest};
 use engenho_volume_api::{GROUP, VolumeSwitch};
+use foundation::finding::Finding;
 
 use crate::AdminService;
 
@@ -11,13 +12,20 @@ const NAMED_MAX: usize = 20;
 
 impl AdminService {
     /// Reads the local replica, which needs no quorum.
-    pub(crate) fn switch_warnings(&self) -> Vec<String> {
+    pub(crate) fn switch_findings(&self) -> Vec<Finding> {
         let prefix = storage_key::object(GROUP, "volumeswitches", None, "");
         let range = RangeRequest::new(KeyRange::prefix(prefix.into_bytes()));
         let read = self.stores.current().and_then(|store| store.range(&range).ok());
         let stored = read.iter().flat_map(|read| &read.kvs);
         let switches = stored.filter_map(|kv| serde_json::from_slice::<VolumeSwitch>(&kv.value).ok());
         let running = switches.filter(|switch| !switch.has_ended()).take(NAMED_MAX);
-        running.map(|switch| switch.summary()).collect()
+        let describe = |switch: VolumeSwitch| {
+            let finding = match switch.status.is_refused {
+                true => Finding::warning("VolumeSwitchStuck", switch.summary(), ""),
+                false => Finding::notice("VolumeSwitching", switch.summary(), ""),
+            };
+            finding.about("volumeswitch", switch.name())
+        };
+        running.map(describe).collect()
     }
 }

@@ -47,11 +47,10 @@ fn source(uid: &str) -> Begin {
 }
 
 impl Target {
-    async fn at_level(format_level: u32) -> Self {
+    async fn empty() -> Self {
         let mut extensions = Extensions::default();
         let cluster = move || Cluster {
             id: "c1".into(),
-            format_level,
             pod_cidr: "10.244.0.0/16,fd00::/56".into(),
         };
         install(&mut extensions, Box::new(cluster));
@@ -66,7 +65,7 @@ impl Target {
 
     /// Returns a cluster whose import has begun with pass 1.
     async fn begun() -> Self {
-        let mut target = Self::at_level(5).await;
+        let mut target = Self::empty().await;
         let path = format!("{PATH}/begin");
         assert_eq!(target.world.send("POST", &path, json!(source("old"))).await.0, 200);
         target.restart_controllers().await;
@@ -125,7 +124,8 @@ impl Target {
     }
 
     fn warning(&self) -> String {
-        warning(Some(&self.world.store.store), &[]).unwrap_or_default()
+        let found = finding(Some(&self.world.store.store), &[]);
+        found.map(|finding| finding.to_string()).unwrap_or_default()
     }
 }
 

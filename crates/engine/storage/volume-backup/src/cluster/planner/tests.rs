@@ -214,9 +214,9 @@ impl World {
 
     fn alarms(&self) -> String {
         self.report()
-            .alarms()
+            .findings()
             .iter()
-            .map(|(kind, message)| format!("{kind}: {message}\n"))
+            .map(|finding| format!("{}: {finding}\n", finding.code))
             .collect()
     }
 
@@ -556,7 +556,7 @@ fn hung_repository_raises_an_alarm_and_yields_until_it_answers() {
     assert_eq!(world.reason("r"), "Unavailable");
     assert_eq!(
         world.alarms(),
-        "BackupCheckFailed: BackupRepository r: node n2 cannot use it: no answer\n"
+        "BackupCheckFailed: BackupRepository r: node n2 cannot use it: no answer: see `kubectl describe backuprepository r`\n"
     );
     assert_eq!(world.phases(), [Phase::Failed, Phase::Pending, Phase::Running]);
     world.finish("n2", saved("1", &[]));

@@ -1,10 +1,11 @@
-//! Warnings of `engenho status` about the Nodes of all members: resource pressure, and misconfigured hosts.
+//! Findings about the Nodes of all members: resource pressure, and misconfigured hosts.
 
 use std::collections::BTreeMap;
 
 use engenho_apimachinery::storage_key;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
+use foundation::finding::Finding;
 use serde_json::Value;
 
 use crate::AdminService;
@@ -16,7 +17,7 @@ const LISTED: usize = 5;
 const MESSAGE_CHARS_MAX: usize = 200;
 
 impl AdminService {
-    pub(crate) fn node_warnings(&self) -> Vec<String> {
+    pub(crate) fn node_findings(&self) -> Vec<Finding> {
         let (peers, store) = (self.member.watch_peer_states().borrow().clone(), self.stores.current());
         let mut faults = Vec::new();
         for (id, peer) in peers.iter().filter(|(_, peer)| peer.liveness.is_alive()) {
@@ -57,7 +58,7 @@ fn host_problem(node: &[u8]) -> Option<String> {
 }
 
 /// Returns one warning for all Nodes that share a condition and its text.
-fn describe(faults: Vec<(&str, String, String)>) -> Vec<String> {
+fn describe(faults: Vec<(&str, String, String)>) -> Vec<Finding> {
     let mut nodes: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for (condition, text, name) in faults {
         let key = (condition == HOST_PROBLEM, condition, text);
@@ -68,7 +69,12 @@ fn describe(faults: Vec<(&str, String, String)>) -> Vec<String> {
         let more = names.len().saturating_sub(LISTED);
         names.truncate(LISTED);
         names.extend((more > 0).then(|| format!("{more} more")));
-        format!("{condition} on {}: {text}", names.join(", "))
+        let message = format!("{condition} on {}: {text}", names.join(", "));
+        match condition {
+            // Each of those members reports its problem with its own severity.
+            HOST_PROBLEM => Finding::notice("HostProblem", message, "").about_cluster(),
+            _ => Finding::warning("NodePressure", message, "").about("condition", condition),
+        }
     });
     warnings.collect()
 }
@@ -85,7 +91,10 @@ mod tests {
         let mut faults = Vec::from_iter(["g", "f", "e", "d", "c", "b", "a"].map(|name| fault(HOST_PROBLEM, name)));
         faults.push(fault("PIDPressure", "b"));
         let expected = ["PIDPressure on b: text", "HostProblem on a, b, c, d, e, 2 more: text"];
-        assert_eq!(describe(faults), expected);
+        assert_eq!(
+            Vec::from_iter(describe(faults).iter().map(Finding::to_string)),
+            expected
+        );
     }
 
     #[test]
