@@ -87,7 +87,8 @@ impl Import {
             Phase::Finishing if !grants::are_recorded(server)? => return Ok(()),
             Phase::Finishing => {
                 self.for_each_mark(&mut txn, unmark).await?;
-                state.progress.grants = grants::warnings(&grants::listed(&server.storage().client().store));
+                let granted = grants::findings(&grants::listed(&server.storage().client().store));
+                state.progress.grants = granted.iter().map(Finding::to_string).collect();
                 state.finished_unix_ms = server.now_unix_ms();
                 let services = webhooks::services(server, 0)?;
                 webhooks::set_awaited(&mut state, services);

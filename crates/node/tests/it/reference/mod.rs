@@ -5,6 +5,7 @@
 
 mod commands;
 mod configuration;
+mod findings;
 mod metrics;
 
 use std::fs;

@@ -198,10 +198,7 @@ impl Guard {
             tracing::warn!(volume = claim.volume, %error, "failed to mark a claim as full");
         }
         let title = format!("{}/{}", claim.namespace, claim.claim);
-        let message = format!(
-            "Killed at a use of {usage}: {}",
-            full_claim(&title, &claim.volume).to_string()
-        );
+        let message = format!("Killed at a use of {usage}: {}", full_claim(&title, &claim.volume));
         for pod in pods {
             for container in pod
                 .view
