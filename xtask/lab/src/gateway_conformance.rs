@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use engenho_harness::images::{ImageBuilder, TestRegistry};
-use engenho_harness::{Cluster, NetnsTestbed, eventually};
+use engenho_harness::{Cluster, ClusterBuilder, NetnsTestbed, eventually, with_hosts};
 
 const HOSTS: u8 = 3;
 const SETTLED: Duration = Duration::from_secs(90);
@@ -64,16 +64,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         );
     }
     let binary = xtask::binary::given_or_built(args.binary.as_deref(), "dev")?;
-    let mut cluster = Cluster::empty(&binary)?;
-    let ground = NetnsTestbed::new(HOSTS, cluster.root())?;
-    let runtime = ground.outside().run(|| Ok(tokio::runtime::Runtime::new()?))?;
-    let tested = ground
-        .outside()
-        .run(|| runtime.block_on(test(args, &ground, &mut cluster)));
-    runtime.block_on(cluster.kill_all())?;
-    ground.remove()?;
-    tested?;
-    runtime.block_on(cluster.finish())
+    with_hosts(&binary, HOSTS, async |ground, cluster| {
+        test(args, ground, cluster).await
+    })
 }
 
 async fn registry(programs: &Path, ground: &NetnsTestbed) -> anyhow::Result<TestRegistry> {
@@ -94,18 +87,14 @@ async fn test(args: &Args, ground: &NetnsTestbed, cluster: &mut Cluster) -> anyh
         &registries,
         format!("registry.k8s.io: {{mirrors: ['http://{}']}}\n", registry.address),
     )?;
-    for _ in 0..HOSTS {
-        let mut member = cluster.next_member();
-        member.runtime = "embedded".to_owned();
-        member.flags = vec![
+    ClusterBuilder::on(ground)
+        .runtime("embedded")
+        .flags([
             format!("--registries={}", registries.display()),
             format!("--lb-pool={POOL}"),
-        ];
-        cluster.members.push(member);
-    }
-    let (first, others) = cluster.members.split_first_mut().context("no members")?;
-    ground.found(first).await?;
-    ground.join(first, others).await?;
+        ])
+        .grow(cluster, HOSTS.into())
+        .await?;
     cluster.settled(SETTLED).await?;
     let (api, kubeconfig) = (cluster.members[0].api()?, cluster.members[0].kubeconfig());
     // The suite takes the features to test from this status.

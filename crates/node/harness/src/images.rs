@@ -85,13 +85,13 @@ impl MemberProcess {
     pub async fn import(&self, image: &TestImage, name: &str) -> anyhow::Result<()> {
         let layout = tempfile::tempdir()?;
         TestImage::write_layout(layout.path(), &[(image, Some(name))])?;
-        run(
-            self.command(&["image", "import", &layout.path().to_string_lossy()]),
-            TRANSFER,
-        )
-        .await?
-        .ok()
-        .map(drop)
+        self.import_path(layout.path()).await
+    }
+
+    /// Runs `engenho image import` with an archive or a layout.
+    pub async fn import_path(&self, path: &Path) -> anyhow::Result<()> {
+        let command = self.command(&["image", "import", &path.to_string_lossy()]);
+        run(command, TRANSFER).await?.ok().map(drop)
     }
 
     /// Starts `engenho image pull` in the background.

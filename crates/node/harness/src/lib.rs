@@ -2,11 +2,13 @@
 //! an audit of their outcome.
 //!
 //! With a [`NetnsTestbed`], each member runs in its own network namespace, where it can run pods from [`images`].
+//! [`ClusterBuilder`] starts such members.
 //!
-//! The binary's integration tests and `cargo xtask bench` use this crate; it is not part of the product. It treats the
+//! The binary's integration tests and `cargo xtask` use this crate; it is not part of the product. It treats the
 //! binary as a black box, through its command line, JSON output and API.
 
 mod api;
+mod builder;
 mod cluster;
 pub mod etcd;
 pub mod images;
@@ -25,6 +27,7 @@ pub mod web;
 mod it;
 
 pub use api::{Access, ApiClient, Connection, Lines, Reply};
+pub use builder::{ClusterBuilder, with_hosts};
 pub use cluster::Cluster;
 pub use kubectl::{Kubectl, KubectlProcess};
 pub use load::{Attempt, Audit, Load, LoadOptions, LoadRecord, Outcome, audit, prepare};
@@ -34,4 +37,4 @@ pub use process::{
 pub use samples::Samples;
 pub use status::{MemberRow, StatusReport};
 pub use testbed::{Capture, Direction, Host, NetNamespace, NetnsTestbed, Uplink};
-pub use wait::{POLL_INTERVAL, eventually, eventually_every, scaled};
+pub use wait::{POLL_INTERVAL, eventually, eventually_every, scaled, until_node_is_ready};

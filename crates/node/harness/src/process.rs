@@ -123,6 +123,7 @@ pub struct MemberProcess {
     pub binary: PathBuf,
     dir: PathBuf,
     child: Option<Running>,
+    has_started: bool,
 }
 
 struct Running {
@@ -146,6 +147,7 @@ impl MemberProcess {
             binary: binary.to_owned(),
             dir: root.join(name),
             child: None,
+            has_started: false,
         }
     }
 
@@ -162,6 +164,13 @@ impl MemberProcess {
     /// Returns the path of the log, which has the output of all starts.
     pub fn log(&self) -> PathBuf {
         self.dir.with_extension("log")
+    }
+
+    /// Makes the log a link to a new file in `folder`, which outlasts the member's own files.
+    pub fn keep_log_in(&self, folder: &Path) -> std::io::Result<()> {
+        let log = folder.join(&self.name).with_extension("log");
+        File::create(&log)?;
+        std::os::unix::fs::symlink(log, self.log())
     }
 
     /// Returns the last lines of the log, preceded by the first panic if that is earlier.
@@ -193,6 +202,11 @@ impl MemberProcess {
     /// Returns the PID while the member is running.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref()?.child.id()
+    }
+
+    /// Returns true from the first start on.
+    pub(crate) fn has_started(&self) -> bool {
+        self.has_started
     }
 
     /// Returns true if the process was started and has not exited.
@@ -256,6 +270,7 @@ impl MemberProcess {
             None => tokio::spawn(poll_log(self.log(), written, ready_tx)),
         };
         self.child = Some(Running { child, started, ready });
+        self.has_started = true;
         Ok(())
     }
 

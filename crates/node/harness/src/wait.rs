@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use foundation::Wait;
+use serde_json::Value;
 use tokio::time::Instant;
+
+use crate::api::ApiClient;
 
 /// The shortest pause between two attempts of [`eventually`].
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The longest time that [`eventually`] adds to that pause.
 const REST_MAX: Duration = Duration::from_millis(300);
+
+const NODE_READY: Duration = Duration::from_secs(60);
 
 /// Multiplies a deadline by `ENGENHO_TEST_SLOWDOWN`, a whole number that is set on emulated machines.
 pub fn scaled(deadline: Duration) -> Duration {
@@ -46,4 +52,16 @@ pub async fn eventually_every<T>(
     ask: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     Ok(Wait::new(what, scaled(deadline)).every(interval).until(ask).await?)
+}
+
+/// Waits until a member's Node exists and is Ready. The leader's controller writes it after the member has joined.
+pub async fn until_node_is_ready(client: &ApiClient, name: &str) -> anyhow::Result<()> {
+    eventually(&format!("the Node {name} is ready"), NODE_READY, async || {
+        let node = client.get(&format!("/api/v1/nodes/{name}")).await?.want(200)?.json()?;
+        let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
+        let is_ready = |one: &Value| one["type"] == "Ready" && one["status"] == "True";
+        ensure!(conditions.iter().any(is_ready), "{conditions:?}");
+        Ok(())
+    })
+    .await
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use engenho_admin::api::GetDiagnostics;
+pub(crate) use engenho_harness::until_node_is_ready;
 use engenho_harness::{ApiClient, Audit, LoadOptions, LoadRecord, audit, eventually};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -133,18 +134,6 @@ pub(crate) async fn value(client: &ApiClient, name: &str) -> anyhow::Result<Stri
 /// Replaces a file atomically, so that a member that reloads it never sees it empty.
 pub(crate) fn replace_file(path: &Path, content: &str) -> std::io::Result<()> {
     foundation::file::replace_volatile(path, content, 0o644)
-}
-
-/// Waits until a member's Node exists and is Ready. The leader's controller writes it after the member has joined.
-pub(crate) async fn until_node_is_ready(client: &ApiClient, name: &str) -> anyhow::Result<()> {
-    eventually(&format!("the Node {name} is ready"), READY, async || {
-        let node = client.get(&format!("/api/v1/nodes/{name}")).await?.want(200)?.json()?;
-        let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
-        let is_ready = |one: &Value| one["type"] == "Ready" && one["status"] == "True";
-        ensure!(conditions.iter().any(is_ready), "{conditions:?}");
-        Ok(())
-    })
-    .await
 }
 
 /// Mounts a small tmpfs, which is removed together with the test host.

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use engenho_harness::{MemberProcess, NetnsTestbed, StatusReport};
+use engenho_harness::{ClusterBuilder, MemberProcess, NetnsTestbed, StatusReport};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
@@ -84,19 +84,17 @@ impl Hosts {
                 false => format!("nsenter --mount --uts --ipc --target {pid}"),
             };
             let mut member = MemberProcess::new(&installed, root, &host.name);
-            member.runtime = "embedded".to_owned();
             member.wrapper = enter.split(' ').map(Into::into).collect();
-            member.flags = vec![format!("--registries={}", registries.display())];
-            member.flags.extend_from_slice(flags);
-            let log = out.join(&host.name).with_extension("log");
-            fs::write(&log, "")?;
-            std::os::unix::fs::symlink(log, member.log())?;
+            member.keep_log_in(out)?;
             members.push(member);
             inits.push(init);
         }
-        let (first, others) = members.split_first_mut().context("no hosts")?;
-        testbed.found(first).await?;
-        testbed.join(first, others).await?;
+        ClusterBuilder::on(testbed)
+            .runtime("embedded")
+            .flags([format!("--registries={}", registries.display())])
+            .flags(flags)
+            .start(&mut members)
+            .await?;
         let hosts = Self {
             members,
             has_own_pids: own_pids.is_some(),

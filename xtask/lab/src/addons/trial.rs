@@ -48,8 +48,7 @@ pub(crate) fn run(setup: &Setup, addons: &[Fetched], out: &Path) -> anyhow::Resu
     fs::create_dir(&root).with_context(|| format!("failed to create {}", root.display()))?;
     let is_emulated = addons.iter().any(|fetched| fetched.addon.vm);
     let testbed = NetnsTestbed::new(if is_emulated { 1 } else { HOSTS }, &root)?;
-    // The runtime's threads and their child processes inherit the network namespace of the creating thread.
-    let faults = testbed.outside().run(|| {
+    let faults = testbed.outside().block_on(async || {
         let trial = Trial {
             setup,
             addons,
@@ -58,16 +57,13 @@ pub(crate) fn run(setup: &Setup, addons: &[Fetched], out: &Path) -> anyhow::Resu
             logs: RefCell::default(),
             faults: RefCell::default(),
         };
-        tokio::runtime::Runtime::new()?.block_on(async {
-            let mut terminated = signal(SignalKind::terminate())?;
-            tokio::select! {
-                biased;
-                _ = tokio::signal::ctrl_c() => ensure!(setup.args.keep, "interrupted"),
-                _ = terminated.recv() => ensure!(setup.args.keep, "terminated"),
-                done = Box::pin(trial.execute(&testbed)) => { trial.record(CLUSTER, done); }
-            }
-            anyhow::Ok(())
-        })?;
+        let mut terminated = signal(SignalKind::terminate())?;
+        tokio::select! {
+            biased;
+            _ = tokio::signal::ctrl_c() => ensure!(setup.args.keep, "interrupted"),
+            _ = terminated.recv() => ensure!(setup.args.keep, "terminated"),
+            done = Box::pin(trial.execute(&testbed)) => { trial.record(CLUSTER, done); }
+        }
         Ok(trial.faults.into_inner())
     });
     testbed.remove_with_files().and(faults)

@@ -17,10 +17,10 @@ mod wasm;
 
 use std::path::Path;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::anyhow;
 use engenho_harness::images::{self, Images};
 use engenho_harness::{
-    ApiClient, Cluster, MemberProcess, NetnsTestbed, POLL_INTERVAL, Samples, eventually_every, prepare,
+    ApiClient, Cluster, ClusterBuilder, MemberProcess, NetnsTestbed, Samples, prepare, until_node_is_ready,
 };
 
 use self::containerd::Containerd;
@@ -133,80 +133,56 @@ struct Testbed {
 }
 
 impl Testbed {
-    /// Creates a testbed, runs `measure` and removes the testbed. Runs on a thread in the network namespace outside the
-    /// hosts, which the threads it spawns inherit.
+    /// Creates a testbed, runs `measure` and removes the testbed, in the network namespace outside the hosts.
     fn with<T: Send>(
         binary: &Path,
         runtime: &str,
         rows: &mut Vec<Row>,
         measure: impl AsyncFnOnce(&mut Testbed, &mut Vec<Row>) -> anyhow::Result<T> + Send,
     ) -> anyhow::Result<T> {
-        let run = || {
-            let cluster = Cluster::empty(binary)?;
-            let ground = NetnsTestbed::new(3, cluster.root())?;
-            ground.outside().enter()?;
-            tokio::runtime::Runtime::new()?.block_on(async {
-                let mut testbed = Testbed::start(cluster, ground, runtime).await?;
-                let measured = measure(&mut testbed, rows)
-                    .await
-                    .with_context(|| testbed.cluster.tails(20))?;
-                testbed.finish().await?;
-                Ok(measured)
-            })
-        };
-        let done = std::thread::scope(|scope| scope.spawn(run).join());
-        done.map_err(|_| anyhow!("the benchmark thread panicked"))?
+        let cluster = Cluster::empty(binary)?;
+        let ground = NetnsTestbed::new(3, cluster.root())?;
+        let outside = ground.outside().clone();
+        outside.block_on(async move || {
+            let mut testbed = Testbed::start(cluster, ground, runtime).await?;
+            let measured = measure(&mut testbed, rows).await?;
+            testbed.finish().await?;
+            Ok(measured)
+        })
     }
 
     async fn start(mut cluster: Cluster, ground: NetnsTestbed, runtime: &str) -> anyhow::Result<Self> {
         progress(&format!("starting a member with the runtime {runtime}"));
         let images = images::make(&cluster.root().join("images"))?;
-        let mut member = cluster.next_member();
         let containerd = match runtime {
             "cri" => Some(Containerd::start(&ground.hosts()[0], &images)?),
             _ => None,
         };
-        member.runtime = match &containerd {
+        let runtime = match &containerd {
             Some(containerd) => format!("cri:{}", containerd.socket().display()),
             None => runtime.to_owned(),
         };
-        ground.found(&mut member).await?;
-        cluster.members.push(member);
+        let builder = ClusterBuilder::on(&ground).runtime(&runtime).image(&images.archive);
+        builder.grow(&mut cluster, 1).await?;
         let testbed = Self {
             cluster,
             ground,
             images,
             _containerd: containerd,
         };
-        if runtime == "embedded" {
-            testbed.import(testbed.member()).await?;
-        }
         testbed.ready("n1").await?;
         prepare(&testbed.api()?, NAMESPACE).await?;
         Ok(testbed)
     }
 
-    async fn import(&self, member: &MemberProcess) -> anyhow::Result<()> {
-        let archive = self.images.archive.to_string_lossy();
-        member.cli(&["image", "import", &archive]).await?.ok().map(drop)
+    /// Starts a member with the embedded runtime on the next host, and waits for its `ready:` line.
+    async fn add_host(&mut self) -> anyhow::Result<()> {
+        let builder = ClusterBuilder::on(&self.ground).runtime("embedded");
+        builder.grow(&mut self.cluster, 1).await
     }
 
     async fn ready(&self, node: &str) -> anyhow::Result<()> {
-        let api = self.api()?;
-        eventually_every(
-            "the node is ready",
-            std::time::Duration::from_secs(60),
-            POLL_INTERVAL,
-            async || {
-                let node = api.get(&format!("/api/v1/nodes/{node}")).await?.want(200)?.json()?;
-                let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
-                let ready = conditions.iter().find(|one| one["type"] == "Ready");
-                ensure!(ready.is_some_and(|one| one["status"] == "True"), "{ready:?}");
-                Ok(())
-            },
-        )
-        .await
-        .with_context(|| self.cluster.tails(20))
+        until_node_is_ready(&self.api()?, node).await
     }
 
     fn member(&self) -> &MemberProcess {

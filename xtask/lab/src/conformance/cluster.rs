@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use engenho_harness::images::{TestImage, TestRegistry};
-use engenho_harness::{MemberProcess, NetnsTestbed, StatusReport};
+use engenho_harness::{ClusterBuilder, MemberProcess, NetnsTestbed, StatusReport};
 use tokio::process::{Child, Command};
 
 use super::{Plan, Suite, debian, upgrade};
@@ -77,19 +77,10 @@ impl Cluster {
         let mut members = Vec::new();
         for host in ground.hosts() {
             let mut member = MemberProcess::new(&binary, root, &host.name);
-            member.runtime = "embedded".to_owned();
-            member.flags = vec!["--registries".to_owned(), registries.to_string_lossy().into_owned()];
             if let Some(previous) = plan.previous {
                 // An upgrade replaces the file, so each member needs its own.
                 member.binary = root.join(format!("engenho-{}", host.name));
                 fs::copy(previous, &member.binary)?;
-            } else {
-                member
-                    .flags
-                    .push(format!("--kubernetes-version={}", plan.args.kubernetes_version));
-            }
-            if let Some(value) = &plan.args.pod_encryption {
-                member.flags.push(format!("--pod-encryption={value}"));
             }
             // Tests of traffic distribution skip themselves without three zones.
             if plan.args.suite == Suite::Other {
@@ -100,30 +91,26 @@ impl Cluster {
             let unshare = "unshare --mount --pid --uts --ipc --kill-child --mount-proc sh -c".split(' ');
             member.wrapper = unshare.chain([INIT, "init", &host.name]).map(Into::into).collect();
             member.wrapper.push(root.into());
-            let log = plan.out.join(&host.name).with_extension("log");
-            fs::write(&log, "")?;
-            std::os::unix::fs::symlink(log, member.log())?;
+            member.keep_log_in(plan.out)?;
             members.push(member);
         }
-        let (first, others) = members.split_first_mut().context("no hosts")?;
-        ground.found(first).await?;
-        if plan.args.through != EntryPoint::Leader {
-            let standbys = if plan.args.through == EntryPoint::Worker {
-                "1"
-            } else {
-                "0"
-            };
-            let formation = ["formation", "set", "--voters", "1", "--standbys", standbys];
-            first.cli(&formation).await?.ok()?;
-        }
+        let version = format!("--kubernetes-version={}", plan.args.kubernetes_version);
+        let encryption = plan.args.pod_encryption.as_ref();
+        let builder = ClusterBuilder::on(ground)
+            .runtime("embedded")
+            .flags([format!("--registries={}", registries.display())])
+            .flags(plan.previous.is_none().then_some(version))
+            .flags(encryption.map(|value| format!("--pod-encryption={value}")));
+        let mut builder = match plan.args.through {
+            EntryPoint::Leader => builder,
+            EntryPoint::Worker => builder.formation(1, 1),
+            EntryPoint::Node => builder.formation(1, 0).nodes(members.len() - 1),
+        };
         if plan.args.through == EntryPoint::Node && plan.previous.is_none() {
             // A node gets a secret setting only after a command.
-            first.cli(&["config", "adopt", "registries"]).await?.ok()?;
+            builder = builder.command(&["config", "adopt", "registries"]);
         }
-        match plan.args.through {
-            EntryPoint::Node => ground.join_with(first, others, &["--node"]).await?,
-            EntryPoint::Leader | EntryPoint::Worker => ground.join(first, others).await?,
-        }
+        builder.start(&mut members).await?;
         if plan.previous.is_some() {
             let image = format!("registry.k8s.io/pause:{}", plan.version.pause);
             Box::pin(upgrade::perform(

@@ -150,14 +150,11 @@ struct Plan<'a> {
 impl Plan<'_> {
     fn execute(&self, ground: &NetnsTestbed, ginkgo: &Ginkgo, tests: &[String]) -> anyhow::Result<Report> {
         let images = images::build(&self.version, self.programs, self.debian, self.root)?;
-        // The runtime's threads and their child processes inherit the network namespace of the creating thread.
-        ground.outside().run(|| {
-            tokio::runtime::Runtime::new()?.block_on(async {
-                tokio::select! {
-                    report = Box::pin(self.test(ground, images, ginkgo, tests)) => report,
-                    _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-                }
-            })
+        ground.outside().block_on(async || {
+            tokio::select! {
+                report = Box::pin(self.test(ground, images, ginkgo, tests)) => report,
+                _ = tokio::signal::ctrl_c() => bail!("interrupted"),
+            }
         })
     }
 

@@ -51,7 +51,7 @@ impl Machine {
         member.runtime = "embedded".to_owned();
         host.take(&mut member);
         // The log survives a full disk and a power cut.
-        symlink(root.join(name).with_extension("log"), member.log())?;
+        member.keep_log_in(root)?;
         symlink(name, disk.root.join("engenho"))?;
         fs::File::open(&disk.root)?.sync_all()?;
         let host = Host {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::{Subcommand, ValueEnum};
-use engenho_harness::{Direction, Host, MemberProcess, NetnsTestbed};
+use engenho_harness::{ClusterBuilder, Direction, Host, MemberProcess, NetnsTestbed};
 
 /// Name of the group of hosts.
 const NAME: &str = "xtask";
@@ -199,11 +199,7 @@ fn up(args: &UpArgs) -> anyhow::Result<()> {
         .iter()
         .map(|host| member(host, &binary, &args.with.runtime))
         .collect();
-    let started = tokio::runtime::Runtime::new()?.block_on(async {
-        let (first, others) = members.split_first_mut().context("no hosts")?;
-        ground.found(first).await?;
-        ground.join(first, others).await
-    });
+    let started = tokio::runtime::Runtime::new()?.block_on(ClusterBuilder::on(&ground).start(&mut members));
     if let Err(error) = started {
         ground
             .remove_with_files()

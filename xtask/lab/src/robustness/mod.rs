@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use engenho_harness::{Cluster, NetnsTestbed};
+use engenho_harness::{NetnsTestbed, with_hosts};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use self::servers::{Fault, Servers};
@@ -57,27 +57,19 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let checker = xtask::binary::existing(&args.checker)?;
     let binary = xtask::binary::given_or_built(args.etcd.as_deref().or(args.binary.as_deref()), "release")?;
     for traffic in &args.traffic {
-        let mut cluster = Cluster::empty(&binary)?;
-        let testbed = NetnsTestbed::new(HOSTS, cluster.root())?;
-        let runtime = testbed.outside().run(|| Ok(tokio::runtime::Runtime::new()?))?;
-        let checked = testbed.outside().run(|| {
+        let checked = with_hosts(&binary, HOSTS, async |testbed, cluster| {
             let checking = async {
                 let etcd = args.etcd.is_some().then_some(binary.as_path());
-                let servers = Servers::start(&testbed, &mut cluster, etcd, &args.server_flag).await?;
+                let servers = Servers::start(testbed, cluster, etcd, &args.server_flag).await?;
                 check(args, &checker, traffic, servers).await
             };
-            runtime.block_on(async {
-                tokio::select! {
-                    checked = checking => checked,
-                    () = tokio::time::sleep(DEADLINE) => bail!("the checker did not finish in {DEADLINE:?}"),
-                    _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-                }
-            })
+            tokio::select! {
+                checked = checking => checked,
+                () = tokio::time::sleep(DEADLINE) => bail!("the checker did not finish in {DEADLINE:?}"),
+                _ = tokio::signal::ctrl_c() => bail!("interrupted"),
+            }
         });
-        runtime.block_on(cluster.kill_all())?;
-        testbed.remove()?;
         checked.with_context(|| format!("traffic {traffic}"))?;
-        runtime.block_on(cluster.finish())?;
         println!("traffic {traffic}: passed");
     }
     Ok(())

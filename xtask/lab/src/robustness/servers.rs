@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb::kv_client::KvClient;
 use engenho_etcd_wire::etcdserverpb::maintenance_client::MaintenanceClient;
 use engenho_etcd_wire::etcdserverpb::{RangeRequest, StatusRequest};
-use engenho_harness::{Cluster, Direction, Host, NetnsTestbed, etcd, eventually};
+use engenho_harness::{Cluster, ClusterBuilder, Direction, Host, NetnsTestbed, etcd, eventually};
 use tokio::process::{Child, Command};
 
 const SETTLED: Duration = Duration::from_secs(120);
@@ -56,8 +56,10 @@ impl<'a> Servers<'a> {
                 processes.push((command.args(flags).spawn()?, command));
             }
         } else {
-            let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-            testbed.grow(cluster, hosts.len(), &flags).await?;
+            ClusterBuilder::on(testbed)
+                .flags(flags)
+                .grow(cluster, hosts.len())
+                .await?;
             cluster.settled(SETTLED).await?;
         }
         let servers = Self {

@@ -14,7 +14,6 @@ mod sites;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
@@ -38,8 +37,6 @@ const HOSTS: u8 = 10;
 /// A non-default port, to expose code that assumes 6443.
 const API_PORT: u16 = 6444;
 const MESH_PORT: u16 = 7443;
-/// Timeout from a member's start to its `ready:` line.
-const READY: Duration = Duration::from_secs(60);
 const RESOLV_CONF: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
 /// One host.
@@ -226,57 +223,6 @@ impl NetnsTestbed {
     /// Returns the outside namespace's address on the bridge, which is the hosts' default gateway.
     pub fn outside_address(&self) -> Ipv4Addr {
         address(OUTSIDE)
-    }
-
-    /// Starts a member on the host with its name, and founds a cluster.
-    pub async fn found(&self, member: &mut MemberProcess) -> anyhow::Result<()> {
-        self.host(&member.name)?.take(member);
-        member.up()?;
-        member.ready(READY).await.map(drop)
-    }
-
-    /// Starts members concurrently, each on the host with its name, and joins them to the cluster of `cluster`.
-    pub async fn join(&self, cluster: &MemberProcess, members: &mut [MemberProcess]) -> anyhow::Result<()> {
-        self.join_with(cluster, members, &[]).await
-    }
-
-    /// Like [`Self::join`], with these flags for `engenho ticket`.
-    pub async fn join_with(
-        &self,
-        cluster: &MemberProcess,
-        members: &mut [MemberProcess],
-        flags: &[&str],
-    ) -> anyhow::Result<()> {
-        if members.is_empty() {
-            return Ok(());
-        }
-        let ticket = cluster
-            .ticket_with(&[&["--uses", &members.len().to_string()], flags].concat())
-            .await?;
-        for member in members.iter_mut() {
-            self.host(&member.name)?.take(member);
-            member.join(&ticket, false)?;
-        }
-        for member in members {
-            member.ready(READY).await?;
-        }
-        Ok(())
-    }
-
-    /// Starts `count` more members with these flags, each on the host with its name. The first member founds the
-    /// cluster.
-    pub async fn grow(&self, cluster: &mut crate::Cluster, count: usize, flags: &[&str]) -> anyhow::Result<()> {
-        let running = cluster.members.len();
-        for _ in 0..count {
-            let mut member = cluster.next_member();
-            member.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
-            cluster.members.push(member);
-        }
-        let (old, new) = cluster.members.split_at_mut(running.max(1));
-        if running == 0 {
-            self.found(&mut old[0]).await?;
-        }
-        self.join(&old[0], new).await
     }
 
     /// Kills the hosts' processes and removes the hosts. The data directories are kept.

@@ -74,6 +74,11 @@ impl NetNamespace {
             .map_err(|_| anyhow!("a job in the network namespace {} panicked", self.name))?
     }
 
+    /// Runs `job` on a new runtime in the namespace. Its tasks and their child processes are in the namespace too.
+    pub fn block_on<T: Send>(&self, job: impl AsyncFnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+        self.run(|| tokio::runtime::Runtime::new()?.block_on(Box::pin(job())))
+    }
+
     /// Runs `ip` commands in the namespace, one per line.
     pub(super) fn ip(&self, lines: &str) -> anyhow::Result<()> {
         ip(&["-n", &self.name, "-batch", "-"], lines)

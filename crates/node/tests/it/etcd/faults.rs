@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use engenho_etcd_wire::{etcdserverpb as pb, mvccpb};
 use engenho_harness::etcd::Channel;
-use engenho_harness::{Cluster, MemberProcess, NetnsTestbed, eventually};
+use engenho_harness::{Cluster, ClusterBuilder, MemberProcess, NetnsTestbed, eventually};
 use parking_lot::Mutex;
 use pb::request_op::Request;
 use tokio::task::JoinSet;
@@ -232,7 +232,7 @@ async fn start() -> anyhow::Result<(Cluster, Option<NetnsTestbed>)> {
         None => {
             let mut cluster = Cluster::empty(binary())?;
             let ground = NetnsTestbed::new(4, cluster.root())?;
-            ground.grow(&mut cluster, 4, &[]).await?;
+            ClusterBuilder::on(&ground).grow(&mut cluster, 4).await?;
             (cluster, Some(ground))
         }
     };

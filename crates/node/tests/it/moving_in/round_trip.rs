@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use anyhow::ensure;
 use engenho_harness::images::{self, Images};
-use engenho_harness::{Cluster, MemberProcess, NetnsTestbed, eventually, web};
+use engenho_harness::{Cluster, ClusterBuilder, MemberProcess, NetnsTestbed, eventually, web};
 use serde_json::Value;
 
 use super::upstream::{self, FIXTURES, SERVICE_CIDR, Upstream, shell};
@@ -60,7 +60,10 @@ async fn move_in(cluster: &mut Cluster, hosts: &NetnsTestbed, images: &Images) -
     )?;
     other_range.finish().await?;
 
-    hosts.grow(cluster, 1, &["--service-cidr", SERVICE_CIDR]).await?;
+    ClusterBuilder::on(hosts)
+        .flags(["--service-cidr", SERVICE_CIDR])
+        .grow(cluster, 1)
+        .await?;
     let member = &mut cluster.members[0];
     let before = objects::read(&source.api).await?;
     let report = pass(member, &source.reader).await?;

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use engenho_admin::api::GetStatus;
 use engenho_harness::images::{self, Images};
-use engenho_harness::{Cluster, Host, Kubectl, NetnsTestbed, Uplink, eventually};
+use engenho_harness::{Cluster, ClusterBuilder, Host, Kubectl, NetnsTestbed, Uplink, eventually};
 
 use super::containerd::Containerd;
 use super::session::{ProbeResult, Session};
 use super::{SOON, containerd};
-use crate::support::{SETTLED, binary, little_disk, side_by_side, until_node_is_ready};
+use crate::support::{SETTLED, binary, little_disk, slot, until_node_is_ready};
 
 /// Timeout of one part, long enough for a five-minute outage.
 const PART: Duration = Duration::from_secs(420);
@@ -100,23 +100,16 @@ pub(crate) fn on_sites(
         eprintln!("skipped: {reason}");
         return;
     }
-    let run = || {
-        let mut world = World::with_uplinks(machines.len(), uplinks).expect("hosts");
-        // A runtime's threads inherit the network namespace of the thread that creates it.
-        world
-            .ground
-            .outside()
-            .enter()
-            .expect("the network outside of the hosts");
-        side_by_side(async move || {
-            world.start(machines, voters).await?;
-            test(&mut world).await?;
-            world.finish().await
-        });
-    };
-    // Use a separate thread, because libtest's thread would stay in the other namespace.
-    if let Err(panic) = std::thread::scope(|scope| scope.spawn(run).join()) {
-        std::panic::resume_unwind(panic);
+    let _slot = slot();
+    let mut world = World::with_uplinks(machines.len(), uplinks).expect("hosts");
+    let outside = world.ground.outside().clone();
+    let result = outside.block_on(async move || {
+        world.start(machines, voters).await?;
+        test(&mut world).await?;
+        world.finish().await
+    });
+    if let Err(error) = result {
+        panic!("{error:#}");
     }
 }
 
@@ -192,48 +185,29 @@ impl World {
             }
             self.cluster.members.push(member);
         }
-        let (first, others) = self.cluster.members.split_first_mut().context("no members")?;
-        self.ground.found(first).await?;
+        let nodes = machines.iter().filter(|machine| **machine == HostKind::IsNode).count();
+        let mut builder = ClusterBuilder::on(&self.ground)
+            .nodes(nodes)
+            .image(&self.images.archive)
+            .image(&self.images.layout)
+            .deadline(SETTLED);
         if let Some(voters) = voters {
-            let shape = ["formation", "set", "--voters", &voters.to_string(), "--standbys", "0"];
-            first.cli(&shape).await?.ok()?;
+            builder = builder.formation(voters, 0);
         }
-        let controls = machines[1..]
-            .iter()
-            .take_while(|machine| **machine != HostKind::IsNode)
-            .count();
-        let (others, nodes) = others.split_at_mut(controls);
-        let joined = async {
-            self.ground.join(first, others).await?;
-            self.ground.join_with(first, nodes, &["--node"]).await?;
-            // A node has no kubeconfig of its own, so issue one for sessions through it.
-            for node in nodes.iter() {
-                let server = eventually("the node logs its URL", SETTLED, async || {
-                    let log = node.log_tail(10_000);
-                    let server = log.split("ready: ").nth(1).and_then(|rest| rest.split_once(' '));
-                    Ok(server.context("no URL")?.0.to_owned())
-                });
-                let (server, out) = (&server.await?, node.kubeconfig());
-                first
-                    .cli(&["kubeconfig", "--server", server, "--out", &out.to_string_lossy()])
-                    .await?
-                    .ok()?;
-            }
-            anyhow::Ok(())
-        };
-        let joined = joined.await;
-        joined.with_context(|| self.cluster.tails(20))?;
+        let started_all = builder.start(&mut self.cluster.members).await;
+        started_all.with_context(|| self.cluster.tails(20))?;
         self.cluster.settled(SETTLED).await?;
-        for member in self
-            .cluster
-            .members
-            .iter()
-            .filter(|member| member.runtime == "embedded")
-        {
-            for image in [&self.images.archive, &self.images.layout] {
-                let path = image.to_string_lossy();
-                member.cli(&["image", "import", &path]).await?.ok()?;
-            }
+        // A node has no kubeconfig of its own, so issue one for sessions through it.
+        for node in self.cluster.members.iter().rev().take(nodes) {
+            let server = eventually("the node logs its URL", SETTLED, async || {
+                let log = node.log_tail(10_000);
+                let server = log.split("ready: ").nth(1).and_then(|rest| rest.split_once(' '));
+                Ok(server.context("no URL")?.0.to_owned())
+            });
+            let server = server.await?;
+            let out = node.kubeconfig().to_string_lossy().into_owned();
+            let issue = ["kubeconfig", "--server", &server, "--out", &out];
+            self.cluster.members[0].cli(&issue).await?.ok()?;
         }
         for member in self.cluster.members.iter().filter(|member| member.runtime != "none") {
             let ready = until_node_is_ready(&self.cluster.members[0].api()?, &member.name).await;

@@ -6,12 +6,12 @@ mod login;
 
 use std::net::Ipv4Addr;
 
-use engenho_harness::{ApiClient, Cluster, NetnsTestbed, eventually};
+use engenho_harness::{ApiClient, Cluster, ClusterBuilder, NetnsTestbed, eventually, with_hosts};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-use crate::support::{SETTLED, binary, side_by_side};
+use crate::support::{SETTLED, binary, slot};
 
 const SITE: &str = "site.example";
 const GATEWAY_API: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/default";
@@ -29,22 +29,17 @@ fn on_hosts(
     if let Some(reason) = NetnsTestbed::missing() {
         return eprintln!("skipped: {reason}");
     }
-    let run = || {
-        let mut cluster = Cluster::empty(binary()).unwrap();
-        let ground = NetnsTestbed::new(count, cluster.root()).unwrap();
-        ground.outside().enter().unwrap();
-        side_by_side(async move || {
-            ground.grow(&mut cluster, count.into(), flags).await?;
-            cluster.settled(SETTLED).await?;
-            test(&ground, &mut cluster).await?;
-            cluster.kill_all().await?;
-            ground.remove()?;
-            cluster.finish().await
-        });
-    };
-    // Use a separate thread, because libtest's thread would stay in the other namespace.
-    if let Err(panic) = std::thread::scope(|scope| scope.spawn(run).join()) {
-        std::panic::resume_unwind(panic);
+    let _slot = slot();
+    let result = with_hosts(binary(), count, async |ground, cluster| {
+        ClusterBuilder::on(ground)
+            .flags(flags)
+            .grow(cluster, count.into())
+            .await?;
+        cluster.settled(SETTLED).await?;
+        test(ground, cluster).await
+    });
+    if let Err(error) = result {
+        panic!("{error:#}");
     }
 }
 

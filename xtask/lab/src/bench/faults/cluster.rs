@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use engenho_harness::{ApiClient, MemberProcess, NetnsTestbed, StatusReport, eventually_every, images};
+use engenho_harness::{ApiClient, ClusterBuilder, MemberProcess, NetnsTestbed, StatusReport, eventually_every, images};
 use serde_json::{Value, json};
 
 use super::clients::{self, Client, HOST, TIMEOUT};
@@ -74,25 +74,13 @@ impl Cluster {
 
     /// Starts the members, and assigns their parts.
     pub(crate) async fn form(&mut self, case: Case, root: &Path) -> anyhow::Result<()> {
-        let (first, others) = self.machines.split_first_mut().context("no machines")?;
-        first.start().await?;
-        first
-            .engenho(&["formation", "set", "--voters=3", "--standbys=1"])
+        ClusterBuilder::on(&self.testbed)
+            .formation(3, 1)
+            .nodes(1)
+            .image(&images::make(root)?.archive)
+            .deadline(DEADLINE)
+            .start(self.machines.iter_mut().map(|machine| &mut machine.member))
             .await?;
-        let (control, node) = (
-            first.member.ticket(3).await?,
-            first.member.ticket_with(&["--node"]).await?,
-        );
-        for (machine, ticket) in others.iter_mut().zip([&control, &control, &control, &node]) {
-            machine.member.join(ticket, false)?;
-        }
-        let archive = images::make(root)?.archive;
-        for machine in &mut self.machines {
-            machine.member.ready(DEADLINE).await?;
-            machine
-                .engenho(&["image", "import", &archive.to_string_lossy()])
-                .await?;
-        }
         let status = self.settled().await?;
         let leader = self.index(status.leader_name())?;
         let mut followers = status.names_of("voter");

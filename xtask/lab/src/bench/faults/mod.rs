@@ -160,9 +160,8 @@ fn run_child(case: Case, args: &Args, binary: &Path, server: &Path, out: &Path, 
 fn run_inside(case: Case, args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
     println!("{case}");
     let testbed = NetnsTestbed::new(MACHINES, root)?;
-    // Before the runtime, whose threads inherit the namespace.
-    testbed.outside().enter()?;
-    tokio::runtime::Runtime::new()?.block_on(async {
+    let outside = testbed.outside().clone();
+    outside.block_on(async move || {
         let mut cluster = Cluster::new(testbed, case, root, binary)?;
         let busy = Duration::from_secs(60 * args.busy_minutes.unwrap_or(0));
         let row = sandbox::until_orphaned(Box::pin(trial::measure(&mut cluster, case, busy, root))).await;

@@ -4,7 +4,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use engenho_harness::{ApiClient, Cluster, NetnsTestbed, POLL_INTERVAL, Samples, eventually_every, web};
+use engenho_harness::{
+    ApiClient, Cluster, ClusterBuilder, NetnsTestbed, POLL_INTERVAL, Samples, eventually_every, web,
+};
 use serde_json::json;
 
 use super::peers::{Certificate, Program};
@@ -22,12 +24,9 @@ const ATTEMPT: Duration = Duration::from_millis(200);
 const WATCH: Duration = Duration::from_secs(4);
 
 pub(crate) async fn measure(args: &Args, ground: &NetnsTestbed, cluster: &mut Cluster) -> anyhow::Result<Vec<Row>> {
-    ground
-        .grow(
-            cluster,
-            HOSTS.into(),
-            &[&format!("--lb-pool={WEB}"), &format!("--api-vip={API}")],
-        )
+    ClusterBuilder::on(ground)
+        .flags([format!("--lb-pool={WEB}"), format!("--api-vip={API}")])
+        .grow(cluster, HOSTS.into())
         .await?;
     let _backend = Program::backend(cluster.root(), (ground.outside_address(), BACKEND_PORT).into())?;
     configure(

@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use engenho_harness::{ApiClient, Cluster, Host, NetnsTestbed, POLL_INTERVAL, eventually_every, web};
+use engenho_harness::{
+    ApiClient, Cluster, ClusterBuilder, Host, NetnsTestbed, POLL_INTERVAL, eventually_every, web, with_hosts,
+};
 use serde_json::{Value, json};
 
 use self::peers::{Certificate, Program};
@@ -41,33 +43,15 @@ pub(crate) fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot create hosts on this machine: {reason}");
     }
-    let mut rows = on_hosts(binary, 1, async |ground, cluster| run(args, ground, cluster).await)?;
-    rows.extend(on_hosts(binary, addresses::HOSTS, async |ground, cluster| {
+    let mut rows = with_hosts(binary, 1, async |ground, cluster| run(args, ground, cluster).await)?;
+    rows.extend(with_hosts(binary, addresses::HOSTS, async |ground, cluster| {
         addresses::measure(args, ground, cluster).await
     })?);
     Ok(Report::new(rows))
 }
 
-/// Runs a measurement in the network namespace outside new hosts.
-fn on_hosts(
-    binary: &Path,
-    hosts: u8,
-    measure: impl AsyncFnOnce(&NetnsTestbed, &mut Cluster) -> anyhow::Result<Vec<Row>> + Send,
-) -> anyhow::Result<Vec<Row>> {
-    let mut cluster = Cluster::empty(binary)?;
-    let ground = NetnsTestbed::new(hosts, cluster.root())?;
-    let runtime = ground.outside().run(|| Ok(tokio::runtime::Runtime::new()?))?;
-    let rows = ground
-        .outside()
-        .run(|| runtime.block_on(measure(&ground, &mut cluster)))?;
-    runtime.block_on(cluster.kill_all())?;
-    ground.remove()?;
-    runtime.block_on(cluster.finish())?;
-    Ok(rows)
-}
-
 async fn run(args: &Args, ground: &NetnsTestbed, cluster: &mut Cluster) -> anyhow::Result<Vec<Row>> {
-    ground.grow(cluster, 1, &[]).await?;
+    ClusterBuilder::on(ground).grow(cluster, 1).await?;
     let (root, host, api) = (cluster.root(), &ground.hosts()[0], cluster.members[0].api()?);
     let (certificate, backend) = (
         Certificate::write(root)?,

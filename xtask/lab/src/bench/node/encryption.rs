@@ -43,10 +43,7 @@ async fn switch(testbed: &Testbed, value: &str, interface: &str, peers: [&Pod; 2
 
 /// Adds a second host, and measures the same two pods before and after encryption is turned on.
 pub(crate) async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
-    let mut member = [testbed.cluster.next_member()];
-    "embedded".clone_into(&mut member[0].runtime);
-    testbed.ground.join(&testbed.cluster.members[0], &mut member).await?;
-    testbed.cluster.members.extend(member);
+    testbed.add_host().await?;
     testbed.ready("n2").await?;
     let (client, server) = (start(testbed, "n1").await?, start(testbed, "n2").await?);
     switch(testbed, "off", "engenho-vx", [&server, &client]).await?;

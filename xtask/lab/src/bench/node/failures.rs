@@ -129,10 +129,7 @@ async fn dead_host(testbed: &mut Testbed) -> Result<Duration> {
         .cli(&["formation", "set", "--voters", "1"])
         .await?
         .ok()?;
-    let mut member = [testbed.cluster.next_member()];
-    "embedded".clone_into(&mut member[0].runtime);
-    testbed.ground.join(&testbed.cluster.members[0], &mut member).await?;
-    testbed.cluster.members.extend(member);
+    testbed.add_host().await?;
     testbed.ready("n2").await?;
     let api = testbed.api()?;
     for node in ["n1", "n2"] {

@@ -69,9 +69,7 @@ pub(crate) async fn measure(testbed: &mut Testbed, count: u32, rows: &mut Vec<Ro
     ));
 
     progress("joining a second host");
-    let mut member = [testbed.cluster.next_member()];
-    "embedded".clone_into(&mut member[0].runtime);
-    testbed.ground.join(&testbed.cluster.members[0], &mut member).await?;
+    testbed.add_host().await?;
     let joined = Instant::now();
     let second = testbed.ground.hosts()[1].netns.clone();
     // The nftables rules are installed in one transaction. Probe only two Services first, because probing all takes
@@ -80,7 +78,6 @@ pub(crate) async fn measure(testbed: &mut Testbed, count: u32, rows: &mut Vec<Ro
     let works = joined.elapsed().as_secs_f64();
     wait_until_reachable(&second, &targets)?;
     let asked = joined.elapsed().as_secs_f64();
-    testbed.cluster.members.extend(member);
     rows.extend([
         Row::single(
             &format!("new host ready to {count} Services reachable"),

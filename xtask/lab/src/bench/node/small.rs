@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use engenho_harness::web::{self, Visitors};
-use engenho_harness::{cpu_time, eventually_every, run};
+use engenho_harness::{ClusterBuilder, cpu_time, eventually_every, run};
 use rustix::fs::{Advice, fadvise};
 use serde_json::json;
 use tokio::time::sleep;
@@ -195,11 +195,13 @@ async fn deploy(testbed: &Testbed) -> Result<SocketAddr> {
 /// Adds two voters without pods or a memory limit.
 async fn join_voters(testbed: &mut Testbed) -> Result<()> {
     for _ in 0..2 {
-        let mut member = [testbed.cluster.next_member()];
-        member[0].binary = copy_binary(testbed, &member[0].name)?;
-        testbed.ground.join(testbed.member(), &mut member).await?;
-        testbed.cluster.members.extend(member);
+        let mut member = testbed.cluster.next_member();
+        member.binary = copy_binary(testbed, &member.name)?;
+        testbed.cluster.members.push(member);
     }
+    ClusterBuilder::on(&testbed.ground)
+        .start(&mut testbed.cluster.members)
+        .await?;
     testbed.cluster.settled(DEADLINE).await.map(drop)
 }
 

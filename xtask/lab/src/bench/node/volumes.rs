@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use engenho_harness::volumes::{DATA_PATH, KEEPER, VolumeState, claim, mount_claim, stateful_set};
-use engenho_harness::{Samples, eventually_every, pss_bytes};
+use engenho_harness::{ClusterBuilder, Samples, eventually_every, pss_bytes};
 use rustix::fs::{Advice, fadvise};
 use serde_json::Value;
 
@@ -77,18 +77,15 @@ pub(super) async fn measure(
     args: &VolumesArgs,
     rows: &mut Vec<Row>,
 ) -> anyhow::Result<()> {
-    for is_witness in [false, true] {
-        let mut member = testbed.cluster.next_member();
-        if !is_witness {
-            member.runtime = "embedded".to_owned();
-        }
-        testbed.ground.host(&member.name)?.take(&mut member);
-        member.join(&testbed.member().ticket(1).await?, is_witness)?;
-        member.ready(DEADLINE).await?;
-        testbed.cluster.members.push(member);
-    }
+    testbed.add_host().await?;
+    let witness = ClusterBuilder::on(&testbed.ground).witnesses();
+    witness.grow(&mut testbed.cluster, 1).await?;
     testbed.cluster.settled(DEADLINE).await?;
-    testbed.import(testbed.cluster.member("n2")?).await?;
+    testbed
+        .cluster
+        .member("n2")?
+        .import_path(&testbed.images.archive)
+        .await?;
     testbed.ready("n2").await?;
     let mut bench = Bench::new(testbed, programs).await?;
     Box::pin(bench.memory(args.volumes, rows)).await?;
