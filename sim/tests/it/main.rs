@@ -16,24 +16,24 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn same_seed_produces_identical_trace() {
-    for args in [
+    let trace = |args: &[&str]| {
+        let output = sim(args);
+        let all = String::from_utf8_lossy(&output.stdout);
+        // Skip the summary line, which contains the real duration.
+        let lines = Vec::from_iter(all.lines().filter(|line| !line.starts_with("seed ")));
+        assert!(lines.len() > 300, "{}", text(&output));
+        lines.join("\n")
+    };
+    let cases = [
         ["--seed", "4", "--trace"].as_slice(),
         &["--scenario", "power-cut-everywhere", "--seed", "1", "--trace"],
-    ] {
-        let (first, second) = (sim(args), sim(args));
-        let trace = |output: &Output| {
-            let all = String::from_utf8_lossy(&output.stdout).into_owned();
-            // Skip the summary line, which contains the real duration.
-            all.lines()
-                .filter(|line| !line.starts_with("seed "))
-                .collect::<Vec<_>>()
-                .join("\n")
-        };
-        assert!(trace(&first).lines().count() > 300, "{}", text(&first));
-        assert!(trace(&first) == trace(&second), "{args:?} gives two different traces");
-    }
-    let other = sim(&["--seed", "5", "--trace"]);
-    assert_ne!(sim(&["--seed", "4", "--trace"]).stdout, other.stdout);
+    ];
+    let [random, scenario] = cases.map(|args| {
+        let first = trace(args);
+        assert!(first == trace(args), "{args:?} gives two different traces");
+        first
+    });
+    assert!(random != scenario, "two plans give the same trace");
 }
 
 #[test]

@@ -74,6 +74,7 @@ impl Object {
 }
 
 #[test]
+#[ignore = "runs kubectl about 2,000 times; `.ci/extended clients` runs it"]
 fn every_kubectl_verb_works_on_every_kind() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
