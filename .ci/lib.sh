@@ -25,6 +25,9 @@ done
 scratch=$(mktemp -d)
 results=$scratch/results
 : >"$results"
+# One line for each stage that ran: its name, its seconds, and its processor seconds.
+times=$scratch/times
+: >"$times"
 # One line for each skip of a stage or test, with its reason.
 skips=$scratch/skips
 : >"$skips"
@@ -38,18 +41,21 @@ wanted() {
   return 1
 }
 
+# processor_ticks PID: prints the processor time of a shell and of the processes that it has waited for.
+processor_ticks() { awk '{ print $14 + $15 + $16 + $17 }' "/proc/$1/stat"; }
+
 # run_stage NAME COMMAND...: runs the command and records its result. A failure does not stop later stages.
 run_stage() {
-  local name=$1 started=$SECONDS
+  local name=$1 started=$SECONDS shell=$BASHPID result=passed ticks seconds processor
   shift
   printf '\n=== %s: %s\n' "$name" "$*"
-  if "$@"; then
-    echo "passed $name" >>"$results"
-    printf '=== %s: passed in %d s, at %d s\n' "$name" $((SECONDS - started)) "$SECONDS"
-  else
-    echo "failed $name" >>"$results"
-    printf '=== %s: FAILED after %d s\n' "$name" $((SECONDS - started))
-  fi
+  ticks=$(processor_ticks "$shell")
+  "$@" || result=failed
+  seconds=$((SECONDS - started))
+  processor=$((($(processor_ticks "$shell") - ticks) / $(getconf CLK_TCK)))
+  echo "$result $name" >>"$results"
+  echo "$name $seconds $processor" >>"$times"
+  printf '=== %s: %s in %d s, processor %d s, at %d s\n' "$name" "${result/failed/FAILED}" "$seconds" "$processor" "$SECONDS"
 }
 
 # stage NAME COMMAND...: run_stage, if the stage is wanted.
@@ -100,12 +106,17 @@ install_tools() {
   npm ci --prefix crates/node/console --ignore-scripts --no-audit --no-fund --loglevel error || return 1
   # The pinned versions of the checkers come first.
   export PATH=$tools/../checks/path:$PATH:$tools/../supply/bin:$tools/../login/bin:$tools/../witness/usr/bin:$tools/../pip/bin:$PWD/crates/node/console/node_modules/.bin
-  # The previous release, for the test of a rolling upgrade.
-  local release
-  release=../shared/releases/engenho-167ec56-$(uname -m).xz
-  if [ -z "${ENGENHO_PREVIOUS_BINARY:-}" ] && [ -f "$release" ]; then
+  # The previous release, for the test of a rolling upgrade, and the oldest, for that of an upgrade with a full stop.
+  local previous oldest
+  previous=../shared/releases/engenho-e06a252e-$(uname -m).xz
+  oldest=../shared/releases/engenho-167ec56-$(uname -m).xz
+  if [ -z "${ENGENHO_PREVIOUS_BINARY:-}" ] && [ -f "$previous" ]; then
     export ENGENHO_PREVIOUS_BINARY=$scratch/engenho-previous
-    unpack_release "$release" "$ENGENHO_PREVIOUS_BINARY"
+    unpack_release "$previous" "$ENGENHO_PREVIOUS_BINARY"
+  fi
+  if [ -z "${ENGENHO_OLDER_BINARY:-}" ] && [ -f "$oldest" ]; then
+    export ENGENHO_OLDER_BINARY=$scratch/engenho-older
+    unpack_release "$oldest" "$ENGENHO_OLDER_BINARY"
   fi
 }
 
@@ -129,11 +140,11 @@ prepare() {
 }
 
 # Clippy compiles the workspace's crates, so that one pass builds and lints them.
-linting_cargo() { RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$1" -j "$jobs" "${@:2}"; }
+linting_cargo() { RUSTC_WRAPPER=$PWD/.ci/lint-once RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$1" -j "$jobs" "${@:2}"; }
 
 # The programs that stages run come out of the build of the tests. Building one package would select other features and
 # compile much of the tree again.
-build() { linting_cargo build --workspace --lib --bins --tests --examples --bench '*' "$@"; }
+build() { linting_cargo build --workspace --lib --bins --tests --examples "$@"; }
 
 # Fails on any warning of the build. Cargo repeats the warnings of crates that are up to date.
 deny_warnings() {
@@ -150,10 +161,12 @@ cargo_test() {
 xtask_program=$built/xtask
 xtask() { CARGO_MANIFEST_DIR=$PWD/xtask "$xtask_program" "$@"; }
 
-# Prints the skips, the failed tests and the totals, and fails if a stage did.
+# Prints the times, the skips, the failed tests and the totals, and fails if a stage did.
 finish() {
   save_source_times || rm -f "$source_times"
   echo
+  awk -v wall="$SECONDS" 'BEGIN { row = "%-16s %8s %12s\n"; printf row, "stage", "seconds", "processor" }
+    { printf row, $1, $2, $3; sum += $3 } END { printf row, "total", wall, sum + 0; print "" }' "$times"
   sort -u "$skips"
   find "$scratch" -maxdepth 1 -name 'tests.*' -exec cat {} + | summarize_failures
   grep '^failed ' "$results" || true

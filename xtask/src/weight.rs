@@ -103,8 +103,9 @@ fn build(root: &Path, release: bool) -> anyhow::Result<Vec<(String, PathBuf)>> {
     if release {
         cargo.args(["--release", "-p", "engenho", "--features", "engenho/wasi,engenho/tlisp"]);
     } else {
-        // As in .ci/run, so that its build is reused. Clippy also turns off MIR optimisations, which changes the sizes.
+        // As in .ci/run, so that its build is reused.
         cargo.args(["--workspace", "--bin", "engenho", "--examples"]);
+        cargo.env("RUSTC_WRAPPER", root.join(".ci/lint-once"));
         cargo.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
     }
     let messages = output(cargo.current_dir(root))?;
