@@ -23,6 +23,7 @@ use crate::program::{self, EMPTY_IMAGE};
 use crate::pull::{Progress, content_digests};
 use crate::reference::Reference;
 use crate::registry::credentials::Credentials;
+use crate::second_copy::CopyDecisions;
 use crate::single_flight::Pulls;
 use crate::store::records::Image;
 use crate::store::{Claim, Store, now_secs};
@@ -53,6 +54,7 @@ pub(crate) struct Inner {
     pub(crate) kept: parking_lot::Mutex<BTreeMap<Digest, Instant>>,
     /// See [`Images::announce_removal`].
     pub(crate) removals: parking_lot::Mutex<BTreeMap<Digest, Instant>>,
+    pub(crate) second_copies: parking_lot::Mutex<CopyDecisions>,
     pub(crate) public_pulls: PublicPulls,
     pub(crate) private_pulls: PrivatePulls,
     pub(crate) downloads: Semaphore,
@@ -94,6 +96,7 @@ impl Images {
             has_other_members: OnceLock::new(),
             kept: parking_lot::Mutex::default(),
             removals: parking_lot::Mutex::default(),
+            second_copies: parking_lot::Mutex::default(),
             public_pulls: PublicPulls::default(),
             private_pulls: PrivatePulls::default(),
             downloads: Semaphore::new(options.downloads_max.max(1)),

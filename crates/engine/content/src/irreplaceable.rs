@@ -20,7 +20,7 @@ const ANNOUNCED_FOR: Duration = Duration::from_secs(180);
 const ANSWERED_MAX: usize = 1000;
 
 /// Returns the tags and repo digests of an image that a registry may lack. A tag that has moved on does not count.
-fn references<'a>(records: &'a Records, image: &'a Image) -> impl Iterator<Item = &'a String> {
+pub(crate) fn references<'a>(records: &'a Records, image: &'a Image) -> impl Iterator<Item = &'a String> {
     let is_shared = !image.private && !image.names.contains(EMPTY_IMAGE);
     image.names.iter().chain(&image.digests).filter(move |name| {
         let is_pulled = image.origins.get(*name) == Some(&Origin::Registry);

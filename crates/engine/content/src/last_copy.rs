@@ -2,6 +2,7 @@
 //!
 //! An image is removed only if a registry has it, or if it was copied from a member that still holds it. That member
 //! in turn never relies on a copy, so members that collect at the same time cannot remove the last one between them.
+//! The second copy of an imported image is kept too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +36,7 @@ impl Images {
             };
             if self.must_keep(&image).await || self.remove_unchanged(vec![image]).await?.is_empty() {
                 return Err(ContentError::Invalid(format!(
-                    "image {name} is kept, because this may be the last copy; remove it with `engenho image rm`"
+                    "image {name} is kept, because this may be the last or second copy; remove it with `engenho image rm`"
                 )));
             }
             Ok(true)
@@ -71,6 +72,9 @@ impl Images {
         }
         if image.is_from_registry() {
             return Copies::Redundant;
+        }
+        if self.0.second_copies.lock().kept.contains(&image.id) {
+            return Copies::Last;
         }
         {
             let mut kept = self.0.kept.lock();

@@ -34,6 +34,7 @@
 //! | `audience`, `private_layers` | access to private images and to their layers |
 //! | `signatures` | cosign signatures, which are stored and shared but not verified |
 //! | `irreplaceable` | images that no registry supplied, and announcements of their removal |
+//! | `second_copy` | the inventory of imported images, and the copies of those that other members imported |
 //! | `gc`, `last_copy` | image garbage collection; protection of images that exist nowhere else |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -62,6 +63,7 @@ mod program;
 mod pull;
 mod reference;
 mod registry;
+mod second_copy;
 mod signatures;
 mod single_flight;
 mod slow_peers;
@@ -93,8 +95,9 @@ pub use reference::{InvalidReference, Reference, Version};
 pub use registry::credentials::Credentials;
 pub use registry::endpoints::{Registries, RegistryOptions};
 pub use registry::file::read_registries;
+pub use second_copy::{Inventory, InventoryEntry};
 pub use signatures::{Signature, SignatureFormat};
 pub use store::index::check_store_format;
-pub use store::records::Image;
+pub use store::records::{Image, Purpose};
 pub use tags::{Refreshed, SurveyScope, TagObserver, TagSource, TagSurvey};
 pub use window::window_bytes;

@@ -31,7 +31,7 @@ use crate::registry::endpoints::endpoints;
 use crate::slow_peers::{RECHECK, until_slow};
 use crate::source::{Source, SourceError};
 use crate::store::now_secs;
-use crate::store::records::{Image, Origin};
+use crate::store::records::{Image, Origin, Purpose};
 use crate::tags::Resolution;
 use crate::unpack::growing::{self, GrowingBlob};
 use crate::unpack::tree::check_free_space;
@@ -691,6 +691,8 @@ impl UnvalidatedImage<'_> {
             added_secs: now_secs,
             used_secs: now_secs,
             reserved_secs: None,
+            purpose: Purpose::Cache,
+            lineage: None,
             documents: self.documents,
             config_size,
             layers,

@@ -85,11 +85,7 @@ pub fn binaries(content: &ImageService) -> BoxFuture<'_, Result<Vec<BinaryRow>, 
 pub fn peers<'a>(content: &'a ImageService, name: &'a str) -> BoxFuture<'a, Result<ImagePeers, Failure>> {
     Box::pin(async move {
         let (open, exchange) = (content.open().await.map_err(failed)?, exchange(content).await?);
-        let holders = exchange.blob_holders(name).await.ok_or_else(|| {
-            failed(format!(
-                "no member has the image {name}: run `engenho image pull` or `engenho image import` on one"
-            ))
-        })?;
+        let holders = exchange.blob_holders(name).await.unwrap_or_default();
         let name = |id| member_name(&content.member, &id);
         let blobs = holders.into_iter().map(|blob| BlobPeers {
             digest: blob.digest.to_string(),
@@ -214,7 +210,8 @@ async fn perform(
         }
         (ImageRequest::Pull(name), None) => {
             let observer = images.observe_tag(&name);
-            images.pull(&name, None, Some(tell)).await.map_err(refused)?;
+            let image = images.pull(&name, None, Some(tell)).await.map_err(refused)?;
+            images.mark_requested(image.id.clone()).await.map_err(refused)?;
             warnings.extend(pull_warning(&name, observer.source()));
             Ok(vec![name])
         }
@@ -228,11 +225,15 @@ async fn perform(
                 never = own => never,
             };
             pulled.map_err(failed)?;
+            if let Some(image) = images.find(&name) {
+                images.mark_requested(image.id.clone()).await.map_err(refused)?;
+            }
             warnings.extend(pull_warning(&name, observer.source()));
             Ok(vec![name])
         }
         (ImageRequest::Remove(name), runtime) => {
-            let was_here = images.remove(&name).await.map_err(failed)?;
+            let open = content.open().await.map_err(failed)?;
+            let was_here = content.remove(open, &name, warnings).await.map_err(failed)?;
             if let Some(runtime) = runtime
                 && let Some(found) = runtime.image_status(&spec(name.clone())).await.map_err(failed)?
             {
@@ -286,7 +287,7 @@ fn pull_warning(name: &str, source: TagSource) -> Option<String> {
             Some(format!("{name} may be outdated: {reason}"))
         }
         TagSource::Import => Some(format!(
-            "{name} is the latest import; to use a registry's build, run `engenho image rm --force {name}` on every member first"
+            "{name} is the latest import; to use a registry's build, run `engenho image rm --force {name}` on each member that has it first"
         )),
         TagSource::UncheckedImport(error) => Some(format!(
             "{name} is the latest import; the registry did not answer ({error})"

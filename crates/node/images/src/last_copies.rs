@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_content::{Digest, Reference};
+use engenho_peers::SecondCopies;
 use futures_util::future::{BoxFuture, join_all};
 use revoada_core::MemberId;
 use tokio::time::timeout;
@@ -35,7 +36,10 @@ impl ImageService {
                 false => exchange.irreplaceable_at(member).await,
             };
             match candidates {
-                Some(candidates) => self.last_copies(open, member, candidates).await.map(Some),
+                Some(candidates) => self
+                    .last_copies(open, member, candidates, SecondCopies::Stay)
+                    .await
+                    .map(Some),
                 None => Ok(None),
             }
         })
@@ -47,7 +51,13 @@ impl ImageService {
             let open = self.open().await?;
             let image = open.images.find(name);
             let candidates = image.map(|image| open.images.irreplaceable(Some(&*image)));
-            self.last_copies(open, self.member.id(), candidates.unwrap_or_default())
+            let me = self.member.id();
+            let second_copies = if self.is_trusted(&me) {
+                SecondCopies::Go
+            } else {
+                SecondCopies::Stay
+            };
+            self.last_copies(open, me, candidates.unwrap_or_default(), second_copies)
                 .await
         })
     }
@@ -59,6 +69,7 @@ impl ImageService {
         open: &ImageStore,
         holder: MemberId,
         candidates: BTreeSet<String>,
+        second_copies: SecondCopies,
     ) -> Result<Vec<String>> {
         if candidates.is_empty() {
             return Ok(Vec::new());
@@ -69,7 +80,7 @@ impl ImageService {
         for reference in own {
             open.images.announce_removal(reference);
         }
-        let found = timeout(QUERIES_TIMEOUT, find_last(open, holder, &needed)).await;
+        let found = timeout(QUERIES_TIMEOUT, find_last(open, holder, &needed, second_copies)).await;
         if !found.as_ref().is_ok_and(Vec::is_empty) {
             for reference in own {
                 open.images.withdraw_removal(reference);
@@ -79,12 +90,17 @@ impl ImageService {
     }
 }
 
-async fn find_last(open: &ImageStore, holder: MemberId, references: &[Reference]) -> Vec<String> {
+async fn find_last(
+    open: &ImageStore,
+    holder: MemberId,
+    references: &[Reference],
+    second_copies: SecondCopies,
+) -> Vec<String> {
     let mut found = Vec::new();
     for batch in references.chunks(CONCURRENT_QUERIES) {
         let mut queries = Vec::new();
         for reference in batch {
-            queries.push(if_last(open, holder, reference));
+            queries.push(if_last(open, holder, reference, second_copies));
         }
         let answers = join_all(queries).await;
         found.extend(answers.into_iter().flatten());
@@ -93,9 +109,14 @@ async fn find_last(open: &ImageStore, holder: MemberId, references: &[Reference]
 }
 
 /// Returns the reference as text, if `holder` has the last copy.
-async fn if_last(open: &ImageStore, holder: MemberId, reference: &Reference) -> Option<String> {
+async fn if_last(
+    open: &ImageStore,
+    holder: MemberId,
+    reference: &Reference,
+    second_copies: SecondCopies,
+) -> Option<String> {
     let blobs: Vec<Digest> = match &open.exchange {
-        Some(exchange) => exchange.only_copy(holder, reference).await?,
+        Some(exchange) => exchange.only_copy(holder, reference, second_copies).await?,
         None => {
             let image = open.images.offer(reference)?;
             Vec::from_iter(image.blobs().map(|(blob, _)| blob.clone()))

@@ -9,6 +9,7 @@ mod last_copies;
 pub mod mirror;
 mod os;
 mod sched_idle;
+mod second_copies;
 mod threads;
 pub mod watch_encoding;
 mod workloads;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_content::{GcPolicy, Images, ImagesOptions, Registries};
 use engenho_cri::Runtime as PodRuntime;
+use engenho_host::announcer::Announcer;
 use engenho_host::reach::Reach;
 use engenho_host::runtime::Runtime;
 use engenho_host::udp_proxy::{CONTENT_CHANNEL, UdpProxy};
@@ -37,6 +39,8 @@ use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
 pub use self::config::{ContentConfig, Sharing};
+use self::second_copies::Inventories;
+pub use self::second_copies::{ImportedImage, ImportedImages};
 pub use self::threads::ImageThreads;
 use self::workloads::ClusterWorkloads;
 
@@ -232,6 +236,8 @@ pub struct ImageServiceOptions {
     pub threads: Handle,
     /// Gives `engenho image` access to the images of an external CRI runtime.
     pub running_runtime: RuntimeLookup,
+    /// Publishes the hash of this member's imported images.
+    pub announcer: Arc<Announcer>,
 }
 
 /// Opens the image store lazily and retries, so that a member without disk space for images still votes and serves the
@@ -246,12 +252,14 @@ pub struct ImageService {
     socket: Option<Socket>,
     threads: Handle,
     running_runtime: RuntimeLookup,
+    announcer: Arc<Announcer>,
+    inventories: Inventories,
     workloads: ClusterWorkloads,
     open: OnceCell<ImageStore>,
 }
 
 impl ImageService {
-    /// Creates the service, and runs image garbage collection until the member stops.
+    /// Creates the service, which collects garbage and keeps second copies until the member stops.
     pub fn start(member: &Member, options: ImageServiceOptions) -> Arc<Self> {
         warn_of_wildcard_credentials(&options.config.registries);
         let content = Arc::new(Self {
@@ -263,7 +271,9 @@ impl ImageService {
             socket: options.socket,
             threads: options.threads,
             running_runtime: options.running_runtime,
-            workloads: ClusterWorkloads::new(member.clone()),
+            announcer: options.announcer,
+            inventories: Inventories::default(),
+            workloads: ClusterWorkloads::default(),
             open: OnceCell::new(),
         });
         let service = Arc::clone(&content);
@@ -273,6 +283,9 @@ impl ImageService {
             member.stop_token(),
             collect,
         ));
+        let service = Arc::clone(&content);
+        let keep = move || Arc::clone(&service).keep_second_copies();
+        member.run(task::restarting_until("image second copies", member.stop_token(), keep));
         content
     }
 

@@ -3,16 +3,17 @@
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use clap::{Args, Subcommand};
 use engenho_admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
 use engenho_admin::images::{CheckImageRemoval, FindImagePeers, ListImages};
 use engenho_admin::{Client, Target};
+use engenho_cli::stream;
 use engenho_content::Reference;
-use revoada_core::format;
 use serde_json::json;
 
 use super::image_stream::{self, Spool};
-use super::{print_json, stream};
-use crate::cli::{ImageCommand, ImageImportArgs, Output, OutputFlag};
+use super::{Invocation, Profile, Run, Scope, block_on, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, print, table};
 
 /// Number of digest digits shown in tables.
@@ -20,13 +21,112 @@ const ID_DIGITS: usize = 12;
 /// Width of the progress bar, in columns.
 const BAR_WIDTH: usize = 20;
 
+/// Manage container images on this member
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+    engenho image import app.tar\n  \
+    engenho image pull docker.io/library/nginx:1.29\n  \
+    engenho image list")]
+pub enum ImageCommand {
+    /// Import images and their signatures from a `docker save` archive or an OCI image layout, or a .wasm, .wat or .tlisp program
+    #[command(after_help = "Examples:\n  \
+        engenho image import app.tar\n  \
+        docker save app:1 | engenho image import -\n  \
+        engenho image import app.wasm --tag localhost/app:1\n  \
+        engenho image import ./oci-layout tools.tar.zst")]
+    Import(ImageImportArgs),
+    /// Pull images from other members or from their registry
+    #[command(after_help = "Examples:\n  engenho image pull docker.io/library/nginx:1.29")]
+    Pull(ImageNameArgs),
+    /// List the images on this member
+    #[command(
+        alias = "ls",
+        after_help = "Examples:\n  engenho image list\n  engenho image list -o json"
+    )]
+    List(OutputFlag),
+    /// Remove images from this member, and the other members' copies of those that it imported
+    #[command(after_help = "Examples:\n  engenho image rm docker.io/library/nginx:1.29")]
+    Rm {
+        #[command(flatten)]
+        args: ImageNameArgs,
+        /// Remove even the last copy of an image that a workload names
+        #[arg(long)]
+        force: bool,
+    },
+    /// Show which members have each blob of an image, and this member's transfer statistics
+    #[command(after_help = "Examples:\n  engenho image peers nginx:1.29\n  engenho image peers nginx:1.29 -o json")]
+    Peers(ImagePeersArgs),
+}
+
+impl Run for ImageCommand {
+    fn profile(&self) -> Profile {
+        let member = Profile::new(Scope::Member).reaches_dev();
+        let list_hint = "run `engenho image list` to see this member's images";
+        match self {
+            Self::Import(_) => {
+                member.hint("pass a `docker save` archive or an OCI image layout that the member can read")
+            }
+            Self::Pull(_) => {
+                member.hint("check the image reference, and the registry's CA and credentials in --registries")
+            }
+            Self::List(_) => member.hint("see the member's log for errors of the image store").wide(),
+            Self::Rm { .. } => member.hint(list_hint),
+            Self::Peers(_) => Profile::new(Scope::Cluster).hint(list_hint).wide(),
+        }
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(image(self, &cx.target))
+    }
+}
+
+/// Arguments of `image peers`.
+#[derive(Debug, Args)]
+pub struct ImagePeersArgs {
+    /// Reference of an image that at least one member has
+    #[arg(value_name = "REF")]
+    pub name: String,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `image import`.
+#[derive(Debug, Args)]
+pub struct ImageImportArgs {
+    /// Image archives, pipes or OCI layout directories, or `-` for standard input
+    #[arg(value_name = "FILE|DIR", required = true)]
+    pub paths: Vec<PathBuf>,
+
+    /// Name to give the image, for a layout without one, such as that of `cosign save`
+    #[arg(long, value_name = "REF")]
+    pub tag: Option<engenho_content::Reference>,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `image pull` and `image rm`.
+#[derive(Debug, Args)]
+pub struct ImageNameArgs {
+    /// Names of images, or IDs of images that this member has
+    #[arg(value_name = "REF", required = true)]
+    pub names: Vec<String>,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
 /// Runs a subcommand of `image`.
-pub(crate) async fn image(command: ImageCommand, target: &Target) -> Result<(), CommandError> {
+async fn image(command: ImageCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     match command {
         ImageCommand::List(output) => list(&client.call(&ListImages).await?, output),
         ImageCommand::Import(args) => import(&client, args, target).await,
-        ImageCommand::Peers(args) => peers(&client.call(&FindImagePeers(args.name)).await?, args.output),
+        ImageCommand::Peers(args) => match client.call(&FindImagePeers(args.name.clone())).await? {
+            found if found.blobs.is_empty() => Err(CommandError::failed(
+                format!("no member has the image {}", args.name),
+                "run `engenho image pull` or `engenho image import` on one",
+            )),
+            found => peers(&found, args.output),
+        },
         ImageCommand::Pull(args) => run_requests(&client, named(args.names, ImageRequest::Pull), args.output).await,
         ImageCommand::Rm { args, force } => {
             if !force {
@@ -40,13 +140,7 @@ pub(crate) async fn image(command: ImageCommand, target: &Target) -> Result<(), 
 /// Fails if one of the images is the last copy of one that a workload names.
 async fn check_removals(client: &Client, names: &[String]) -> Result<(), CommandError> {
     for name in names {
-        match client.call(&CheckImageRemoval(name.clone())).await {
-            Err(error) if client.is_too_old(&error, format::STORAGE).await => {
-                super::snapshot::note("warning: this member's version does not check for the last copy of an image");
-                break;
-            }
-            checked => checked?,
-        }
+        client.call(&CheckImageRemoval(name.clone())).await?;
     }
     Ok(())
 }
@@ -100,8 +194,8 @@ async fn import(client: &Client, args: ImageImportArgs, target: &Target) -> Resu
         })?;
         show(names, &mut images, &args.output)?;
     }
-    super::snapshot::note(
-        "note: keep the archive; snapshots contain no images, and other members copy an image only when they need it",
+    engenho_cli::output::note(
+        "note: keep the archive; another member keeps a second copy if it can, but snapshots contain no images",
     );
     finish(&images, &args.output)
 }
@@ -119,7 +213,7 @@ fn member_path(path: &Path) -> Result<Option<PathBuf>, CommandError> {
                 "pass the path of a `docker save` archive or an OCI image layout, or pipe an archive to `-`".to_owned()
             }
         };
-        CommandError::failed(format!("failed to read {text}: {error}"), hint)
+        CommandError::failed(format!("failed to read {text}: {error}"), hint).caused_by(&error)
     })?;
     // The member has another working directory and other file descriptors. An open file can have lost its name.
     Ok(path.canonicalize().ok().filter(|_| found.is_file() || found.is_dir()))
@@ -189,7 +283,7 @@ async fn perform(
         .await;
     line.end();
     for warning in warnings {
-        super::snapshot::note(&format!("warning: {}", clean(&warning)));
+        engenho_cli::output::note(&format!("warning: {}", clean(&warning)));
     }
     Ok(done?)
 }

@@ -3,8 +3,8 @@
 use engenho_host::machine_info::{architecture, capacity, os_image, read_trimmed};
 use engenho_host::runtime::Runtime;
 use engenho_member::announce::{KubeletReport, NodeAnnouncement};
+use engenho_settings::config::RunConfig;
 
-use super::config::RunConfig;
 use crate::container;
 
 /// Collects the host information. The addresses are left empty.
@@ -15,6 +15,8 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
     let (cpu_milli, memory_bytes) = capacity(container::is_main_process());
     NodeAnnouncement {
         content: Vec::new(),
+        image_platform: None,
+        image_inventory: None,
         etcd: None,
         settings: None,
         pod_key: None,

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::{TestImage, TestRegistry};
-use engenho_harness::{Cluster, MemberProcess, NetnsTestbed, eventually};
+use engenho_harness::{Cluster, ClusterBuilder, MemberProcess, NetnsTestbed, eventually};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
@@ -30,7 +30,9 @@ fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         let ground = NetnsTestbed::new(3, cluster.root())?;
-        ground.grow(&mut cluster, 3, &[]).await?;
+        // No member has room for a second copy, so the only transfers are the test's.
+        let builder = ClusterBuilder::on(&ground).flags(["--image-quota", "64Mi"]);
+        builder.grow(&mut cluster, 3).await?;
         let [source, middle, last] = &mut cluster.members[..] else {
             anyhow::bail!("not three members")
         };
@@ -145,7 +147,7 @@ fn pull_succeeds_with_one_intact_peer_and_no_registry() {
 }
 
 #[test]
-fn last_copy_of_a_needed_image_is_not_removed_without_force() {
+fn imported_image_gets_a_second_copy_and_its_last_is_not_removed_without_force() {
     side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 2).await?;
         cluster.settled(SETTLED).await?;
@@ -165,9 +167,17 @@ fn last_copy_of_a_needed_image_is_not_removed_without_force() {
         });
         let (api, path) = (first.api()?, "/apis/apps/v1/namespaces/default/deployments");
         api.post(path, &deployment).await?.want(201)?;
-        first.wait_for_peer_bytes(NAME, 0).await?;
+        let has_copies = async |expected: [bool; 2]| {
+            let list = first.cli(&["image", "list"]).await?.ok()?;
+            ensure!([NAME, spare].map(|name| list.contains(name)) == expected, "{list}");
+            Ok(())
+        };
+        eventually("the second copies", SETTLED, async || has_copies([true, true]).await).await?;
 
+        // A second copy goes with the import, so it does not count. Its own removal is local.
         let remove = ["image", "rm", NAME];
+        second.cli(&remove).await?.refused(4)?;
+        first.cli(&remove).await?.ok()?;
         for (member, command) in [
             (&*second, &["leave"][..]),
             (&*second, &remove[..]),
@@ -178,6 +188,10 @@ fn last_copy_of_a_needed_image_is_not_removed_without_force() {
             ensure!(error.contains(&hint) && !error.contains(spare), "{error}");
         }
         second.cli(&["image", "rm", spare]).await?.ok()?;
+        eventually("the second copy goes", SETTLED, async || {
+            has_copies([false, false]).await
+        })
+        .await?;
 
         // A copy that came from a member becomes the last one.
         first.pull(NAME).await??;

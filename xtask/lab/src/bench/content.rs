@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use clap::ValueEnum;
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::TestImage;
-use engenho_harness::{Cluster, Host, MemberProcess, NetnsTestbed, Samples};
+use engenho_harness::{Cluster, ClusterBuilder, Host, MemberProcess, NetnsTestbed, Samples};
 
 use super::api::progress;
 use super::report::{Report, Row};
@@ -101,14 +101,20 @@ async fn distribute(
     );
     let settings = cluster.root().join("registries.yaml").display().to_string();
     std::fs::write(&settings, "'*': {plainHttp: true}")?;
-    let mut flags = vec!["--registries", &settings];
+    // Twice the image leaves no room for a second copy, which would give one member a head start.
+    let quota = format!("{}Mi", 2 * (image.largest().1.len() >> 20) + 1);
+    let mut flags = vec!["--registries", &settings, "--image-quota", &quota];
     if part == Part::Registry {
         flags.extend(["--content", "off"]);
     }
     let registry = matches!(part, Part::Through | Part::Registry)
         .then(|| registry(origin, cluster.root(), image))
         .transpose()?;
-    ground.grow(&mut cluster, usize::from(args.members) + 1, &flags).await?;
+    let builder = ClusterBuilder::on(&ground).flags(&flags);
+    builder
+        .clone()
+        .grow(&mut cluster, usize::from(args.members) + 1)
+        .await?;
     if registry.is_none() {
         cluster.members[0].import(image, &name).await?;
     }
@@ -169,7 +175,7 @@ async fn distribute(
             pulls.remove(victim - 1);
             cluster.members[victim].kill().await?;
         }
-        ground.grow(&mut cluster, 1, &flags).await?;
+        builder.grow(&mut cluster, 1).await?;
         let newcomer = cluster.members.last().context("no members")?;
         newcomer.wait_for_peer_bytes(&name, 0).await?;
         pulls.push(newcomer.pull(&name));

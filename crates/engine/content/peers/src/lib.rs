@@ -44,6 +44,7 @@ mod wire;
 mod it;
 
 pub use binary::Binary;
+pub use copies::SecondCopies;
 pub use exchange::{BlobHolders, Exchange, ExchangeStats, Members, Peer};
 pub use socket::Socket;
 pub use watch_events::Recipients;

@@ -189,6 +189,8 @@ impl Images {
             ("moved", announcement) if is_trusted => self.0.accept_announcement(announcement).await,
             ("keeps", image) => serde_json::to_vec(&self.keeps(image)?).ok(),
             ("irreplaceable", "images") => Some(self.answer_irreplaceable()),
+            ("inventory", "images") => serde_json::to_vec(&self.inventory()).ok(),
+            ("second-copy", reference) => self.is_second_copy(&reference.parse().ok()?).then(Vec::new),
             ("removes", reference) => self.is_removal_announced(&reference.parse().ok()?).then(Vec::new),
             _ => None,
         }

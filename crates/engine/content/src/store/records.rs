@@ -66,6 +66,30 @@ pub struct Image {
     /// Unix time in seconds until which release 0.4.0 keeps an image from another cluster. Only that release reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reserved_secs: Option<u64>,
+    /// The reason why the member has an image that it did not import.
+    #[serde(default, skip_serializing_if = "Purpose::is_cache")]
+    pub(crate) purpose: Purpose,
+    /// The number that the copies of one import share. See [`crate::Inventory`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lineage: Option<u64>,
+}
+
+/// The reason why a member has an image that it did not import.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// A pod needed it.
+    #[default]
+    Cache,
+    /// It was fetched so that an imported image survives the loss of a member.
+    SecondCopy,
+    /// An operator pulled it.
+    Requested,
+}
+
+impl Purpose {
+    fn is_cache(&self) -> bool {
+        *self == Self::Cache
+    }
 }
 
 /// How a reference came to name an image on this member. If it came in several ways, the greatest counts.
@@ -190,6 +214,9 @@ pub(crate) struct Records {
     /// The latest known change of each tag. Older releases ignore and drop these.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tags: BTreeMap<String, TagRecord>,
+    /// The IDs and lineages of the images that were removed from the cluster here, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tombstones: Vec<(Digest, u64)>,
 }
 
 impl Records {

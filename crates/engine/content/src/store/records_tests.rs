@@ -31,6 +31,8 @@ pub(crate) fn image(layers: &[&str], names: &[&str]) -> Image {
         added_secs: 0,
         used_secs: 0,
         reserved_secs: None,
+        purpose: Purpose::Cache,
+        lineage: None,
         documents: BTreeMap::from([(manifest.clone(), 10)]),
         manifest,
         config_size: 10,

@@ -31,7 +31,7 @@ use crate::pull::{self, REGISTRY_HEAD_START};
 use crate::reference::{Reference, Version};
 use crate::source::{Source, SourceError};
 use crate::store::now_secs;
-use crate::store::records::{Image, Origin};
+use crate::store::records::{Image, Origin, Purpose};
 
 /// Interval of surveys while a member that has just started waits for the others.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
@@ -78,6 +78,8 @@ pub(crate) struct Resolution {
     next_stamp: u64,
     /// The registry's digest that an import for another platform has replaced.
     replaced: Option<Digest>,
+    /// The lineage of the image, if it is pulled as a second copy.
+    lineage: Option<u64>,
 }
 
 impl Resolution {
@@ -94,6 +96,7 @@ impl Resolution {
             own: survey.reports.last().and_then(|own| own.latest.clone()),
             next_stamp: survey.next_stamp(now_secs()),
             replaced: survey.foreign().and_then(|import| import.registry.clone()),
+            lineage: None,
         }
     }
 
@@ -266,6 +269,34 @@ impl Inner {
         resolution
     }
 
+    /// Resolves a reference among the members, for a second copy of the image `id`. Returns `None` if none has it, if no
+    /// control member vouches that the tag means that image, or if the tag names a private image here.
+    pub(crate) async fn resolve_second_copy(
+        &self,
+        reference: &Reference,
+        id: &Digest,
+        lineage: u64,
+    ) -> Option<Resolution> {
+        let mut resolution = match reference.version() {
+            Version::Digest(_) => self.resolve(reference, &mut []).await,
+            Version::Tag(_) => {
+                let survey = self.survey(reference, SurveyScope::All).await;
+                let latest = survey.latest().filter(|latest| !latest.change.is_untrusted)?;
+                let is_private = self
+                    .store
+                    .records()
+                    .find(&reference.to_string())
+                    .is_some_and(|image| image.private);
+                if is_private || survey.is_ambiguous() || latest.build.id.as_ref() != Some(id) {
+                    return None;
+                }
+                Resolution::new(&survey, survey.latest_manifest())
+            }
+        };
+        resolution.lineage = Some(lineage);
+        resolution.choice.manifest.is_some().then_some(resolution)
+    }
+
     /// Records a pulled image with the meaning of its tag, and announces a push that no member knew of.
     pub(crate) async fn keep_pulled(
         &self,
@@ -275,6 +306,11 @@ impl Inner {
         resolution: &Resolution,
         is_private: bool,
     ) -> Result<Arc<Image>, ContentError> {
+        // These apply only to an image that is new here.
+        if resolution.lineage.is_some() {
+            image.purpose = Purpose::SecondCopy;
+            image.lineage = resolution.lineage;
+        }
         if let Version::Digest(_) = reference.version() {
             return self.keep(image, Vec::new()).await;
         }

@@ -56,32 +56,54 @@ pub struct NodeAnnouncement {
     /// Addresses for peer-to-peer image sharing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub content: Vec<SocketAddr>,
+    /// Platform of the image store, such as `linux/amd64`, once the member keeps second copies of imported images.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_platform: Option<String>,
+    /// Hash of the member's inventory of imported images, unless that is empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_inventory: Option<String>,
     /// URL of the etcd API, if the member serves it over TCP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
     /// True if `engenho upgrade` must not replace this member's binary.
     pub no_self_upgrade: bool,
-    /// Digests of the non-default settings that should be equal on all members. `None` from older releases.
+    /// Digests of the non-default settings that should be equal on all members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<std::collections::BTreeMap<String, String>>,
     /// WireGuard key, if `--pod-encryption` is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_key: Option<PodKey>,
-    /// WireGuard key, if `--pod-encryption` is not set. It is used from [`POD_ENCRYPTION_LEVEL`] on.
+    /// WireGuard key, if `--pod-encryption` is not set. It is used from format level 7 on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_pod_key: Option<PodKey>,
     /// The reason that the member's pod traffic would break at that level, with the ways out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption_obstacle: Option<String>,
-    /// The member's part in serving traffic from outside. `None` from older releases.
+    /// The member's part in serving traffic from outside.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traffic: Option<TrafficReport>,
-    /// The ports in use on a host that runs pods. `None` from older releases.
+    /// The ports in use on a host that runs pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ports: Option<crate::announce::ports::PortReport>,
-    /// The member's Kubernetes versions. `None` from older releases, which serve only 1.34.
+    /// The member's Kubernetes versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<KubernetesReport>,
+    /// Digest of the member's own findings that need a person, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub findings: Option<String>,
+    /// Present while the member has the setting `notify` or `heartbeat`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub notifier: Option<NotifierReport>,
+}
+
+/// A member's rank in the choice of the one that sends notifications.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NotifierReport {
+    /// Unix time since which the member has had the settings.
+    pub since_ms: u64,
+    /// Number of its deliveries in a row that have failed.
+    pub failures: u32,
 }
 
 /// A member's Kubernetes versions, as minor version numbers.
@@ -149,7 +171,7 @@ pub struct PodKey {
 pub struct KubeletReport {
     /// The reason why the Node is not ready; `None` if it is ready.
     pub not_ready: Option<String>,
-    /// True from the start of the kubelet until it is ready for the first time. False from older releases.
+    /// True from the start of the kubelet until it is ready for the first time.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub starting: bool,
     /// The `MemoryPressure` condition.
@@ -165,7 +187,7 @@ pub struct KubeletReport {
     /// Full names and sizes in bytes of the largest images in the member's store.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub images: Vec<(String, u64)>,
-    /// The Kubernetes minor version that the kubelet runs. `None` before it has started, and from older releases.
+    /// The Kubernetes minor version that the kubelet runs. `None` before it has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<u32>,
     /// The static pods that refer to API objects, if there are any. They may have no mirror pods.
@@ -199,13 +221,13 @@ impl StaticPodReferences {
     }
 }
 
-/// First format level at which pod traffic is encrypted by default, and never with exceptions.
-pub const POD_ENCRYPTION_LEVEL: u32 = 7;
-
 impl NodeAnnouncement {
     /// Returns the WireGuard key, if the member encrypts pod traffic at this format level.
     pub fn pod_key_at(&self, level: u32) -> Option<&PodKey> {
-        let by_default = self.default_pod_key.as_ref().filter(|_| level >= POD_ENCRYPTION_LEVEL);
+        let by_default = self
+            .default_pod_key
+            .as_ref()
+            .filter(|_| revoada_core::format::has_custody(level));
         self.pod_key.as_ref().or(by_default)
     }
 

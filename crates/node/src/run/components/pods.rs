@@ -6,6 +6,7 @@ use engenho_host::runtime::Runtime;
 use engenho_images::{ImageService, ImageServiceOptions};
 use engenho_peers::Socket;
 use engenho_pods::{EncryptionSetting, KubeletDeps, KubeletSlot, PortDeps};
+use engenho_settings::overlay::Loaded;
 use engenho_volume_backup::{BackupSetup, VolumeBackups};
 use foundation::finding::Finding;
 use revoada_mesh::QuicMesh;
@@ -14,7 +15,6 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::{Context, Credentials, Endpoint};
-use crate::settings::overlay::Loaded;
 
 /// The node's side of a member.
 pub(crate) struct Pods {

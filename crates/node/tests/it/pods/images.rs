@@ -14,7 +14,8 @@ use super::objects::pod;
 
 const USED: &str = "localhost/tests/used:1";
 const SPARE: &str = "localhost/tests/spare:1";
-const UNUSED: &str = "localhost/tests/unused:1";
+/// The end of the name of an image from a registry.
+const UNUSED: &str = "unused:1";
 
 fn with_file(name: &str) -> anyhow::Result<TestImage> {
     Ok(ImageBuilder::new()
@@ -117,7 +118,7 @@ pub(crate) async fn moved_tag(world: &Namespaced<'_>) -> anyhow::Result<()> {
     run("outage", "Always", "/third", "ImageFallback").await
 }
 
-/// Adds three unpinned images: an import that a pod uses, one that nothing names, and a copy from another member. They
+/// Adds three unpinned images: an import that a pod uses, one that nothing names, and one from a registry. They
 /// become eligible for collection after two minutes.
 pub(crate) async fn import_collectable(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let member = world.cluster.member("n1")?;
@@ -125,15 +126,14 @@ pub(crate) async fn import_collectable(world: &Namespaced<'_>) -> anyhow::Result
     world.session().apply(&[sleeping("user", USED, "Never")]).await?;
     world.session().ready("app=user", 1).await?;
     member.import(&with_file("spare")?, SPARE).await?;
-    world
-        .cluster
-        .member("n2")?
-        .import(&with_file("unused")?, UNUSED)
-        .await?;
-    member.cli(&["image", "pull", UNUSED]).await?.ok().map(drop)
+    let runtime = tokio::runtime::Handle::current();
+    let host = world.ground.host("n1")?;
+    let registry = host.netns.run(|| Ok(runtime.block_on(TestRegistry::start())?))?;
+    let unused = registry.push(UNUSED, &with_file("unused")?);
+    member.cli(&["image", "pull", &unused]).await?.ok().map(drop)
 }
 
-/// While new images keep arriving from another member, only the unused copy is collected.
+/// While new images keep arriving from another member, only the unused one from the registry is collected.
 pub(crate) async fn collected(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (member, source) = (world.cluster.member("n1")?, world.cluster.member("n2")?);
     let mut round = 0;

@@ -4,6 +4,7 @@ use engenho_content::testing::{Access, Faults, TestImage, TestRegistry};
 use engenho_content::{
     Carried, Credentials, Images, ImagesOptions, Platform, Reference, Signature, SignatureFormat, TagSource,
 };
+use engenho_peers::SecondCopies;
 use futures_util::FutureExt as _;
 
 use crate::it::{Machine, World};
@@ -393,4 +394,47 @@ async fn layer_of_a_carried_image_is_not_given_to_another_repository() {
         );
     }
     assert!(world.machines[1].images.blob_path(&layer).is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_copy_keeps_the_audience_survives_collection_and_goes_with_its_lineage() {
+    let world = World::new(2, 1_000).await;
+    let [source, keeper] = &world.machines[..] else {
+        unreachable!()
+    };
+    let name = world.name.replace("app:1", "own:1");
+    source.carry(&name, 1, 1).await;
+    let inventories = keeper.exchange.inventories(&[source.id].into()).await;
+    let (id, entry) = inventories[0].1.images.first_key_value().unwrap();
+    let requests = world.registry.requests();
+    keeper.images.make_second_copy(id, &entry.references, 7).await.unwrap();
+    assert_eq!(world.registry.requests(), requests);
+    let copy = keeper.images.find(&name).unwrap();
+    assert!(copy.admits("shop") && !copy.admits("other"));
+    assert_eq!(keeper.images.inventory().images[id].references, entry.references);
+
+    let reference: Reference = name.parse().unwrap();
+    let is_last = async |fate| source.exchange.only_copy(source.id, &reference, fate).await.is_some();
+    assert!(is_last(SecondCopies::Go).await && !is_last(SecondCopies::Stay).await);
+
+    keeper.images.keep_second_copies([id.clone()].into());
+    assert!(keeper.images.remove_unless_last(&name).await.is_err());
+    keeper.images.remove_copy(id, 8).await.unwrap();
+    assert!(keeper.images.find(&name).is_some());
+    keeper.images.remove_copy(id, 7).await.unwrap();
+    assert!(keeper.images.find(&name).is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_copy_takes_no_tag_on_the_word_of_a_node() {
+    let world = World::new(2, 1_000).await;
+    let [node, keeper] = &world.machines[..] else {
+        unreachable!()
+    };
+    world.nodes.lock().push(node.id);
+    node.import(&world.name, 1).await;
+    let id = &node.images.find(&world.name).unwrap().id;
+    let tags = [world.name.clone()].into();
+    assert!(keeper.images.make_second_copy(id, &tags, 7).await.is_err());
+    assert!(keeper.images.list().is_empty());
 }
