@@ -69,6 +69,7 @@ impl ExternalComponents {
         Options {
             node: node.to_owned(),
             state_dir: paths.network(),
+            settings_copy: Some(paths.external_components.with_file_name("pod-network.json")),
             install: offers_own.then(|| CniInstall::containerd(program.to_owned())),
             foreign: self.cni.clone().filter(|_| !offers_own).map(ExternalCni::new),
             ..Options::default()

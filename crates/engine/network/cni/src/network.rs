@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engenho_client::{Client, Watch, WatchEvent};
@@ -44,6 +45,8 @@ const RESYNC: Duration = Duration::from_secs(60);
 const CNI_CONFIG_POLL: Duration = Duration::from_secs(5);
 /// Interval between checks of the host's firewall and of WireGuard's peers.
 const FIREWALL_CHECK: Duration = Duration::from_secs(2);
+/// Time after which a host that has no Nodes yet uses the settings from before its boot, even if no request has failed.
+const RECALL_AFTER: Duration = Duration::from_secs(10);
 /// Backoff after a failed sync.
 const SYNC_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
@@ -85,6 +88,8 @@ struct Inner {
     /// Index of the bridge that was last configured for `br_netfilter`, and whether bridged packets were filtered then.
     filtering: tokio::sync::Mutex<Option<(u32, bool)>>,
     settings: watch::Sender<Option<Settings>>,
+    /// See [`Network::is_provisional`].
+    is_provisional: AtomicBool,
     status: watch::Sender<Status>,
 }
 
@@ -157,6 +162,7 @@ impl Network {
             services: watch::Sender::new(Vec::new()),
             members: watch::Sender::default(),
             settings: watch::Sender::new(settings),
+            is_provisional: AtomicBool::new(false),
             status: watch::Sender::new(status),
             options,
         };
@@ -208,6 +214,12 @@ impl Network {
     /// that other pods had before.
     pub fn needs_claims(&self) -> bool {
         self.inner.plugins.is_none() && !ipam::Store::new(&self.inner.options.state_dir).exists()
+    }
+
+    /// Returns true while the network has the pod CIDRs from before the boot, which the API has not confirmed. Another
+    /// node may have them by now, so only static pods should be attached.
+    pub fn is_provisional(&self) -> bool {
+        self.inner.is_provisional.load(Ordering::Relaxed)
     }
 
     /// Replaces the claims that the built-in IPAM respects, also as a CNI plugin.
@@ -471,6 +483,7 @@ impl Network {
         let mut chosen = self.inner.probes.chosen.subscribe();
         let (mut next, mut backoff) = (Instant::now() + RESYNC, SYNC_BACKOFF);
         let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
+        let mut recall_at = Instant::now() + RECALL_AFTER;
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -478,6 +491,7 @@ impl Network {
                     WatchEvent::Failed(error) => {
                         tracing::debug!(%error, "failed to watch Nodes");
                         if nodes.all().is_none() {
+                            recall_at = Instant::now();
                             self.fail(&Error::NotReady(format!("failed to watch Nodes: {error}")));
                         }
                     }
@@ -489,6 +503,9 @@ impl Network {
                     }
                 },
                 _ = checks.tick() => {
+                    if nodes.all().is_none() && recall_at <= Instant::now() && let Err(error) = self.recall().await {
+                        self.fail(&error);
+                    }
                     let now = Some((firewall::generation().await, sysctl::are_bridges_filtered()));
                     let has_news = self.check_wireguard().await;
                     if std::mem::replace(&mut firewall_state, now) != now || has_news {
@@ -519,6 +536,30 @@ impl Network {
                 }
             }
         }
+    }
+
+    /// Sets up the local network from the settings of the last boot, if there are no others.
+    async fn recall(&self) -> Result<(), Error> {
+        let inner = &self.inner;
+        if inner.settings.borrow().is_some() {
+            return Ok(());
+        }
+        let options = inner.options.clone();
+        let Some(settings) = blocking(move || Ok(Settings::recall(&options))).await? else {
+            return Ok(());
+        };
+        inner.is_provisional.store(true, Ordering::Relaxed);
+        let own = BTreeSet::from_iter(settings.ranges.iter().copied());
+        let kernel = Kernel::open()?;
+        let options = inner.options.without_encryption();
+        let mut problems = self.sync_local_network(&options, &settings, &own, &kernel).await?;
+        // Now with an exception for this node's pods.
+        problems.extend(self.confine().await.err().map(|error| error.to_string()));
+        self.publish(Status {
+            waiting: None,
+            problems,
+        });
+        Ok(())
     }
 
     /// Returns whether WireGuard's problems have changed.
@@ -580,11 +621,21 @@ impl Network {
         if !was_clear {
             problems.extend(self.guard_encryption(&plan, encrypted.index).await);
         }
-        let local = self.sync_local_network(&options, &plan, &kernel).await;
+        let local = self
+            .sync_local_network(&options, &plan.settings, &plan.pods, &kernel)
+            .await;
         if was_clear {
             problems.extend(self.guard_encryption(&plan, encrypted.index).await);
         }
         problems.extend(local?);
+        inner.is_provisional.store(false, Ordering::Relaxed);
+        let settings = plan.settings.clone();
+        let all = inner.options.clone();
+        if let Err(error) = blocking(move || settings.store_copy(&all)).await {
+            problems.push(format!(
+                "failed to save the pod CIDRs, so static pods need the API after a reboot: {error}"
+            ));
+        }
         let tunnel = inner.options.tunnel.as_ref().filter(|_| plan.needs_vxlan());
         let tunnel = tunnel.map(|tunnel| tunnel.interface.as_str());
         problems.extend(self.guard_overlay(&plan, nodes).await);
@@ -634,8 +685,14 @@ impl Network {
     }
 
     /// Sets up the bridge, nftables rules and sysctls for local pods, then allows attaching. Returns the problems.
-    async fn sync_local_network(&self, options: &Options, plan: &Plan, kernel: &Kernel) -> Result<Vec<String>, Error> {
-        let (inner, settings) = (&self.inner, &plan.settings);
+    async fn sync_local_network(
+        &self,
+        options: &Options,
+        settings: &Settings,
+        pods: &BTreeSet<IpNet>,
+        kernel: &Kernel,
+    ) -> Result<Vec<String>, Error> {
+        let inner = &self.inner;
         let bridge = inner.pods.repair(kernel, settings).await?;
         self.adapt_bridge(kernel, &bridge).await?;
         let mut problems = Vec::from_iter(self.guard_sources().await);
@@ -643,7 +700,7 @@ impl Network {
         if inner.settings.borrow().is_none() {
             self.route_loopback(kernel).await?;
         }
-        let (own, pods, dns) = (settings.ranges.clone(), plan.pods.clone(), inner.options.dns);
+        let (own, pods, dns) = (settings.ranges.clone(), pods.clone(), inner.options.dns);
         let (index, mac) = (bridge.index, settings.bridge_mac);
         if let Err(error) = blocking(move || Ok(masquerade::apply(Bridge { index, mac }, &own, &pods, dns)?)).await {
             problems.push(format!(

@@ -31,6 +31,8 @@ pub struct Options {
     /// Directory for IPAM leases and settings, shared with the CNI plugin. It should be empty after a reboot, because
     /// the state it describes does not survive one.
     pub state_dir: PathBuf,
+    /// File that keeps the node's pod CIDRs and MTU over a reboot, so that static pods can start without the API.
+    pub settings_copy: Option<PathBuf>,
     /// Name of the pod bridge.
     pub bridge: String,
     /// Name of the interface for the addresses of [`crate::Network::bind_service_addresses`]. See [`Self::service_interfaces`].
@@ -109,6 +111,7 @@ impl Default for Options {
         Self {
             node: String::new(),
             state_dir: "/run/engenho/network".into(),
+            settings_copy: None,
             bridge: "engenho0".to_owned(),
             service_interface: "engenho-dns".to_owned(),
             tunnel: Some(VxlanOptions::default()),

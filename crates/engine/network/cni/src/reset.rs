@@ -55,6 +55,7 @@ pub fn reset(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
         firewall::close(&encrypted).await;
         let links = kernel.links().await?;
         let install = options.install.clone();
+        let copy = options.settings_copy.clone();
         let files = move || {
             let uninstalled = install.as_ref().map_or(Ok(()), plugin::uninstall);
             // Other virtual networks need forwarding too, and may have found it already enabled.
@@ -62,6 +63,7 @@ pub fn reset(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
             let restored = sysctl::SavedSysctls::new(&dir).restore(|path| shared && path.contains("forward"));
             let uninstalled = uninstalled.and(managers::remove(managers::OF_PODS));
             let removed = Settings::remove(&dir).and(crate::files::remove_leftovers(&dir));
+            let removed = removed.and(copy.as_deref().map_or(Ok(()), crate::files::remove));
             for name in ["leases.lock", "sysctls.lock", "hostports.lock", source_guard::LOCK] {
                 let _ = fs::remove_file(dir.join(name));
             }

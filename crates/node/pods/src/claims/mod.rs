@@ -64,8 +64,14 @@ impl Claims {
     /// `source` is the pod's config source. A static pod must start without the API. It then avoids only the IPs in
     /// the kubelet's checkpoints.
     pub(crate) async fn prepare(&self, source: Option<&str>) -> Result<AddressClaims, NetworkError> {
-        let is_known = || self.recorded.borrow().is_some() && self.slot.get().is_some();
+        let is_known =
+            || self.recorded.borrow().is_some() && self.slot.get().is_some() && !self.network.is_provisional();
         let _ = Wait::new("the pod IPs", LIST_DEADLINE).until_true(is_known).await;
+        if self.network.is_provisional() && source != Some("file") {
+            return Err(NetworkError(
+                "timed out waiting for the API to confirm this node's pod CIDR".to_owned(),
+            ));
+        }
         let mut stored = self.stored.lock().await;
         let without_api = (self.needs_claims && source == Some("file")).then(AddressClaims::new);
         let recorded = self.recorded.borrow().clone().or(without_api);
