@@ -34,6 +34,7 @@ mod members;
 mod panics;
 pub mod quarantine;
 mod range_watch;
+pub mod rebalancing;
 mod reconciler;
 mod recorder;
 mod singleton;

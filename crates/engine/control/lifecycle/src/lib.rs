@@ -1,5 +1,5 @@
-//! Lifecycle controllers: garbage collector, pod GC, node lifecycle, taint eviction, pod failover,
-//! CertificateSigningRequests and bootstrap tokens.
+//! Lifecycle controllers: garbage collector, pod GC, node lifecycle, taint eviction, pod failover, pod replacement,
+//! rebalancing, CertificateSigningRequests and bootstrap tokens.
 
 mod bootstrap_tokens;
 mod csr;
@@ -9,6 +9,8 @@ mod node_lifecycle;
 mod pod_failover;
 mod podgc;
 mod pods;
+mod rebalance;
+pub mod replacement;
 mod taint_eviction;
 
 #[cfg(test)]
@@ -28,13 +30,14 @@ const NODE_CONTROLLER: &str = "node-controller";
 /// leader learns which nodes are alive.
 const FAILOVER_GRACE_MS: u64 = 40_000;
 
-/// Adds all controllers of this crate except the CSR signer and pod failover.
+/// Adds all controllers of this crate except the CSR signer and those that need the scheduler.
 pub fn add(manager: &mut Manager) {
     let context = manager.context().clone();
     manager.add_reconciler(garbage_collector::GarbageCollector::new(&context));
     manager.add_reconciler(podgc::PodCollector::new(&context));
     manager.add_reconciler(taint_eviction::TaintEviction::new(&context));
     manager.add_reconciler(node_lifecycle::NodeLifecycle::new(&context));
+    manager.add_reconciler(replacement::PodReplacement::new(&context));
     manager.add_reconciler(csr::Approver::new(&context));
     manager.add_reconciler(csr::Cleaner::new(&context));
     manager.add_reconciler(bootstrap_tokens::BootstrapSigner::new(&context));
@@ -54,8 +57,9 @@ pub fn add_signer(manager: &mut Manager, authority: Arc<dyn Authority>) {
     manager.add_reconciler(csr::Signer::new(&context, authority));
 }
 
-/// Adds the controller that replaces the stateless pods of dead and unhealthy machines.
+/// Adds the controllers that move pods: off dead and unhealthy machines, and onto those that return or join.
 pub fn add_pod_failover(manager: &mut Manager, placer: Arc<dyn Placer>) {
     let context = manager.context().clone();
+    manager.add_reconciler(rebalance::Rebalancer::new(&context, Arc::clone(&placer)));
     manager.add_reconciler(pod_failover::PodFailover::new(&context, placer));
 }

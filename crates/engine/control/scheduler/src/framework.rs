@@ -76,6 +76,7 @@ named! {
         ImageLocality = "ImageLocality",
         DefaultBinder = "DefaultBinder",
         NodeDeclaredFeatures = "NodeDeclaredFeatures",
+        ReplicaSpread = "ReplicaSpread",
     }
 }
 
@@ -119,7 +120,7 @@ impl Plugin {
             Self::VolumeBinding => &[PreFilter, Filter, Reserve, PreBind],
             Self::DynamicResources => &[PreEnqueue, PreFilter, Filter, PostFilter, Score, Reserve, PreBind],
             Self::DefaultPreemption => &[PostFilter],
-            Self::NodeResourcesBalancedAllocation | Self::ImageLocality => &[PreScore, Score],
+            Self::NodeResourcesBalancedAllocation | Self::ImageLocality | Self::ReplicaSpread => &[PreScore, Score],
             Self::DefaultBinder => &[Bind],
         }
     }

@@ -161,6 +161,8 @@ pub(crate) fn default_weight(plugin: Plugin) -> i64 {
     match plugin {
         Plugin::TaintToleration => 3,
         Plugin::NodeAffinity | Plugin::PodTopologySpread | Plugin::InterPodAffinity | Plugin::DynamicResources => 2,
+        // More than the plugins for resources, images and default spreading together.
+        Plugin::ReplicaSpread => 6,
         _ => 1,
     }
 }

@@ -12,7 +12,7 @@ use crate::message::{self, Reasons};
 use crate::plugins::dynamic_resources::{self, DeviceClaims};
 use crate::plugins::{self, volume_binding::Claims};
 use crate::preemption::{self, Outcome};
-use crate::profile::Profile;
+use crate::profile::{Profile, default_weight};
 
 /// Minimum number of feasible nodes to find. In smaller clusters, all nodes are evaluated.
 const NODES_MIN: usize = 100;
@@ -389,12 +389,17 @@ pub(crate) fn scorers(
             dynamic_resources::pre_score(cluster, claims)?,
         ))
     });
-    profile
-        .at(ExtensionPoint::Score)
-        .iter()
-        .filter_map(score)
-        .chain(devices)
-        .collect()
+    let mut all = Vec::from_iter(
+        profile
+            .at(ExtensionPoint::Score)
+            .iter()
+            .filter_map(score)
+            .chain(devices),
+    );
+    // It yields to the pod's own preferences, so it comes last.
+    let spread = plugins::replica_spread::pre_score(cluster, profile, pod, nodes, &all);
+    all.extend(spread.map(|score| (Plugin::ReplicaSpread, default_weight(Plugin::ReplicaSpread), score)));
+    all
 }
 
 /// Computes one plugin's normalized scores, from 0 to 100.

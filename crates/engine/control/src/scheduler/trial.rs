@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use engenho_controller_runtime::times;
 use engenho_lifecycle::{Misfit, Placer};
-use engenho_scheduler::{Cluster, Verdict, Volumes, explain, key_of};
+use engenho_scheduler::{Cluster, NodeVerdict, Verdict, Volumes, explain, key_of, spreads_replicas};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Scheduler;
@@ -34,18 +34,42 @@ impl Placer for Scheduler {
         });
         results.collect()
     }
+
+    fn destinations(&self, pods: &[(&Pod, bool)]) -> Vec<Vec<String>> {
+        let mut cluster = self.state.lock().cluster.clone();
+        let now_unix_ms = self.context.now_unix_ms();
+        cluster.set_time(now_unix_ms);
+        let best = |&(pod, is_gone): &(&Pod, bool)| {
+            let profile = self.config.profile(pod.spec.as_ref()?.scheduler_name.as_deref());
+            let profile = profile.filter(|profile| spreads_replicas(profile))?;
+            if is_gone {
+                cluster.remove_pod(&key_of(pod));
+            } else {
+                let mut terminating = pod.clone();
+                terminating.metadata.deletion_timestamp = Some(times::typed(now_unix_ms));
+                cluster.upsert_pod(&terminating);
+            }
+            let nodes = explain(&mut cluster, profile, &unbound_copy(pod));
+            cluster.upsert_pod(pod);
+            let total = |node: &NodeVerdict| match node.verdict {
+                Verdict::Feasible { total, .. } => Some(total),
+                Verdict::Rejected { .. } => None,
+            };
+            let highest = total(nodes.first()?)?;
+            let tied = nodes.into_iter().take_while(|node| total(node) == Some(highest));
+            Some(Vec::from_iter(tied.map(|node| node.node)))
+        };
+        pods.iter().map(best).map(Option::unwrap_or_default).collect()
+    }
 }
 
 impl Scheduler {
     /// Assumes an unbound copy of a pod on its best node.
     fn assume_copy(&self, cluster: &mut Cluster, pod: &Pod, avoided: &BTreeSet<&str>) -> Result<(), Misfit> {
-        let mut copy = pod.clone();
-        for id in [&mut copy.metadata.name, &mut copy.metadata.uid] {
-            id.get_or_insert_default().push('+');
-        }
-        let spec = copy.spec.get_or_insert_default();
-        (spec.node_name, copy.status) = (None, None);
-        let profile = self.config.profile(spec.scheduler_name.as_deref());
+        let copy = unbound_copy(pod);
+        let profile = self
+            .config
+            .profile(copy.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()));
         let mut nodes = explain(cluster, profile.ok_or(Misfit::OtherScheduler)?, &copy);
         nodes.retain(|node| matches!(node.verdict, Verdict::Feasible { .. }));
         if nodes.iter().any(|node| avoided.contains(node.node.as_str())) {
@@ -54,6 +78,16 @@ impl Scheduler {
         cluster.assume(&copy, &nodes.first().ok_or(Misfit::NoRoom)?.node, &Volumes::default());
         Ok(())
     }
+}
+
+fn unbound_copy(pod: &Pod) -> Pod {
+    let mut copy = pod.clone();
+    for id in [&mut copy.metadata.name, &mut copy.metadata.uid] {
+        id.get_or_insert_default().push('+');
+    }
+    copy.spec.get_or_insert_default().node_name = None;
+    copy.status = None;
+    copy
 }
 
 fn is_pending(pod: &Pod) -> bool {

@@ -1,4 +1,4 @@
-//! Pod failover, with the real scheduler and workload controllers.
+//! Pod failover and rebalancing, with the real scheduler and workload controllers.
 
 use std::time::Duration;
 
@@ -201,5 +201,38 @@ async fn ready_pod_of_a_silent_member_is_no_replacement() {
     health.silent.clear();
     world.members.set_health(health);
     wait_for_pods(&world, "n3", 0).await;
+    term.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_moves_to_a_node_that_returns_within_its_budget_and_a_lone_pod_stays() {
+    let (world, term) = start(&[("web", 2, "100m"), ("lone", 1, "100m")]).await;
+    let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
+    let spec = json!({"maxUnavailable": 0, "selector": {"matchLabels": {"app": "web"}}});
+    world
+        .create(budgets, json!({"metadata": {"name": "web"}, "spec": spec}))
+        .await;
+    sleep(4 * A_WHILE).await;
+    assert!(active(&world, "n1").await.is_empty());
+
+    patch(
+        &world,
+        &format!("{budgets}/web"),
+        json!({"spec": {"maxUnavailable": 1}}),
+    )
+    .await;
+    sleep(A_WHILE).await;
+    assert_eq!(active(&world, "n1").await[0]["metadata"]["labels"]["app"], "web");
+    assert_eq!(active(&world, "n3").await.len(), 3, "the replacement is not ready");
+    set_ready(&world, "n1", 1).await;
+    sleep(A_WHILE).await;
+    // The pod leaves its Services first, for a time on the test's clock.
+    world.clock.0.fetch_add(10_000, std::sync::atomic::Ordering::Relaxed);
+    wait_for_pods(&world, "n3", 2).await;
+    assert!(has_event(&world, "Rebalancing", "node n3").await);
+
+    cordon(&world, "n2", false).await;
+    sleep(4 * A_WHILE).await;
+    assert!(active(&world, "n2").await.is_empty());
     term.stop().await;
 }

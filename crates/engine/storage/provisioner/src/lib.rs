@@ -12,6 +12,7 @@
 //! | `switch` | finishes or undoes the replacement of a claim's volume |
 //! | `failover` | force-deletes the pods of a dead machine |
 //! | `rollout` | moves a Deployment whose node cannot take the next pod of a rollout |
+//! | `rebalance` | moves copies to a node that has returned or joined |
 //! | `drain` | keeps a pod for `kubectl drain` to wait for on each node with a last good copy |
 
 mod admission;
@@ -25,6 +26,7 @@ mod failover;
 mod install;
 mod liveness;
 mod persistent_volumes;
+mod rebalance;
 mod revert;
 mod rollout;
 mod snapshot_admission;
@@ -60,6 +62,7 @@ pub fn add(manager: &mut Manager, incarnation: impl Fn() -> Option<String> + Sen
     manager.add_reconciler(switch::Switches::new(cluster.clone()));
     manager.add_reconciler(persistent_volumes::PersistentVolumes(cluster.clone()));
     manager.add_reconciler(rollout::Rollouts::new(cluster.clone()));
+    manager.add_reconciler(rebalance::Rebalancer::new(cluster.clone()));
     manager.add_reconciler(drain::Guards(cluster.clone()));
     manager.add_reconciler(failover::Failover::new(cluster));
 }

@@ -2,15 +2,16 @@
 //! default tolerations to expire.
 
 mod pace;
-mod plan;
+pub(crate) mod plan;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::maintenance::{SHUT_DOWN, has};
 use engenho_controller_runtime::{
-    Cache, ControlError, ControllerContext, EventRecorder, Key, Kind, Reconciler, Requeue, TypedClient, Watches,
+    Cache, ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
     controller_of, times,
 };
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -18,14 +19,14 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
 use self::pace::{Failing, Pace};
 use self::plan::{Candidate, Fault, Move, Owner, Siblings, Stay};
-use crate::pods::{self, disruption, node_of};
+use crate::pods::{self, disruption, node_of, resolve};
 use crate::taint_eviction::zones::{ZoneNode, Zones};
 
 /// Interval between reconciles while a node waits for its turn, or a pod for its replacement.
@@ -38,14 +39,16 @@ const BUDGET_REFUSED: &str = "its PodDisruptionBudget does not allow that";
 
 /// The built-in CSI driver. It attaches a volume to one node, whatever the claim's access mode.
 const ONE_NODE_DRIVER: &str = "volume.engenho.io";
-/// The condition that precedes an eviction. Without it, the kubelet takes that for a drain, and deletes the emptyDirs.
-const FAILOVER: &str = "engenho.io/Failover";
 
-/// The scheduler, as pod failover uses it.
+/// The scheduler, as pod failover and rebalancing use it.
 pub trait Placer: Send + Sync + 'static {
     /// Returns whether the replacement of each pod in `leaving` would fit. Pending pods, the replacements of `expected`
     /// and those of earlier pods in `leaving` take their room first. `avoided` has the names of the failing nodes.
     fn place(&self, expected: &[Arc<Pod>], leaving: &[Arc<Pod>], avoided: &BTreeSet<&str>) -> Vec<Result<(), Misfit>>;
+
+    /// Returns the best nodes for the replacement of each pod, if no other moves. The flag is set for a pod that is gone
+    /// by then. A pod gets none unless its scheduling profile spreads replicas.
+    fn destinations(&self, pods: &[(&Pod, bool)]) -> Vec<Vec<String>>;
 }
 
 /// The reason why a pod's replacement might not run on a healthy node.
@@ -113,12 +116,6 @@ fn uid(metadata: &ObjectMeta) -> &str {
     metadata.uid.as_deref().unwrap_or_default()
 }
 
-/// Returns the owner that a reference in `namespace` names, unless it is being deleted.
-fn resolve<T: Kind>(cache: &Cache, namespace: &str, owner: &OwnerReference) -> Option<Arc<T>> {
-    let is_it = |found: &Arc<T>| uid(found.metadata()) == owner.uid && found.metadata().deletion_timestamp.is_none();
-    cache.get::<T>(&Key::new(namespace, &owner.name)).filter(is_it)
-}
-
 fn owner_of(cache: &Cache, pod: &Pod) -> Option<Owner> {
     let (namespace, owner) = (pod.metadata.namespace.as_deref()?, controller_of(&pod.metadata)?);
     match owner.kind.as_str() {
@@ -176,7 +173,8 @@ impl PodFailover {
                 .flat_map(|node| &node.spec)
                 .flat_map(|spec| &spec.taints)
                 .flatten();
-            taints.any(|taint| taint.key == failing.fault.taint())
+            let is_awaited = node.as_ref().is_some_and(|node| has(&node.metadata.labels, SHUT_DOWN));
+            !is_awaited && taints.any(|taint| taint.key == failing.fault.taint())
         });
         let is_waiting = is_waiting || due.len() < admitted;
         (due, is_waiting)
@@ -309,37 +307,17 @@ impl PodFailover {
         let message = format!("Pod failover: Node {} {}", node_of(pod), fault.predicate());
         let mut condition = disruption(fault.reason(), &message);
         condition.last_transition_time = Some(times::typed(self.context.now_unix_ms()));
-        self.set_condition(pod, json!(condition)).await
-    }
-
-    async fn set_condition(&self, pod: &Pod, condition: serde_json::Value) -> Result<(), ControlError> {
-        let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
-        match self.objects.strategic::<Pod>(&Key::of(pod), "status", &patch).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(()),
-        }
+        pods::patch_condition(&self.objects, pod, &json!(condition)).await
     }
 
     /// Evicts a pod. Returns false if its budget does not allow that.
     async fn evict(&self, pod: &Pod, fault: Fault) -> Result<bool, ControlError> {
-        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        if !conditions.any(|condition| condition.type_ == FAILOVER) {
-            let condition = json!({"type": FAILOVER, "status": "True", "reason": fault.reason()});
-            self.set_condition(pod, condition).await?;
+        pods::keep_empty_dirs(&self.objects, pod, fault.reason()).await?;
+        let is_evicted = pods::evict(&self.objects, pod, false).await?;
+        if is_evicted {
+            self.mark(pod, fault).await?;
         }
-        let eviction = json!({
-            "apiVersion": "policy/v1",
-            "kind": "Eviction",
-            "metadata": {"name": pod.metadata.name, "namespace": pod.metadata.namespace},
-            "deleteOptions": {"preconditions": {"uid": pod.metadata.uid}},
-        });
-        match self.objects.post_to::<Pod>(&Key::of(pod), "eviction", &eviction).await {
-            Ok(_) => self.mark(pod, fault).await.map(|()| true),
-            Err(ControlError::Api { code, message, .. }) if code == 429 || message.contains("PodDisruptionBudget") => {
-                Ok(false)
-            }
-            Err(error) => Err(error),
-        }
+        Ok(is_evicted)
     }
 
     /// Ends a released pod once a replacement is ready, or its ReplicaSet wants no pods.

@@ -6,18 +6,16 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, ReplicationController, Toleration, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use revoada_core::health::Cause;
 use serde_json::{Value, json};
 
 use crate::pods::{is_terminal, phase};
+use crate::replacement::plan as replacement;
 
 /// Annotation that is `"true"` on `kube-system` while failover is on. `"false"` exempts a Namespace or a pod.
 const SWITCH: &str = "engenho.io/pod-failover";
 /// Annotation of a pod that serves until its replacement is ready. The value is the reason for its move.
 const RELEASED: &str = "engenho.io/awaits-replacement";
-/// The label by which the ReplicaSets of a Deployment tell their pods apart.
-const TEMPLATE_HASH: &str = "pod-template-hash";
 const INDEX_FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -101,17 +99,7 @@ impl Owner {
 
     /// Returns whether a pod can be released from this owner, and may run beside its replacement.
     fn can_surge(&self) -> bool {
-        let Self::ReplicaSet(set, Some(deployment)) = self else {
-            return false;
-        };
-        let selector = set.spec.as_ref().and_then(|spec| spec.selector.match_labels.as_ref());
-        let spec = deployment.spec.as_ref();
-        let is_forbidden = match spec.and_then(|it| it.strategy.as_ref()?.rolling_update.as_ref()?.max_surge.as_ref()) {
-            Some(IntOrString::Int(pods)) => *pods == 0,
-            Some(IntOrString::String(percent)) => percent == "0%",
-            None => false,
-        };
-        !is_forbidden && selector.is_some_and(|labels| labels.contains_key(TEMPLATE_HASH))
+        matches!(self, Self::ReplicaSet(set, Some(deployment)) if replacement::can_surge(set, deployment))
     }
 }
 
@@ -160,18 +148,18 @@ fn annotation<'m>(metadata: &'m ObjectMeta, key: &str) -> Option<&'m str> {
 }
 
 /// Returns the value of the switch on a Namespace or a pod. A value that is not understood moves nothing.
-pub(super) fn switch(metadata: &ObjectMeta) -> Option<bool> {
+pub(crate) fn switch(metadata: &ObjectMeta) -> Option<bool> {
     let value = annotation(metadata, SWITCH)?.trim().to_ascii_lowercase();
     Some(matches!(value.as_str(), "true" | "yes" | "on" | "1"))
 }
 
 /// Returns whether a pod is neither terminal nor terminating.
-pub(super) fn is_active(pod: &Pod) -> bool {
+pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
 /// Returns whether a pod is active and ready.
-pub(super) fn is_serving(pod: &Pod) -> bool {
+pub(crate) fn is_serving(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     is_active(pod) && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
@@ -303,16 +291,7 @@ fn is_stateless(volume: &Volume) -> bool {
 
 /// Returns the patch of [`Move::Release`]. The ReplicaSet stays an owner, so that the pod is deleted with it.
 pub(super) fn release_patch(pod: &Pod, fault: Fault) -> Value {
-    let mut owners = pod.metadata.owner_references.clone().unwrap_or_default();
-    for owner in owners.iter_mut().filter(|owner| owner.controller == Some(true)) {
-        owner.controller = Some(false);
-    }
-    json!({"metadata": {
-        "resourceVersion": pod.metadata.resource_version,
-        "labels": {TEMPLATE_HASH: null},
-        "annotations": {RELEASED: fault.reason()},
-        "ownerReferences": owners,
-    }})
+    replacement::release_patch(pod, &json!({RELEASED: fault.reason()}))
 }
 
 /// Returns the ReplicaSet and the fault of a released pod that is not terminating yet.

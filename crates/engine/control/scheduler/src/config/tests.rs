@@ -97,6 +97,7 @@ fn plugins_can_be_disabled_and_reweighted() {
         (Plugin::NodeAffinity, 7),
         (Plugin::NodeResourcesFit, 1),
         (Plugin::NodeResourcesBalancedAllocation, 1),
+        (Plugin::ReplicaSpread, 6),
     ];
     assert_eq!(profile.at(ExtensionPoint::Score), expected);
     assert!(profile.has(ExtensionPoint::Filter, Plugin::PodTopologySpread));

@@ -1,4 +1,5 @@
-//! The built-in filter and score plugins, one per file. Names, rules and reasons are upstream's.
+//! The built-in filter and score plugins, one per file. Names, rules and reasons are upstream's, except
+//! for ReplicaSpread.
 
 pub(crate) mod dynamic_resources;
 mod image_locality;
@@ -11,6 +12,7 @@ mod node_resources;
 mod node_unschedulable;
 mod node_volume_limits;
 mod pod_topology_spread;
+pub(crate) mod replica_spread;
 mod taint_toleration;
 pub(crate) mod volume_binding;
 mod volume_colocation;

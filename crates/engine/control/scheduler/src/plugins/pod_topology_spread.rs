@@ -72,7 +72,7 @@ fn constraints(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args, action: &s
     all
 }
 
-fn own_constraints(pod: &Pod) -> Option<&[TopologySpreadConstraint]> {
+pub(super) fn own_constraints(pod: &Pod) -> Option<&[TopologySpreadConstraint]> {
     let own = pod.spec.as_ref()?.topology_spread_constraints.as_deref()?;
     (!own.is_empty()).then_some(own)
 }
@@ -111,7 +111,7 @@ fn domains(cluster: &Cluster, constraints: &[Constraint]) -> Vec<Arc<Topology>> 
 }
 
 /// Counts the non-terminating pods of a namespace that match a selector, by node.
-fn matching(cluster: &Cluster, namespace: &str, selector: &Selector) -> Vec<u32> {
+pub(super) fn matching(cluster: &Cluster, namespace: &str, selector: &Selector) -> Vec<u32> {
     let mut counts = vec![0; cluster.nodes_end()];
     for row in cluster.classes.matching(namespace, selector) {
         if !row.class.leaving {

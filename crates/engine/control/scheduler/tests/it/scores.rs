@@ -152,3 +152,44 @@ fn preferred_pod_affinity_raises_and_anti_affinity_lowers_scores() {
         numbers([("a", 0), ("b", 100), ("c", 0)])
     );
 }
+
+#[test]
+fn replica_goes_to_a_node_without_one_unless_the_pod_or_the_profile_prefers_otherwise() {
+    let web = |name: &str, mut spec: Value| {
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "u", "controller": true});
+        spec["containers"] = requesting(json!({"cpu": "100m", "memory": "64Mi"}));
+        full_pod(
+            name,
+            json!({"metadata": {"labels": {"app": "web"}, "ownerReferences": [owner]}, "spec": spec}),
+        )
+    };
+    // The first replica's node has the image and far more room.
+    let world = || {
+        let images = json!({"status": {"images": [{"names": ["busybox:latest"], "sizeBytes": 4_000_000_000_u64}]}});
+        let nodes = [node("a", images), node("b", json!({}))];
+        let mut world = World::new(nodes)
+            .run("a", web("one", json!({})))
+            .run("b", busy("3", "6Gi"));
+        let selector = engenho_scheduler::Selector::parse("app=web").unwrap();
+        let owners = world.cluster.owners_mut();
+        owners.upsert_workload(engenho_scheduler::OwnerKind::ReplicaSet, "default/web", selector);
+        world
+    };
+    let plain = web("two", json!({}));
+    assert_eq!(world().node_or_message(&plain), "b");
+    assert_eq!(world().scores("ReplicaSpread", &plain), numbers([("a", 0), ("b", 100)]));
+
+    let on_a = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["a"]}]});
+    let preferred = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": on_a}]});
+    let attracted = web("two", json!({"affinity": {"nodeAffinity": preferred}}));
+    assert_eq!(world().node_or_message(&attracted), "a");
+
+    let mut packing = world().with_args(
+        "NodeResourcesFit",
+        json!({"scoringStrategy": {"type": "MostAllocated"}}),
+    );
+    assert!(packing.scores("ReplicaSpread", &plain).is_empty());
+    let mut unspread = world().with_args("PodTopologySpread", json!({"defaultingType": "List"}));
+    assert_eq!(unspread.node_or_message(&plain), "a");
+}

@@ -1,9 +1,12 @@
 //! The planner's inputs, from the API objects.
 
-use engenho_replication::{NodeFacts, Peer, Record, Seed, Wish};
+use std::collections::BTreeMap;
+
+use engenho_apimachinery::maintenance::REBOOTING;
+use engenho_replication::{Fault, NodeFacts, Peer, Record, Report, Seed, Wish};
 use engenho_volume_api::Volume;
 use engenho_volumes::storage::is_terminating;
-use revoada_core::format::CUSTODY;
+use k8s_openapi::api::core::v1::Node;
 
 use crate::cached::CachedVolume;
 use crate::cluster::{Cluster, persistent_volumes_of};
@@ -32,7 +35,7 @@ fn periodic_scrub_ms(volume: &Volume, now_ms: u64, is_copy_verified: bool) -> u6
     }
 }
 
-pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record, renewal_left_ms: u64) -> Wish {
+pub(crate) fn wish(cluster: &Cluster, volume: &Volume, record: &Record, renewal_left_ms: u64) -> Wish {
     let spec = &volume.spec;
     let copying = cluster.cache.by_index::<CachedVolume>(volume.name());
     let copied = copying
@@ -54,7 +57,7 @@ pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record, renewal_
         ),
     });
     // A node of an earlier release copies a seed without verifying it, and drops unknown fields from other reports.
-    let are_nodes_current = cluster.context.deps.members.format_level() >= CUSTODY;
+    let are_nodes_current = cluster.has_custody();
     let periodic_ms = periodic_scrub_ms(volume, cluster.context.now_unix_ms(), are_nodes_current);
     let scrub = periodic_ms.max(spec.scrub_ms.unwrap_or(0));
     Wish {
@@ -79,8 +82,36 @@ pub(super) fn wish(cluster: &Cluster, volume: &Volume, record: &Record, renewal_
     }
 }
 
+/// Presents a node that is about to reboot as down already, so that the primary does not have to time out on its copy.
+/// The planner drops that copy only if another one is good, as after any false suspicion.
+pub(super) fn anticipate_reboots(
+    cluster: &Cluster,
+    record: &Record,
+    reports: &mut BTreeMap<String, Report>,
+    facts: &mut engenho_replication::Cluster,
+) {
+    let Some(primary) = &record.primary else { return };
+    let Some(report) = reports.get_mut(primary).and_then(|report| report.primary.as_mut()) else {
+        return;
+    };
+    for (name, node) in &mut facts.nodes {
+        let is_needed = name == primary || !record.in_sync().any(|other| other != name);
+        if !is_needed && record.replicas.contains_key(name) && cluster.is_labelled(name, REBOOTING) {
+            node.alive = false;
+            if record.write_set().any(|other| other == name) {
+                report.faults.entry(name.clone()).or_insert(Fault::Unreachable);
+            }
+        }
+    }
+}
+
+pub(crate) fn zone_of(node: &Node) -> String {
+    let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE));
+    zone.cloned().unwrap_or_default()
+}
+
 /// Returns the facts about every member. A member without a Node or its annotation still has its data.
-pub(super) fn facts(
+pub(crate) fn facts(
     cluster: &Cluster,
     volume: &Volume,
     record: &Record,
@@ -92,7 +123,7 @@ pub(super) fn facts(
     let of_member = |name: String| {
         let mut facts = NodeFacts {
             alive: cluster.liveness.of(&name) == Presence::Up,
-            evacuate: spec.evict.contains(&name),
+            evacuate: spec.evict.contains(&name) || crate::rebalance::leaving_node(volume) == Some(name.as_str()),
             peer: record.nodes.get(&name).cloned().unwrap_or_default(),
             ..NodeFacts::default()
         };
@@ -103,14 +134,7 @@ pub(super) fn facts(
                 _ => !offer.is_cordoned() && offer.is_within(&spec.allowed_topologies),
             };
             facts.eligible = is_allowed && offer.storage.problem.is_none() && !facts.evacuate;
-            facts.zone = offer
-                .node
-                .metadata
-                .labels
-                .as_ref()
-                .and_then(|labels| labels.get(ZONE))
-                .cloned()
-                .unwrap_or_default();
+            facts.zone = zone_of(&offer.node);
             facts.free_bytes = offer.available_bytes;
             if is_imported && name == spec.first_node {
                 facts.free_bytes = facts.free_bytes.max(spec.size_bytes);
@@ -126,7 +150,7 @@ pub(super) fn facts(
     };
     engenho_replication::Cluster {
         incarnation,
-        guarded: cluster.context.deps.members.format_level() >= revoada_core::format::CUSTODY,
+        guarded: cluster.has_custody(),
         now_ms: cluster.context.now_unix_ms(),
         rebuild_after_ms: REBUILD_AFTER_MS,
         nodes: cluster.liveness.members().into_iter().map(of_member).collect(),

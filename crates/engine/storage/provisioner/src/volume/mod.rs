@@ -2,12 +2,13 @@
 //!
 //! Every write is a compare-and-swap on the object that has the reports, so a decision never rests on an older report.
 
-mod inputs;
+pub(crate) mod inputs;
 mod summary;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::maintenance::SHUT_DOWN;
 use engenho_controller_runtime::EventKind::Warning;
 use engenho_controller_runtime::{ControlError, Key, Kind, Reconciler, Requeue, Watches};
 use engenho_volume_api::{Volume, handle_of};
@@ -48,7 +49,9 @@ impl Volumes {
     /// Updates the parts of the spec that follow other objects and the reports.
     fn follow(&self, volume: &mut Volume, incarnation: &str) {
         let cluster = &*self.cluster;
-        volume.follow_format_level(cluster.context.deps.members.format_level());
+        if revoada_core::format::has_base(cluster.context.deps.members.format_level()) {
+            volume.allow_layers();
+        }
         volume.spec.blank = volume.may_format();
         for bound in persistent_volumes_of(&cluster.cache, volume.name()) {
             volume.spec.provisioning = false;
@@ -189,11 +192,11 @@ impl Volumes {
             .iter()
             .filter_map(|(node, status)| Some((node.clone(), status.report.clone()?)));
         let renewal_left_ms = self.renewals.observe(stored);
-        let (wish, facts) = (
-            inputs::wish(cluster, &next, &record, renewal_left_ms),
-            inputs::facts(cluster, &next, &record, incarnation),
-        );
-        let plan = engenho_replication::plan(&record, &reports.collect(), &wish, &facts);
+        let wish = inputs::wish(cluster, &next, &record, renewal_left_ms);
+        let mut facts = inputs::facts(cluster, &next, &record, incarnation);
+        let mut reports = reports.collect();
+        inputs::anticipate_reboots(cluster, &record, &mut reports, &mut facts);
+        let plan = engenho_replication::plan(&record, &reports, &wish, &facts);
         next.spec.record = Some(plan.record.clone());
         // A restore of the cluster rewinds an expansion in the spec, but not in the images.
         next.spec.size_bytes = next.spec.size_bytes.max(plan.record.size_bytes);
@@ -293,6 +296,12 @@ impl Reconciler for Volumes {
             self.renewals.forget(&key.name);
             return Ok(Requeue::OnChange);
         };
+        // Machines stop and start at different times. Dropping the copy of a late one would cause a resync.
+        let mut nodes = stored.replica_nodes();
+        nodes.extend(stored.spec.attached_node.as_deref());
+        if nodes.iter().any(|node| self.cluster.is_labelled(node, SHUT_DOWN)) {
+            return Ok(Requeue::OnChange);
+        }
         // The planner gives up the replicas of a node that is not a member.
         match self.cluster.incarnation() {
             Some(incarnation) => Box::pin(self.sync(&stored, incarnation)).await,
