@@ -1,5 +1,6 @@
 //! `engenho volume status`, `scrub`, `evacuate` and `recover`.
 
+use clap::Subcommand;
 use engenho_admin::api::GetStatus;
 use engenho_admin::replicas::{CopyRow, ListVolumes, VolumeRequest, VolumeRow};
 use engenho_admin::{Client, Target};
@@ -7,11 +8,57 @@ use serde_json::json;
 
 use super::confirm;
 use super::role::print_result;
-use crate::cli::ReplicaCommand;
+use crate::cli::OutputFlag;
 use crate::output::{CommandError, bytes, clean, escape_line, plural, rfc3339, table};
 
 /// The state of a volume that only a deleted claim keeps.
 const KEPT: &str = "Kept";
+
+/// Subcommands of `volume` for the replicas of sized and replicated volumes.
+#[derive(Debug, Subcommand)]
+pub enum ReplicaCommand {
+    /// Show the cluster's sized and replicated volumes, or the copies of one
+    #[command(after_help = "Examples:\n  engenho volume status\n  engenho volume status shop/data")]
+    Status {
+        /// Claim as NAMESPACE/NAME, or name of the volume
+        volume: Option<String>,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Verify all copies of a volume and its snapshots, and repair damage from a good copy
+    #[command(after_help = "Examples:\n  engenho volume scrub shop/data")]
+    Scrub {
+        /// Claim as NAMESPACE/NAME, or name of the volume
+        volume: String,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Move the replicas of replicated volumes away from a member
+    #[command(after_help = "Examples:\n  engenho volume evacuate n2")]
+    Evacuate {
+        /// Member name, ID or ID prefix
+        member: String,
+        /// Keep the replicas that have not moved yet
+        #[arg(long)]
+        cancel: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Continue an unavailable or diverged volume from one copy, and overwrite the others
+    #[command(after_help = "Examples:\n  engenho volume recover shop/data --from n2")]
+    Recover {
+        /// Claim as NAMESPACE/NAME, or name of the volume
+        volume: String,
+        /// Node whose copy is kept
+        #[arg(long, value_name = "NODE")]
+        from: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+}
 
 /// Runs the command.
 pub(crate) async fn run(command: ReplicaCommand, target: &Target) -> Result<(), CommandError> {
@@ -118,7 +165,8 @@ fn staying(rows: &[VolumeRow], node: &str) -> Vec<String> {
             }
             _ => {}
         }
-        if row.snapshots > 0 {
+        // The replica that replaces this one fetches them.
+        if row.snapshots > 0 && (row.is_deleted() || row.replicas == 1) {
             found.push(format!(
                 "copies of snapshots of {title}: restore those that you need into new claims"
             ));
@@ -275,10 +323,14 @@ mod tests {
             row("b", "n1", 2, 0),
             row("c", "n1", 2, 1),
             row("d", "n2", 1, 1),
+            row("e", "n1", 1, 1),
         ];
         let found = staying(&rows, "n1");
         let subjects = Vec::from_iter(found.iter().filter_map(|text| text.split(':').next()));
-        assert_eq!(subjects, ["the only copy of a", "copies of snapshots of c"]);
+        assert_eq!(
+            subjects,
+            ["the only copy of a", "the only copy of e", "copies of snapshots of e"]
+        );
     }
 
     #[test]

@@ -195,7 +195,7 @@ impl Chain {
             layout::create(&layers)?;
         }
         let manifest = Manifest {
-            layers: self.layers.iter().map(|layer| layer.entry.clone()).collect(),
+            layers: self.layers.iter().map(|layer| layer.entry.stored()).collect(),
         };
         Metadata::new(0, FORMAT.encode(&manifest).context("encode", &layers)?).save(&layers)?;
         if is_lost {
@@ -248,7 +248,7 @@ impl Chain {
         self.base.data.check_in_place()?;
         self.settle()?;
         let entry = Entry {
-            number: self.layers.last().map_or(1, |layer| layer.entry.number + 1),
+            number: self.next_number(),
             size_bytes: live.size_bytes,
             role,
         };
@@ -258,6 +258,61 @@ impl Chain {
         self.base.stale = live.stale.clone();
         self.layers.push(layer);
         self.save().inspect_err(|_| drop(self.layers.pop()))
+    }
+
+    fn next_number(&self) -> u64 {
+        self.layers.iter().map(|layer| layer.entry.number).max().unwrap_or(0) + 1
+    }
+
+    /// Adds an empty layer before the oldest, and returns the entry of that one. `live` must be synced.
+    pub(crate) fn add_incoming(&mut self, size_bytes: u64, live: &Image) -> Result<Option<Entry>> {
+        self.base.data.check_in_place()?;
+        self.drop_incoming();
+        self.settle()?;
+        self.drop_merged()?;
+        let next = self.layers.first().map(|layer| layer.entry.clone());
+        let entry = Entry {
+            number: self.next_number(),
+            size_bytes,
+            role: Role::Incoming,
+        };
+        let created = Layer::create(&self.layers_directory(), entry);
+        let layer = created.inspect_err(|_| self.remove_unlisted(true))?;
+        self.base.size_bytes = live.size_bytes;
+        self.base.stale = live.stale.clone();
+        self.layers.insert(0, layer);
+        self.save().inspect_err(|_| self.drop_incoming())?;
+        Ok(next)
+    }
+
+    pub(crate) fn has_incoming(&self) -> bool {
+        self.layers
+            .first()
+            .is_some_and(|layer| layer.entry.role == Role::Incoming)
+    }
+
+    /// Replaces extents of the incoming layer, which must exist.
+    pub(crate) fn store_incoming(&mut self, extents: &[(u64, Blocks)]) -> Result<()> {
+        self.base.data.check_in_place()?;
+        let layers = self.layers_directory();
+        self.layers[0].overwrite(&layers, extents)
+    }
+
+    /// Gives the incoming layer, which must exist, its final role.
+    pub(crate) fn finish_incoming(&mut self, role: Role) -> Result<()> {
+        self.layers[0].entry.role = role;
+        self.save().inspect_err(|_| self.layers[0].entry.role = Role::Incoming)
+    }
+
+    /// Gives up the incoming layer, if there is one.
+    pub(crate) fn drop_incoming(&mut self) {
+        if self.has_incoming() {
+            self.layers.remove(0);
+            self.forget_unneeded();
+            self.is_unsaved = true;
+            // The next change of the image tries again, and reports the failure.
+            let _ = self.settle();
+        }
     }
 
     /// Deletes a layer. [`Self::work`] passes its extents on, if an older layer needs them.
@@ -460,6 +515,15 @@ impl Chain {
             .iter()
             .for_each(|layer| extents.merge(&layer.extents));
         Some(extents)
+    }
+
+    /// Returns at least the extents in which two layers of one size differ.
+    pub(crate) fn between(&self, one: usize, other: usize) -> Regions {
+        let mut extents = Regions::default();
+        self.layers[one.min(other)..one.max(other)]
+            .iter()
+            .for_each(|layer| extents.merge(&layer.extents));
+        extents
     }
 
     /// Calls `visit` for extents of a layer's content, with the image that has each. Those beyond its size are left out.

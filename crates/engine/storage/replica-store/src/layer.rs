@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::bitmap::{BITS_BYTES, SECTOR_BYTES, SECTOR_REGIONS, checksum, position};
 use crate::data_file::{Access, DataFile};
 use crate::error::{Error, Result};
-use crate::extent::{EXTENT_BYTES, bytes_of};
+use crate::extent::{Blocks, EXTENT_BYTES, bytes_of};
 use crate::image::{Image, check_size, sums_of};
 use crate::layout::{self, EXTENTS};
 
@@ -34,6 +34,9 @@ pub(crate) enum Role {
     Fallback,
     /// It stays until the next older layer has its extents.
     Deleted,
+    /// An unfinished copy of another node's snapshot. It is always the oldest layer, and is stored as `Deleted`.
+    #[serde(skip)]
+    Incoming,
 }
 
 /// A layer's entry in the manifest.
@@ -59,6 +62,15 @@ fn sector(number: usize, bits: &[u8]) -> Vec<u8> {
 }
 
 impl Entry {
+    /// Returns the entry as the manifest has it.
+    pub(crate) fn stored(&self) -> Self {
+        let mut entry = self.clone();
+        if entry.role == Role::Incoming {
+            entry.role = Role::Deleted;
+        }
+        entry
+    }
+
     pub(crate) fn directory(&self, layers: &Path) -> PathBuf {
         layers.join(self.number.to_string())
     }
@@ -156,6 +168,23 @@ impl Layer {
             image.sums.start_writeback();
             image.sync()?;
         }
+        self.list(layers, extents)
+    }
+
+    /// Stores extents durably. Those that the layer has are overwritten, so nothing may depend on its content yet.
+    pub(crate) fn overwrite(&mut self, layers: &Path, extents: &[(u64, Blocks)]) -> Result<()> {
+        let mut image = self.image(layers, Access::Write)?;
+        for (_, blocks) in extents {
+            image.store(blocks)?;
+        }
+        if !planted!("incoming-unsynced") {
+            image.sync()?;
+        }
+        self.list(layers, &extents.iter().map(|(extent, _)| *extent).collect())
+    }
+
+    /// Adds extents to the list, once their data is synced.
+    fn list(&mut self, layers: &Path, extents: &Regions) -> Result<()> {
         let mut changed: BTreeMap<usize, Vec<(usize, u8)>> = BTreeMap::new();
         for (number, byte, mask) in extents.iter().map(position) {
             changed.entry(number).or_default().push((byte, mask));

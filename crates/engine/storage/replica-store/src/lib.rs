@@ -65,3 +65,4 @@ pub use space::Space;
 pub use store::{Entry, Store};
 pub use volume::VolumeDisk;
 pub use volume::flush::{FinishedSync, PendingSync};
+pub use volume::incoming::IncomingSnapshot;

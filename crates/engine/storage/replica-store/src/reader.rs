@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use engenho_replication::{REGION_BYTES, RegionCopy, Regions};
+use engenho_replication::{REGION_BYTES, RegionCopy, Regions, SnapshotReport, Survey};
 
 use crate::budget::{Lifetime, admit};
 use crate::chains::SharedChains;
@@ -136,6 +136,25 @@ impl SnapshotReader {
             Form::Layer(chains) => chains.with_snapshot(&self.id, |chain, index| chain.allocated(index)),
             Form::Full(directory) => snapshot::open(directory)?.0.allocated(),
         }
+    }
+
+    /// Returns the regions that another node must fetch for a copy, if it starts from the snapshot `base`.
+    pub fn survey(&self, base: Option<(String, u64)>) -> Result<Survey> {
+        let mut differing = None;
+        if let (Form::Layer(chains), Some((id, cut))) = (&self.form, base) {
+            differing = chains.with_snapshot(&self.id, |chain, index| {
+                let is_base =
+                    |held: &SnapshotReport| held.id == id && held.cut == cut && held.size_bytes == self.size_bytes;
+                let other = chain
+                    .find_snapshot(&id)
+                    .filter(|_| chain.snapshots().any(|held| is_base(&held)));
+                Ok(other.map(|other| regions_with(&chain.between(index, other))))
+            })?;
+        }
+        Ok(Survey {
+            is_relative: differing.is_some(),
+            regions: differing.map_or_else(|| self.allocated(), Ok)?,
+        })
     }
 
     /// Returns the regions with data that no newer snapshot shares. A scrub of these reads each stored block.

@@ -2,6 +2,7 @@
 
 mod copy_on_write;
 pub(crate) mod flush;
+pub(crate) mod incoming;
 mod room;
 mod seed;
 

@@ -43,7 +43,7 @@ pub use record::{
     Fencing, Peer, Phase, Placement, Record, ReplicaState, Seed, Snapshot, SnapshotScrub, SnapshotState, Verdict,
 };
 pub use regions::Regions;
-pub use repair::{RegionCopy, RepairRequest, RepairResponse};
+pub use repair::{RegionCopy, RepairPart, RepairRequest, RepairResponse, Survey};
 pub use replica::Replica;
 pub use report::{Fault, PrimaryReport, ReplicaReport, Report, SnapshotReport, SnapshotVerdict};
 pub use tuning::{BLOCK_BYTES, IO_BYTES_MAX, MESSAGE_BYTES_MAX, REGION_BYTES, Tuning, VOLUME_BYTES_MAX};

@@ -1,4 +1,4 @@
-//! Messages between two holders of a snapshot, by which one repairs its copy from the other's.
+//! Messages between two holders of a snapshot, by which one repairs or makes its copy from the other's.
 //!
 //! They need no primary and no session, because a snapshot never changes and its cut identifies its content.
 
@@ -7,12 +7,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Regions, WireError, wire};
 
-/// A request for one region of a snapshot.
+/// A request for a part of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairRequest {
     pub snapshot: String,
     pub cut: u64,
-    pub region: u64,
+    pub part: RepairPart,
+}
+
+/// The subject of a [`RepairRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RepairPart {
+    /// The content of a region.
+    Region(u64),
+    /// A [`Survey`], if possible relative to the snapshot with this ID and cut.
+    Survey(Option<(String, u64)>),
+}
+
+/// The regions of a snapshot that a new copy must fetch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Survey {
+    pub regions: Regions,
+    /// Whether the other regions are those of the snapshot that the request named. Otherwise they are all zeros.
+    pub is_relative: bool,
 }
 
 /// One copy of a region, with the blocks that must not be used.
@@ -29,6 +46,7 @@ pub enum RepairResponse {
     Found(RegionCopy),
     /// The node has no copy with that cut, or cannot read it now.
     Unavailable,
+    Surveyed(Survey),
 }
 
 impl RepairRequest {
@@ -67,9 +85,9 @@ mod tests {
         let request = RepairRequest {
             snapshot: "s".to_owned(),
             cut: 7,
-            region: 3,
+            part: RepairPart::Region(3),
         };
-        assert_eq!(request.encode(), b"\x01\x01s\x07\x03");
+        assert_eq!(request.encode(), b"\x01\x01s\x07\x00\x03");
         let found = RepairResponse::Found(RegionCopy {
             data: Bytes::from_static(b"xy"),
             damaged: Regions::from_iter([1]),

@@ -10,6 +10,7 @@ mod links;
 mod primary;
 mod repair;
 mod replica;
+mod snapshot_copy;
 mod suspend;
 
 use std::io;
@@ -48,6 +49,7 @@ pub(crate) struct Volume {
     options: Mutex<VolumeOptions>,
     replica_status: Mutex<replica::ReplicaStatus>,
     scrub: Mutex<repair::Scrub>,
+    snapshot_copy: Mutex<snapshot_copy::SnapshotCopy>,
     statistics: Mutex<Statistics>,
     /// Whether no small write has followed the last flush yet.
     is_flushed: AtomicBool,
@@ -80,6 +82,7 @@ impl Volume {
             options: Mutex::default(),
             replica_status: Mutex::default(),
             scrub: Mutex::default(),
+            snapshot_copy: Mutex::default(),
             statistics: Mutex::default(),
             is_flushed: AtomicBool::new(false),
             suspended: AtomicBool::new(false),
@@ -158,6 +161,8 @@ impl Volume {
             repair::Scrub::Finished(verdict) => Some(verdict.clone()),
             _ => None,
         };
+        let problem = replica.problem.or_else(|| lease.problem()).or_else(|| driver.problem());
+        let problem = problem.or_else(|| self.snapshot_copy.lock().problem.clone());
         VolumeStatus {
             report: replica.report.map(|report| Report {
                 primary: driver.machine.report(),
@@ -167,7 +172,7 @@ impl Volume {
                 ..report
             }),
             device: driver.device.clone(),
-            problem: replica.problem.or_else(|| lease.problem()).or_else(|| driver.problem()),
+            problem,
             needs_renewal: lease.needs_renewal,
             statistics: *self.statistics.lock(),
         }

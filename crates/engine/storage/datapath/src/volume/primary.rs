@@ -163,6 +163,7 @@ impl Volume {
         let mut is_counted = false;
         while !self.is_retired() && !self.try_suspend() {
             self.review_snapshot_scrub();
+            self.review_snapshot_copies();
             self.host.frontend.unblock(&self.name, BLOCKED_MAX);
             self.review_incoming();
             self.drive(|driver| {

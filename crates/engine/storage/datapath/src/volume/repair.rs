@@ -12,7 +12,7 @@ use bytes::Bytes;
 use engenho_peer_link::{Link, PublicKey, connect};
 use engenho_replica_store::{Error, Repairer, SnapshotReader};
 use engenho_replication::{
-    REGION_BYTES, Record, Regions, RepairRequest, RepairResponse, SnapshotState, SnapshotVerdict, Tuning,
+    REGION_BYTES, Record, Regions, RepairPart, RepairRequest, RepairResponse, SnapshotState, SnapshotVerdict, Tuning,
 };
 use foundation::task::Thread;
 
@@ -59,7 +59,7 @@ impl Peers {
         }
     }
 
-    fn ask(
+    pub(super) fn ask(
         &mut self,
         volume: &str,
         record: &Record,
@@ -118,7 +118,7 @@ impl Repairer for Peers {
         let request = RepairRequest {
             snapshot: snapshot.id().to_owned(),
             cut: snapshot.cut(),
-            region,
+            part: RepairPart::Region(region),
         };
         let is_shared = || snapshot.shares_damage(region).unwrap_or(false);
         let is_in_sync = |node: &str| record.in_sync().any(|other| other == node);
@@ -135,7 +135,7 @@ impl Repairer for Peers {
                     outcome = Err(format!("node {node} cannot read its copy; check that node's disk"));
                 }
                 Err(cause) if is_holder(node) || is_shared() => outcome = Err(cause),
-                Ok(RepairResponse::Unavailable) | Err(_) => {}
+                Ok(_) | Err(_) => {}
             }
             if is_intact() {
                 return Ok(());
@@ -189,7 +189,7 @@ impl Volume {
         !record.snapshots.is_empty() && trusted.any(|node| record.nodes.get(node).is_some_and(|peer| peer.key == key))
     }
 
-    /// Answers another holder's request for a region of a snapshot. A suspended volume stays so.
+    /// Answers another holder's request for a part of a snapshot. A suspended volume stays so.
     pub(crate) fn serve_repair(&self, mut link: Link) {
         if !self.admits_repair(&link.peer) {
             return hello::refuse(link);
@@ -200,8 +200,11 @@ impl Volume {
         };
         let snapshot = self.host.store.snapshot(&self.name, &request.snapshot).ok();
         let snapshot = snapshot.filter(|snapshot| snapshot.cut() == request.cut);
-        let copy = snapshot.and_then(|snapshot| snapshot.offer(request.region).ok());
-        let response = copy.map_or(RepairResponse::Unavailable, RepairResponse::Found);
+        let response = snapshot.and_then(|snapshot| match request.part {
+            RepairPart::Region(region) => snapshot.offer(region).ok().map(RepairResponse::Found),
+            RepairPart::Survey(base) => snapshot.survey(base).ok().map(RepairResponse::Surveyed),
+        });
+        let response = response.unwrap_or(RepairResponse::Unavailable);
         self.send(&link.sender, (response.encode(), Bytes::new()));
         // Closing the link first would drop the response.
         let _ = link.receiver.recv();

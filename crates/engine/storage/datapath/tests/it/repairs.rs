@@ -151,3 +151,28 @@ fn kept_volume_holds_no_thread_or_file_until_it_is_needed() {
     write(&device, 0, 3).unwrap();
     assert!(cluster.is_identical("v"));
 }
+
+#[test]
+fn rebuilt_replica_fetches_the_snapshot_which_then_outlives_both_first_holders() {
+    let Some(mut cluster) = with_snapshot() else { return };
+    cluster.facts.guarded = true;
+    cluster.start("c");
+    cluster.facts.nodes.get_mut("b").unwrap().evacuate = true;
+    cluster.until_in_sync("v", &["a", "c"]);
+    let options = VolumeOptions {
+        allows_layers: true,
+        ..VolumeOptions::default()
+    };
+    block_on(cluster.nodes["c"].client.configure("v", options)).unwrap();
+    cluster.until("the further copy", |cluster| {
+        cluster.record("v").snapshots["s"].holders.contains("c")
+    });
+    NODES.into_iter().for_each(|node| cluster.kill(node));
+
+    clone_on_a(&mut cluster, "clone");
+    let wish = cluster.wish("clone");
+    wish.preferred = Some("c".into());
+    wish.seed_holders = ["c".into()].into();
+    let clone = cluster.attach("clone", "c");
+    (0..2).for_each(|region| assert_holds(&clone, region, 1));
+}

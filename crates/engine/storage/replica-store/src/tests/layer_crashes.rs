@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use engenho_replication::RegionCopy;
 use fastrand::Rng;
 
 use super::*;
+use crate::IncomingSnapshot;
 use crate::extent::EXTENT_BYTES;
 use crate::image::checksums;
 
@@ -23,6 +25,10 @@ struct Run {
     expected: BTreeMap<String, Expected>,
     taken: u64,
     checked: u64,
+    /// Whether snapshots also arrive from another node.
+    receives: bool,
+    /// The unfinished copy with its ID and content, and whether it has that content yet.
+    incoming: Option<(IncomingSnapshot, String, Vec<u8>, bool)>,
 }
 
 fn content(disk: &mut VolumeDisk, host: &Host) -> Result<Vec<u8>, DiskError> {
@@ -61,12 +67,49 @@ impl Run {
         }
     }
 
+    /// Takes the next step in copying a snapshot that has some extents of the replica, and may be smaller.
+    fn receive(&mut self, disk: &mut VolumeDisk) -> Result<(), Error> {
+        let Some((incoming, id, data, is_stored)) = self.incoming.take() else {
+            let mut data = content(disk, &self.host).map_err(|error| Error::Abandoned(error.to_string()))?;
+            data.truncate(data.len() - 4096 * self.random.usize(..2));
+            for extent in data.chunks_mut(EXTENT_BYTES as usize) {
+                if self.random.u8(..3) == 0 {
+                    extent.fill(self.random.u8(..2));
+                }
+            }
+            self.taken += 1;
+            let id = self.taken.to_string();
+            let incoming = disk.begin_receiving(&id, 1, data.len() as u64)?;
+            self.incoming = Some((incoming, id, data, false));
+            return Ok(());
+        };
+        if is_stored {
+            self.expect(&id, data.clone(), false);
+            disk.finish_receiving(incoming)?;
+            self.expect(&id, data, true);
+        } else {
+            let copy = RegionCopy {
+                data: data.clone().into(),
+                ..RegionCopy::default()
+            };
+            disk.receive(&incoming, 0, Some(&copy))?;
+            self.incoming = Some((incoming, id, data, true));
+        }
+        Ok(())
+    }
+
     /// Takes a random step. The outer error is a violation, and the inner one an injected fault.
     fn act(&mut self, disk: &mut VolumeDisk) -> Result<Result<(), DiskError>, String> {
         let mut reverted = None;
         let mut step = || {
             if disk.load()?.is_none() {
                 return disk.create(3 * EXTENT_BYTES - 8192, None, b"");
+            }
+            if self.receives && self.expected.len() < 5 && self.random.u8(..4) == 0 {
+                return Ok(self.receive(disk)?);
+            }
+            if self.receives && self.random.u8(..8) == 0 {
+                return disk.grow(self.host.store.inventory().unwrap()[0].size_bytes + 4096);
             }
             match self.random.u8(..40) {
                 0..4 if self.expected.len() < 5 => {
@@ -156,6 +199,10 @@ impl Run {
 
 /// Returns the number of times that a snapshot was found intact after a crash.
 fn run(seed: u64) -> Result<u64, String> {
+    run_with(seed, false)
+}
+
+fn run_with(seed: u64, receives: bool) -> Result<u64, String> {
     faults::heal();
     faults::record_syncs();
     let mut run = Run {
@@ -164,6 +211,8 @@ fn run(seed: u64) -> Result<u64, String> {
         expected: BTreeMap::new(),
         taken: 0,
         checked: 0,
+        receives,
+        incoming: None,
     };
     let mut disk = run.host.open_layered();
     for _ in 0..16 {
@@ -180,6 +229,7 @@ fn run(seed: u64) -> Result<u64, String> {
             while run.act(&mut disk)?.is_ok() {}
         }
         drop(disk);
+        run.incoming = None;
         faults::heal();
         if (is_single_error || run.random.u8(..3) > 0) && run.host.path("").exists() {
             faults::cut_power(&run.host.path(""), &mut run.random);
@@ -214,6 +264,20 @@ fn planted_bugs_are_caught() {
         ("lose-in-memory", 4),
         ("trim-all", 44),
     ] {
+        faults::plant(Some(bug));
+        let seed = (first..first + 400).find(|seed| run(*seed).is_err());
+        faults::plant(None);
+        println!("{bug}: {seed:?}");
+        assert!(seed.is_some_and(|seed| run(seed).is_ok()), "{bug} is not caught");
+    }
+}
+
+#[test]
+fn received_snapshots_and_their_neighbours_keep_their_content_through_crashes() {
+    let run = |seed| run_with(seed, true);
+    let checked = seeds().map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
+    assert!(checked.sum::<u64>() > 100);
+    for (bug, first) in [("incoming-unsynced", 0), ("incoming-shares-tail", 0)] {
         faults::plant(Some(bug));
         let seed = (first..first + 400).find(|seed| run(*seed).is_err());
         faults::plant(None);

@@ -127,3 +127,60 @@ fn snapshot_of_a_suspended_volume_still_gives_way() {
     assert!(disk.snapshots().unwrap().is_empty() && !host.store.is_disturbed("v"));
     assert!(disk.lost_snapshots().iter().map(|(id, _)| id).eq(["s"]));
 }
+
+/// Copies a snapshot from one host to another. Returns the regions that were fetched.
+fn fetch(from: &Host, to: &mut VolumeDisk, id: &str, cut: u64) -> Vec<u64> {
+    let source = from.store.snapshot("v", id).unwrap();
+    let incoming = to.begin_receiving(id, cut, 4 * MIB).unwrap();
+    let survey = source.survey(incoming.base()).unwrap();
+    for region in incoming.regions(&survey).iter() {
+        let copy = survey.regions.contains(region).then(|| source.offer(region).unwrap());
+        // The volume is written meanwhile.
+        put(to, 8192, &[9; 4096]).unwrap();
+        to.receive(&incoming, region, copy.as_ref()).unwrap();
+    }
+    to.finish_receiving(incoming).unwrap();
+    survey.regions.iter().collect()
+}
+
+#[test]
+fn later_replica_stores_only_the_differences_of_the_snapshots_that_it_fetches() {
+    let (source, mut disk) = Host::with_volume(4 * MIB);
+    disk.allow_layers(true);
+    put(&mut disk, 0, &vec![1; 3 * MIB as usize]).unwrap();
+    let mut contents = Vec::new();
+    for (id, cut, offset) in [("old", 1, MIB), ("new", 2, 3 * MIB)] {
+        settle(&mut disk).unwrap();
+        contents.push((id, disk.read(0, 4 * MIB).unwrap()));
+        disk.take_snapshot(id, cut).unwrap();
+        put(&mut disk, offset, &[2; 4096]).unwrap();
+    }
+    let (host, mut later) = Host::with_volume(4 * MIB);
+    later.allow_layers(true);
+    later.mark(&(0..4).collect()).unwrap();
+    later.replace(0, &disk.read(0, 4 * MIB).unwrap()).unwrap();
+    settle(&mut later).unwrap();
+
+    fetch(&source, &mut later, "new", 2);
+    assert_eq!(fetch(&source, &mut later, "old", 1), [1]);
+    assert!(host.store.account().unwrap().volumes[0].snapshot_bytes < MIB / 2);
+    drop(later);
+    for (id, content) in contents {
+        assert!(host.clone_of(id, 4 * MIB).read(0, 4 * MIB).unwrap() == content, "{id}");
+    }
+}
+
+#[test]
+fn bad_block_of_a_fetched_snapshot_stays_known_to_be_bad() {
+    let (source, mut disk) = Host::with_volume(4 * MIB);
+    disk.allow_layers(true);
+    put(&mut disk, MIB, &[1; 8192]).unwrap();
+    settle(&mut disk).unwrap();
+    disk.take_snapshot("s", 1).unwrap();
+    source.overwrite("replica/image", MIB, b"rot");
+    let (host, mut later) = Host::with_volume(4 * MIB);
+    later.allow_layers(true);
+    fetch(&source, &mut later, "s", 1);
+    settle(&mut later).unwrap();
+    assert!(matches!(host.try_clone("s", 4 * MIB), Err(DiskError::Damaged(_))));
+}

@@ -228,6 +228,7 @@ impl VolumeDisk {
                     self.lost_snapshots.truncate(LOSSES_MAX - 1);
                     self.lost_snapshots.insert(0, (id, reason));
                 }
+                Role::Incoming => {}
                 _ => self.note_no_fallback(&reason),
             }
         }

@@ -44,8 +44,8 @@ fn of_volume(volume: &Volume, members: &BTreeSet<String>, now_ms: u64) -> Vec<Fi
     let single = (single > 0).then(|| {
         Finding::warning(
             "VolumeSnapshotsSingle",
-            format!("volume {title} has snapshots with only one copy ({single}), which are not replicated again"),
-            "take a new snapshot, or restore them into new claims",
+            format!("volume {title} has snapshots with only one copy ({single})"),
+            "wait for its other replica to fetch them, and free space on that node if it reports a failure",
         )
     });
     let forgotten = volume.forgotten_snapshots();
