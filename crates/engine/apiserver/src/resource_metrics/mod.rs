@@ -11,4 +11,4 @@ mod usage;
 
 pub(crate) use objects::{cells, columns, node, pod};
 pub(crate) use resources::{GROUP, VERSION, resources};
-pub(crate) use usage::{PodUsage, Sample, Usage, UsageError};
+pub(crate) use usage::{Sample, Usage, UsageError};

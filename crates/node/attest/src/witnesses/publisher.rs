@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use engenho_apimachinery::json::text;
 use engenho_apiserver::extension::VERSION;
-use engenho_apiserver::object;
+use engenho_apiserver::{ApiServer, object};
 use engenho_controller_runtime::{Client, ControlError, Key, Readiness, Reconciler, Requeue, Watches};
 use engenho_tameshi::cosigning;
 use foundation::Backoff;
@@ -131,9 +131,7 @@ impl Publisher {
             let request = request
                 .body(cosigning::request(&checkpoint, &leaves, old_size).into())
                 .map_err(|error| failure("Invalid", error))?;
-            let response = self
-                .client
-                .api()
+            let response = ApiServer::of(self.client.api())
                 .loopback()
                 .fetch(request, text(&spec["caBundle"]), TIMEOUT)
                 .await;
