@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use revoada::Status;
 use revoada_mesh::Trust;
 use tokio::test;
 
