@@ -115,6 +115,9 @@ pub enum EvalError {
     /// A runtime error, such as `no such key: x`.
     #[error("{0}")]
     Failed(Arc<str>),
+    /// No overload of a function or an operator takes the arguments. With the rest of the message.
+    #[error("no such overload{0}")]
+    NoOverload(Arc<str>),
     /// The expression exceeded the per-expression cost limit.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
@@ -129,12 +132,17 @@ impl EvalError {
     }
 
     pub(crate) fn no_overload() -> Self {
-        Self::failed("no such overload")
+        Self::NoOverload(Arc::from(""))
+    }
+
+    /// Like [`Self::no_overload`], and names the call.
+    pub(crate) fn no_overload_of(call: impl std::fmt::Display) -> Self {
+        Self::NoOverload(Arc::from(format!(": {call}")))
     }
 
     /// Returns whether a logical operator may discard the error, as `false && x` does for any `x`.
     pub(crate) fn can_be_absorbed(&self) -> bool {
-        matches!(self, Self::Failed(_))
+        matches!(self, Self::Failed(_) | Self::NoOverload(_))
     }
 }
 

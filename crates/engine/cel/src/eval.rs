@@ -547,10 +547,10 @@ fn no_overload(function: &str, arguments: &[Value<'_>]) -> EvalError {
         return EvalError::no_overload();
     }
     if matches!(function, "size" | "matches" | "sort") {
-        return EvalError::failed(format!("no such overload: {function}"));
+        return EvalError::no_overload_of(function);
     }
     let names: Vec<&str> = arguments.iter().map(Value::type_name).collect();
-    EvalError::failed(format!("no such overload: {function}({})", names.join(", ")))
+    EvalError::no_overload_of(format!("{function}({})", names.join(", ")))
 }
 
 /// Returns the error for a comprehension over a value that is neither a list nor a map. cel-go names its Go type.

@@ -63,7 +63,7 @@ pub(crate) fn call<'a>(function: &str, arguments: &[Value<'a>], meter: &mut Mete
         ("flatten", [Value::List(list), Value::Int(depth)]) => flatten(list, *depth, meter),
         ("flatten", [of, rest @ ..]) => {
             let (of, depth) = (of.type_name(), rest.first().map_or("", Value::type_name));
-            Err(EvalError::failed(format!("no such overload: {of}.flatten({depth})")))
+            Err(EvalError::no_overload_of(format!("{of}.flatten({depth})")))
         }
         ("distinct", [Value::List(list)]) => distinct(list, meter),
         ("sort", [Value::List(list)]) => sort(list, list, meter),

@@ -88,6 +88,12 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns whether one of the causes is about this field, such as `metadata.uid`.
+    pub fn concerns(&self, field: &str) -> bool {
+        let mut causes = self.details.iter().flat_map(|details| details.causes.iter().flatten());
+        causes.any(|cause| cause.field.as_deref() == Some(field))
+    }
+
     /// Reads a failed response. An aggregated API server or a proxy may answer with any text, which becomes the message.
     pub fn from_response(code: u16, body: &[u8]) -> Self {
         let status = serde_json::from_slice(body).unwrap_or_else(|_| meta::Status {

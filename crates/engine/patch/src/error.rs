@@ -2,6 +2,27 @@
 
 use crate::decode::DecodeError;
 
+/// The reason that an operation of a JSON patch does not apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("missing path")]
+    MissingPath,
+    #[error("missing from")]
+    MissingFrom,
+    #[error("missing value")]
+    MissingValue,
+    #[error("missing member")]
+    MissingMember,
+    #[error("invalid index")]
+    InvalidIndex,
+    #[error("test failed")]
+    TestFailed,
+    #[error("unknown operation")]
+    UnknownOperation,
+    #[error("the object would be nested deeper than the limit")]
+    TooDeep,
+}
+
 /// Error for a patch that is malformed or does not apply to the object.
 ///
 /// [`PatchError::http_status`] returns the status code that Kubernetes responds with, and `Display` its message.
@@ -33,7 +54,7 @@ pub enum PatchError {
         index: usize,
         op: String,
         path: String,
-        reason: String,
+        reason: Obstacle,
     },
     /// `copy` operations exceed the limit on added size.
     #[error("Unable to copy, the accumulated size increase of copy is {size_bytes}, exceeding the limit {limit_bytes}")]

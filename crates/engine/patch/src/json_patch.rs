@@ -7,7 +7,7 @@
 mod pointer;
 
 use crate::decode;
-use crate::error::PatchError;
+use crate::error::{Obstacle, PatchError};
 use crate::meta::json_type;
 use pointer::Slot;
 use serde_json::{Map, Value};
@@ -105,7 +105,7 @@ impl JsonPatch {
                     index,
                     op: text(operation, "op").unwrap_or_default().to_owned(),
                     path: text(operation, "path").unwrap_or_default().to_owned(),
-                    reason: reason.to_owned(),
+                    reason,
                 },
             })?;
         }
@@ -159,13 +159,13 @@ impl Cost {
 /// Cause of a failed operation.
 enum Failure {
     /// The operation does not apply to the object.
-    NotApplicable(&'static str),
+    NotApplicable(Obstacle),
     /// The patch as a whole exceeds a limit.
     Limit(PatchError),
 }
 
-impl From<&'static str> for Failure {
-    fn from(reason: &'static str) -> Self {
+impl From<Obstacle> for Failure {
+    fn from(reason: Obstacle) -> Self {
         Self::NotApplicable(reason)
     }
 }
@@ -181,15 +181,15 @@ fn text<'a>(operation: &'a Map<String, Value>, member: &str) -> Option<&'a str> 
 }
 
 fn apply_one(target: &mut Value, operation: &Map<String, Value>, cost: &mut Cost) -> Result<(), Failure> {
-    let path = text(operation, "path").ok_or("missing path")?;
-    let from = || text(operation, "from").ok_or("missing from");
+    let path = text(operation, "path").ok_or(Obstacle::MissingPath)?;
+    let from = || text(operation, "from").ok_or(Obstacle::MissingFrom);
     let value = operation.get("value");
     match text(operation, "op").unwrap_or_default() {
         "add" => add(target, path, value.cloned().unwrap_or_default(), cost),
         "remove" => remove(target, path, cost).map(drop),
         "replace" if path.is_empty() => {
             // A scalar cannot replace the document, and the library ignores the attempt.
-            if let value @ (Value::Object(_) | Value::Array(_)) = value.ok_or("missing value")? {
+            if let value @ (Value::Object(_) | Value::Array(_)) = value.ok_or(Obstacle::MissingValue)? {
                 *target = value.clone();
             }
             Ok(())
@@ -209,14 +209,18 @@ fn apply_one(target: &mut Value, operation: &Map<String, Value>, cost: &mut Cost
             add(target, path, copied, cost)
         }
         "test" => {
-            let expected = value.ok_or("missing value")?;
+            let expected = value.ok_or(Obstacle::MissingValue)?;
             let holds = match path {
                 "" => target == expected,
                 _ => Slot::find(target, path)?.get()? == expected,
             };
-            if holds { Ok(()) } else { Err("test failed".into()) }
+            if holds {
+                Ok(())
+            } else {
+                Err(Obstacle::TestFailed.into())
+            }
         }
-        _ => Err("unknown operation".into()),
+        _ => Err(Obstacle::UnknownOperation.into()),
     }
 }
 
@@ -236,7 +240,7 @@ fn remove(target: &mut Value, path: &str, cost: &mut Cost) -> Result<Value, Fail
 /// Rejects a value that would nest the object deeper than a request body may be.
 fn check_depth(path: &str, value: &Value, cost: &mut Cost) -> Result<(), Failure> {
     if path.matches('/').count() + depth(value, cost)? > decode::DEPTH_MAX {
-        return Err("the object would be nested deeper than the limit".into());
+        return Err(Obstacle::TooDeep.into());
     }
     Ok(())
 }

@@ -45,6 +45,6 @@ pub mod typecheck;
 mod it;
 
 pub use decode::{DecodeError, Decoded};
-pub use error::PatchError;
+pub use error::{Obstacle, PatchError};
 pub use managed::{Applied, ApplyError, FieldManager, FieldSet};
 pub use schema::{IndexedSchema, SchemaNode};

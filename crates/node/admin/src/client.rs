@@ -221,14 +221,12 @@ impl Client {
         ))
     }
 
-    /// Returns true if `error` is a rejection by a member whose binary is older than the format `level`, with which the
-    /// request was introduced.
-    pub async fn is_too_old(&self, error: &ClientError, level: u32) -> bool {
-        error.is_usage()
-            && self.call(&GetStatus).await.is_ok_and(|status| {
-                let mut members = status.cluster.members.iter();
-                members.any(|member| member.is_self && member.format_levels.max < level)
-            })
+    /// Returns true if the member that answers runs 0.4.0.
+    pub async fn is_previous_release(&self) -> bool {
+        self.call(&GetStatus).await.is_ok_and(|status| {
+            let mut members = status.cluster.members.iter();
+            members.any(|member| member.is_self && !revoada_core::format::has_custody(member.format_levels.max))
+        })
     }
 
     /// Runs an image operation, and returns the affected images. Calls `on_progress` with the total and the transferred

@@ -55,7 +55,7 @@ pub struct ImageRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ImagePeers {
-    /// The image's manifests, configuration and layers.
+    /// The image's manifests, configuration and layers. Empty if no member has the image.
     pub blobs: Vec<BlobPeers>,
     /// Bytes of layers received from other members.
     pub bytes_from_peers: u64,

@@ -24,7 +24,7 @@ const UNREPORTED: &str = "has not reported its static pods";
 
 /// Returns whether a change stops a pod or prevents its replacement, or may do so.
 ///
-/// It reads the message, which members of 0.3.0 word in the same way.
+/// It reads the message, because a report of 0.4.0 has nothing else.
 pub fn stops_pods(change: &ObjectChange) -> bool {
     let starts = [PODS_REFUSED, STOPPED, STOPS_MORE, UNREPORTED];
     starts.iter().any(|start| change.message.starts_with(start))

@@ -373,7 +373,7 @@ impl Status {
         Self::plain(503, "ServiceUnavailable", message)
     }
 
-    /// 503 ServiceUnavailable for a cluster without quorum. It names the missing voters.
+    /// 503 ServiceUnavailable for a cluster without quorum. Its causes have the reason `VoterMissing`.
     pub fn no_quorum(reason: &str, missing: &[String]) -> Self {
         let names = if missing.is_empty() {
             "unknown".to_owned()
@@ -388,8 +388,16 @@ impl Status {
             message: format!("voter {name} is unreachable"),
             field: name.clone(),
         };
+        let mut causes = Vec::from_iter(missing.iter().map(cause));
+        if causes.is_empty() {
+            causes.push(Cause {
+                reason: "VoterMissing".into(),
+                message: "the missing voters are unknown".to_owned(),
+                ..Cause::default()
+            });
+        }
         Self::plain(503, "ServiceUnavailable", message)
-            .with_causes(missing.iter().map(cause).collect())
+            .with_causes(causes)
             .retry_after(1)
     }
 

@@ -270,7 +270,7 @@ impl Rules {
                     )));
                     return ControlFlow::Break(());
                 }
-                Err(EvalError::Failed(error)) if error.starts_with("no such overload") => {
+                Err(error @ EvalError::NoOverload(_)) => {
                     found.errors.push(invalid(&format!(
                         "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {name}"
                     )));
@@ -320,7 +320,7 @@ fn bindings<'a>(call: &RuleInput<'a>) -> Bindings<'a> {
 fn evaluate_message(program: &Program, source: &str, bindings: &Bindings<'_>, budget: &mut Budget) -> MessageResult {
     let text = match program.evaluate(bindings, budget) {
         Ok(Result::String(text)) => text,
-        Ok(_) | Err(EvalError::Failed(_)) => return MessageResult::Fallback,
+        Ok(_) | Err(EvalError::Failed(_) | EvalError::NoOverload(_)) => return MessageResult::Fallback,
         Err(EvalError::BudgetExhausted) => {
             let why = "messageExpression evaluation failed due to running out of cost budget, no further validation rules will be run";
             return MessageResult::CostExceeded(why.to_owned());

@@ -41,6 +41,8 @@ pub struct StuckKey {
     pub failures: u32,
     /// The latest error.
     pub error: LastError,
+    /// True if the key is skipped because it crashed the leader.
+    pub is_quarantined: bool,
 }
 
 /// A reconcile error with its time.
@@ -88,6 +90,7 @@ impl HealthRegistry {
             key: key.to_string(),
             failures: 1,
             error: LastError { at_unix_ms, text },
+            is_quarantined: true,
         };
         self.row(name, |row| {
             row.stuck.insert(0, stuck);
@@ -117,7 +120,12 @@ impl HealthRegistry {
         self.row(name, |row| {
             row.stuck.retain(|stuck| stuck.key != key);
             if row.stuck.len() < STUCK_MAX {
-                row.stuck.push(StuckKey { key, failures, error });
+                row.stuck.push(StuckKey {
+                    key,
+                    failures,
+                    error,
+                    is_quarantined: false,
+                });
             }
         });
     }

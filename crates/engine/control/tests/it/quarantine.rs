@@ -126,7 +126,10 @@ async fn lead(dir: &Path, is_singleton: bool) {
         }
     };
     assert_eq!(stuck.key, key);
-    assert!(stuck.error.text.starts_with("quarantined until"), "{stuck:?}");
+    assert!(
+        stuck.is_quarantined && stuck.error.text.starts_with("quarantined until"),
+        "{stuck:?}"
+    );
     until("the Event", || async {
         let events = world.get("/api/v1/events").await?.to_string();
         events.contains("Quarantined").then_some(())

@@ -125,17 +125,18 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// Exit code as in a shell: 127 if the program was not found, 126 if it is not executable, 128 otherwise.
     pub(crate) code: i32,
+    /// True if the kernel does not know the program's format.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_exec_format: bool,
 }
 
 impl Failure {
-    /// Part of the message for a program whose format the kernel does not know.
-    pub(crate) const EXEC_FORMAT: &str = "exec format error";
-
     /// Creates a failure with exit code 128.
     pub(crate) fn other(message: impl Into<String>) -> Failure {
         Failure {
             message: message.into(),
             code: 128,
+            is_exec_format: false,
         }
     }
 }

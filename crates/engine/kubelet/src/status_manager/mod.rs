@@ -220,7 +220,7 @@ impl StatusManager {
                     }
                 }
                 // The name now belongs to another pod.
-                Err(Error::Api(status)) if status.code == 422 && status.message.contains("metadata.uid") => {
+                Err(Error::Api(status)) if status.code == 422 && status.concerns("metadata.uid") => {
                     tracing::debug!(uid, name, "pod was deleted and recreated; dropping its status");
                     return Ok(());
                 }

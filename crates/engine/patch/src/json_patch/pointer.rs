@@ -2,8 +2,7 @@
 
 use serde_json::{Map, Value};
 
-const MISSING_PARENT: &str = "missing path";
-const INVALID_INDEX: &str = "invalid index";
+use crate::error::Obstacle;
 
 /// The parent object or list of a pointer's target, with the last reference token.
 pub(super) enum Slot<'a> {
@@ -13,20 +12,20 @@ pub(super) enum Slot<'a> {
 
 impl<'a> Slot<'a> {
     /// Resolves all tokens but the last. Text before the first slash is ignored.
-    pub(crate) fn find(mut parent: &'a mut Value, pointer: &str) -> Result<Self, &'static str> {
-        let (parents, last) = pointer.rsplit_once('/').ok_or(MISSING_PARENT)?;
+    pub(crate) fn find(mut parent: &'a mut Value, pointer: &str) -> Result<Self, Obstacle> {
+        let (parents, last) = pointer.rsplit_once('/').ok_or(Obstacle::MissingPath)?;
         for token in parents.split('/').skip(1) {
             let child = match parent {
                 Value::Object(object) => object.get_mut(&unescape(token)),
                 Value::Array(list) => index(token, list.len()).ok().and_then(|at| list.get_mut(at)),
                 _ => None,
             };
-            parent = child.ok_or(MISSING_PARENT)?;
+            parent = child.ok_or(Obstacle::MissingPath)?;
         }
         match parent {
             Value::Object(object) => Ok(Self::Member(object, unescape(last))),
             Value::Array(list) => Ok(Self::Item(list, last.to_owned())),
-            _ => Err(MISSING_PARENT),
+            _ => Err(Obstacle::MissingPath),
         }
     }
 
@@ -39,7 +38,7 @@ impl<'a> Slot<'a> {
     }
 
     /// Returns the value; a missing member is null.
-    pub(crate) fn get(self) -> Result<&'a Value, &'static str> {
+    pub(crate) fn get(self) -> Result<&'a Value, Obstacle> {
         match self {
             Self::Member(object, name) => Ok(object.get(&name).unwrap_or(&Value::Null)),
             Self::Item(list, token) => Ok(&list[index(&token, list.len())?]),
@@ -47,7 +46,7 @@ impl<'a> Slot<'a> {
     }
 
     /// Replaces an existing item, or sets a member.
-    pub(crate) fn set(self, value: Value) -> Result<(), &'static str> {
+    pub(crate) fn set(self, value: Value) -> Result<(), Obstacle> {
         match self {
             Self::Member(object, name) => drop(object.insert(name, value)),
             Self::Item(list, token) => {
@@ -59,7 +58,7 @@ impl<'a> Slot<'a> {
     }
 
     /// Inserts an item, or sets a member.
-    pub(crate) fn add(self, value: Value) -> Result<(), &'static str> {
+    pub(crate) fn add(self, value: Value) -> Result<(), Obstacle> {
         match self {
             Self::Member(object, name) => drop(object.insert(name, value)),
             Self::Item(list, token) if token == "-" => list.push(value),
@@ -69,19 +68,19 @@ impl<'a> Slot<'a> {
     }
 
     /// Removes an existing item or member.
-    pub(crate) fn remove(self) -> Result<Value, &'static str> {
+    pub(crate) fn remove(self) -> Result<Value, Obstacle> {
         match self {
-            Self::Member(object, name) => object.remove(&name).ok_or("missing member"),
+            Self::Member(object, name) => object.remove(&name).ok_or(Obstacle::MissingMember),
             Self::Item(list, token) => Ok(list.remove(index(&token, list.len())?)),
         }
     }
 }
 
 /// Parses an index below `len`; negative ones count from the end.
-fn index(token: &str, len: usize) -> Result<usize, &'static str> {
-    let given: isize = token.parse().map_err(|_| INVALID_INDEX)?;
+fn index(token: &str, len: usize) -> Result<usize, Obstacle> {
+    let given: isize = token.parse().map_err(|_| Obstacle::InvalidIndex)?;
     let at = usize::try_from(given).ok().or_else(|| len.checked_add_signed(given));
-    at.filter(|at| *at < len).ok_or(INVALID_INDEX)
+    at.filter(|at| *at < len).ok_or(Obstacle::InvalidIndex)
 }
 
 fn unescape(token: &str) -> String {

@@ -44,6 +44,8 @@ pub struct Backup {
     pub snapshot: Snapshot,
     /// Damage to the repository, and the first mount points that were skipped.
     pub warnings: Vec<String>,
+    /// True if the first warning is about damage.
+    pub has_found_damage: bool,
 }
 
 /// The repository at the start of a backup.
@@ -271,10 +273,12 @@ impl<'a> Run<'a> {
             .store_snapshot(lease, *draft.snapshot.id, draft.content)?;
         draft.snapshot.id = id.into();
         let mut warnings = Vec::from_iter(self.damage.clone().or(damage));
+        let has_found_damage = !warnings.is_empty();
         warnings.append(&mut draft.report.warnings.lock());
         Ok(Backup {
             snapshot: Snapshot::new(draft.snapshot),
             warnings,
+            has_found_damage,
         })
     }
 }

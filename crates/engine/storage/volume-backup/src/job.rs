@@ -66,6 +66,9 @@ pub(crate) struct Report {
     /// True if the job left unused data in the repository.
     pub needs_prune: bool,
     pub warnings: Vec<String>,
+    /// True if the first warning is about damage to the repository.
+    #[serde(default)]
+    pub has_found_damage: bool,
     /// The reason why the repository keeps expired backups.
     pub retention: Option<String>,
     /// The failure of a post hook.
@@ -285,6 +288,7 @@ impl Job {
                 Ok(Report {
                     needs_prune: !expired.is_empty() && retention.is_none(),
                     warnings: done.warnings,
+                    has_found_damage: done.has_found_damage,
                     retention,
                     error: done.error,
                     ..Report::default()

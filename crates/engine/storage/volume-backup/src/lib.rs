@@ -12,6 +12,7 @@ pub mod catalog;
 mod claim;
 pub mod cluster;
 mod config;
+mod fault;
 pub mod guard;
 mod holder;
 mod hooks;

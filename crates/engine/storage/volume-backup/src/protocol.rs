@@ -26,9 +26,6 @@ pub(crate) const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Time that a session waits for another one in the same namespace.
 pub(crate) const QUEUE_DEADLINE: Duration = Duration::from_secs(3600);
 
-/// The start of the member's error if the volume's snapshot ended early. It explains the client's I/O errors.
-pub(crate) const SNAPSHOT_LOST: &str = "the volume's snapshot did not last for the backup";
-
 /// The error for a message of another release.
 pub(crate) const UNDECODABLE: &str = "failed to decode a message: use the same version of engenho as the member";
 

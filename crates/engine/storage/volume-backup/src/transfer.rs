@@ -18,13 +18,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::catalog::{self, BLOCK_FILE, Backup};
+use crate::fault::{Fault, SnapshotLost};
 use crate::holder::Writer;
 use crate::identity::Expected;
 use crate::lineage::Catalog;
 use crate::mount::MountedImage;
 use crate::protocol::{
-    self, Answer, Data, Grant, LINE_BYTES_MAX, Outcome, Progress, Request, SNAPSHOT_LOST, SOCKET_NAME, Verdict,
-    move_to_sized,
+    self, Answer, Data, Grant, LINE_BYTES_MAX, Outcome, Progress, Request, SOCKET_NAME, Verdict, move_to_sized,
 };
 use crate::relay::{self, Errand, Purpose};
 use crate::share::{self, Room};
@@ -42,6 +42,8 @@ pub struct Completed {
     pub backup: Backup,
     /// Damage to the repository, skipped mounts, and failures of optional hooks.
     pub warnings: Vec<String>,
+    /// True if the first warning is about damage to the repository.
+    pub has_found_damage: bool,
     /// The failure of a post hook.
     pub error: Option<String>,
 }
@@ -192,17 +194,15 @@ impl<'a> Transfer<'a> {
         let is_over_limit = matches!(&copied, Err(error) if matches!(error.downcast_ref(), Some(Error::OverLimit)));
         let copied = copied.map_err(|error| explain(error, claim, room));
         let outcome: Outcome = match &copied {
-            Ok((backup, _)) => Ok(record_of(backup, started.elapsed())),
+            Ok((backup, ..)) => Ok(record_of(backup, started.elapsed())),
             Err(error) => Err(format!("{error:#}")),
         };
         let verdict = session.finish(outcome);
         if is_over_limit && self.relayed_room.is_none() {
             share::reclaim(&self.repository);
         }
-        let is_snapshot_lost = verdict
-            .as_ref()
-            .is_err_and(|error| error.to_string().starts_with(SNAPSHOT_LOST));
-        let (backup, warnings) = match copied {
+        let is_snapshot_lost = verdict.as_ref().is_err_and(anyhow::Error::is::<SnapshotLost>);
+        let (backup, warnings, has_found_damage) = match copied {
             Err(error) if is_snapshot_lost || matches!(error.downcast_ref(), Some(Error::Cancelled)) => {
                 return Err(verdict.err().unwrap_or(error));
             }
@@ -218,6 +218,7 @@ impl<'a> Transfer<'a> {
             Ok(verdict) => Ok(Completed {
                 backup,
                 warnings: [warnings, verdict.warnings].concat(),
+                has_found_damage,
                 error: verdict.error,
             }),
             Err(error) => {
@@ -238,7 +239,7 @@ impl<'a> Transfer<'a> {
         is_scheduled: bool,
         room: Room,
         session: &Session,
-    ) -> Result<(Backup, Vec<String>)> {
+    ) -> Result<(Backup, Vec<String>, bool)> {
         let Grant { source, data, .. } = grant;
         let mut request = BackupRequest {
             host: source.node.clone(),
@@ -287,6 +288,7 @@ impl<'a> Transfer<'a> {
         Ok((
             Backup::of(&saved.snapshot).context("the new backup lacks its tags")?,
             saved.warnings,
+            saved.has_found_damage,
         ))
     }
 }
@@ -505,7 +507,7 @@ fn receive<T: DeserializeOwned>(member: &mut BufReader<UnixStream>) -> Result<T>
     let mut line = String::new();
     let read = member.by_ref().take(LINE_BYTES_MAX).read_line(&mut line);
     read.context("lost the connection to the member: check `engenho status`")?;
-    protocol::decode::<Result<T, String>>(&line)?.map_err(anyhow::Error::msg)
+    protocol::decode::<Result<T, Fault>>(&line)?.map_err(Fault::into_error)
 }
 
 #[cfg(test)]
@@ -537,7 +539,12 @@ mod tests {
             pause_max: Duration::ZERO,
         };
         // Reading the larger image would take hours.
-        for (bytes, failure) in [(1, None), (8 << 40, Some("timed out")), (0, Some(SNAPSHOT_LOST))] {
+        let lost = anyhow::Error::new(SnapshotLost("the disk is full".to_owned()));
+        for (bytes, failure) in [
+            (1, None),
+            (8 << 40, Some(anyhow::anyhow!("timed out"))),
+            (0, Some(lost)),
+        ] {
             File::create(at("image")).unwrap().set_len(bytes).unwrap();
             if bytes == 0 {
                 fs::remove_file(at("image")).unwrap();
@@ -550,13 +557,15 @@ mod tests {
                 if bytes <= 1 {
                     lines.next();
                 }
-                send(&client, &failure.map_or(Ok(Verdict::default()), Err)).unwrap();
+                let fault = failure.as_ref().map(Fault::from);
+                send(&client, &fault.map_or(Ok(Verdict::default()), Err)).unwrap();
             };
             let result = std::thread::scope(|scope| {
                 scope.spawn(member);
                 transfer.back_up(&grant.source.claim, false)
             });
-            assert_eq!(result.err().map(|error| error.to_string()).as_deref(), failure);
+            let text = |error: anyhow::Error| error.to_string();
+            assert_eq!(result.err().map(text), failure.map(text));
             assert_eq!(transfer.repository.list().unwrap().len(), 1);
         }
     }

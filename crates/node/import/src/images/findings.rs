@@ -7,6 +7,7 @@ use engenho_admin::api::ImagePeers;
 use engenho_admin::images::FindImagePeers;
 use engenho_admin::{Client, ClientError};
 use engenho_import_plan::{Finding, Severity};
+use foundation::failure::FailureKind;
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
@@ -26,9 +27,13 @@ async fn holders(members: &Client, image: &str) -> Option<Holders> {
     match members.call(&FindImagePeers(image.to_owned())).await {
         Ok(ImagePeers { blobs, .. }) => {
             let has_all = |name: &&String| blobs.iter().all(|blob| blob.members.get(*name) == Some(&blob.bytes));
-            Some(blobs.first()?.members.keys().filter(has_all).cloned().collect())
+            let names = blobs.iter().take(1).flat_map(|blob| blob.members.keys());
+            Some(names.filter(has_all).cloned().collect())
         }
-        Err(ClientError::Failed(failure)) if failure.message.starts_with("no member has the image") => {
+        // 0.4.0 fails if no member has the image.
+        Err(ClientError::Failed(failure))
+            if failure.kind == FailureKind::Failed && members.is_previous_release().await =>
+        {
             Some(Holders::new())
         }
         Err(_) => None,

@@ -203,7 +203,7 @@ fn failure(code: u16, reply: &[u8]) -> Error {
             "{message}: use a cluster administrator's kubeconfig from `engenho kubeconfig`"
         )),
         409 => Error::Refused(message),
-        503 if message.starts_with("the cluster has no quorum") => Error::NoQuorum(message),
+        503 if status["details"]["causes"][0]["reason"] == "VoterMissing" => Error::NoQuorum(message),
         // The admin API of an older release responds with its own kind of error.
         400 | 404 if code == 404 || status["kind"] != "Status" => Error::Failed(
             "the target is not engenho, or is a version without imports: check the kubeconfig's context, or upgrade it"

@@ -6,6 +6,7 @@ use engenho_cel::mutation::PatchType;
 use engenho_cel::{Authorizer, Bindings, Budget, EvalError, ResourceCheck, Value as Given};
 use serde_json::{Value, json};
 
+use super::patch::Failure;
 use crate::admission_config::policy::{Expression, Policy};
 
 /// Maximum length of the result of a `messageExpression`.
@@ -155,13 +156,14 @@ pub(super) fn mutation(
     patch_type: PatchType,
     expression: &Expression,
     inputs: &Inputs<'_>,
-) -> Result<Value, String> {
+) -> Result<Value, Failure> {
     if let Err(why) = &expression.program {
-        return Err(why.clone());
+        return Err(Failure::Policy(why.clone()));
     }
     let bindings = inputs.bindings(policy, true);
-    let result = run(expression, &bindings, &mut Budget::per_call()).map_err(|error| error.to_string())??;
-    patch_type.patch(&result).map_err(|error| error.to_string())
+    let result = run(expression, &bindings, &mut Budget::per_call()).map_err(|_| Failure::OutOfBudget)?;
+    let patch = patch_type.patch(&result.map_err(Failure::Policy)?);
+    patch.map_err(|error| Failure::Policy(error.to_string()))
 }
 
 /// Evaluates a policy's `matchConditions`.

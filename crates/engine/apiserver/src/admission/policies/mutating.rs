@@ -185,20 +185,25 @@ impl Invocation<'_> {
             let begun = Instant::now();
             let current = patched.as_ref().unwrap_or(new);
             let mutation = || evaluate::mutation(policy, *patch_type, expression, &self.inputs(current, old));
-            let result = match self.authorizer.settle(mutation).await {
-                Ok(patch) => patch::apply(&self.attributes, self.matched, current, *patch_type, patch),
-                Err(error) => Err(Failure::Policy(error)),
-            };
+            let patch = self.authorizer.settle(mutation).await;
+            let result =
+                patch.and_then(|patch| patch::apply(&self.attributes, self.matched, current, *patch_type, patch));
             let error_type = match &result {
                 Ok(_) => "no_error",
                 Err(_) if expression.program.is_err() => "compile_error",
-                Err(Failure::Policy(error)) if is_out_of_budget(error) => "out_of_budget",
+                Err(Failure::OutOfBudget) => "out_of_budget",
                 Err(_) => "invalid_error",
             };
             metrics.policy_mutation(&policy.name, &binding.name, error_type, begun.elapsed());
             match result {
                 Ok(object) => patched = Some(object),
                 Err(Failure::Policy(error)) => denials.add(policy, Some(binding), "Invalid", &error),
+                Err(Failure::OutOfBudget) => denials.add(
+                    policy,
+                    Some(binding),
+                    "Invalid",
+                    &EvalError::BudgetExhausted.to_string(),
+                ),
                 Err(Failure::Request(status)) => return Err(status),
             }
         }
@@ -212,10 +217,6 @@ impl Invocation<'_> {
         }
         Ok(())
     }
-}
-
-fn is_out_of_budget(error: &str) -> bool {
-    error.starts_with(&EvalError::BudgetExhausted.to_string())
 }
 
 /// The Status reasons and the messages of the errors that deny a request.

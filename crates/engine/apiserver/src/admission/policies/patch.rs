@@ -2,7 +2,7 @@
 
 use engenho_cel::mutation::PatchType;
 use engenho_patch::managed::merge_mutation;
-use engenho_patch::{PatchError, json_patch};
+use engenho_patch::{Obstacle, PatchError, json_patch};
 use serde_json::Value;
 
 use super::attributes::Attributes;
@@ -15,6 +15,8 @@ use crate::protocol::status::{Status, check_length};
 pub(super) enum Failure {
     /// The failure policy applies.
     Policy(String),
+    /// The mutation's cost budget is exhausted. The failure policy applies.
+    OutOfBudget,
     /// The request fails, whatever the failure policy.
     Request(Status),
 }
@@ -78,7 +80,10 @@ fn apply_operations(object: &Value, patch: &Value) -> Result<Value, Failure> {
     match parsed.and_then(|operations| operations.apply(object.clone())) {
         Ok(patched) => Ok(patched),
         // A `test` operation is the condition of its patch.
-        Err(PatchError::OperationFailed { reason, .. }) if reason == "test failed" => Ok(object.clone()),
+        Err(PatchError::OperationFailed {
+            reason: Obstacle::TestFailed,
+            ..
+        }) => Ok(object.clone()),
         Err(error) => Err(Failure::Policy(format!("JSON Patch: {}", describe(&error)))),
     }
 }
@@ -88,11 +93,11 @@ fn describe(error: &PatchError) -> String {
     let PatchError::OperationFailed { op, path, reason, .. } = error else {
         return error.to_string();
     };
-    let missing = match (op.as_str(), reason.as_str()) {
-        ("add" | "remove", "missing path") => format!("doc is missing path: \"{path}\""),
-        ("replace", "missing path") => format!("doc is missing path: {path}"),
-        ("replace", "invalid index") => format!("doc is missing key: {path}"),
-        ("test", "missing path") => format!("is missing path: {path}"),
+    let missing = match (op.as_str(), reason) {
+        ("add" | "remove", Obstacle::MissingPath) => format!("doc is missing path: \"{path}\""),
+        ("replace", Obstacle::MissingPath) => format!("doc is missing path: {path}"),
+        ("replace", Obstacle::InvalidIndex) => format!("doc is missing key: {path}"),
+        ("test", Obstacle::MissingPath) => format!("is missing path: {path}"),
         _ => return error.to_string(),
     };
     format!("{op} operation does not apply: {missing}: missing value")

@@ -19,7 +19,7 @@ use super::sandboxes::{RESPONSE_TIMEOUT, clear_run_dir, default_sysctls, remove_
 use crate::cgroup::{Hierarchies, devices};
 use crate::client::{Connection, Executable};
 use crate::layout::{ContainerDirs, SandboxDirs};
-use crate::protocol::{Failure, Request, Response, Start};
+use crate::protocol::{Request, Response, Start};
 use crate::spec::process::ImageDefaults;
 use crate::spec::users::{Accounts, identity};
 use crate::spec::{self, Input, Namespaces};
@@ -103,7 +103,7 @@ impl Trial {
         let asking = async { Connection::request(&run, &request, &[]).await?.answer().await };
         let answer = timeout(RESPONSE_TIMEOUT, asking).await;
         match answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(Response::Failed(failure)) if failure.message.contains(Failure::EXEC_FORMAT) => Ok(()),
+            Ok(Response::Failed(failure)) if failure.is_exec_format => Ok(()),
             Ok(Response::Failed(failure)) if failure.code == 126 => Err(HostFault {
                 cause: format!("failed to execute a program in a container: {}", failure.message),
                 remedy: format!(

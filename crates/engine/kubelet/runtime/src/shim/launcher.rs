@@ -317,6 +317,7 @@ fn execute(launch: &Launch) -> Failure {
         None => Failure {
             message: format!("exec: {name:?}: executable file not found in $PATH"),
             code: 127,
+            is_exec_format: false,
         },
     }
 }
@@ -338,13 +339,14 @@ fn exec_failure(name: &str, path: &Path, error: Errno) -> Failure {
         Errno::EACCES => (126, "permission denied".to_owned()),
         Errno::ENOEXEC => (
             126,
-            format!("{}: is the image for another architecture?", Failure::EXEC_FORMAT),
+            "exec format error: is the image for another architecture?".to_owned(),
         ),
         error => (126, error.desc().to_owned()),
     };
     Failure {
         message: format!("exec: {name:?}: {why}"),
         code,
+        is_exec_format: error == Errno::ENOEXEC,
     }
 }
 

@@ -53,9 +53,11 @@ enum Response {
 }
 
 /// The errors that a client tells apart.
-#[derive(Serialize, Deserialize)]
-enum Fault {
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Fault {
     OverLimit,
+    Locked(String),
+    LostPack(String),
     DeletionRefused(String),
     Storage(String),
     Format(String),
@@ -66,6 +68,8 @@ impl From<Error> for Fault {
     fn from(error: Error) -> Self {
         match error {
             Error::OverLimit => Self::OverLimit,
+            Error::Locked { holder } => Self::Locked(holder),
+            Error::LostPack { name } => Self::LostPack(name),
             Error::DeletionRefused(reason) => Self::DeletionRefused(reason),
             Error::Format(cause) => Self::Format(cause),
             Error::Storage(_) | Error::NoRepository { .. } => Self::Storage(error.to_string()),
@@ -78,6 +82,8 @@ impl From<Fault> for Error {
     fn from(fault: Fault) -> Self {
         match fault {
             Fault::OverLimit => Self::OverLimit,
+            Fault::Locked(holder) => Self::Locked { holder },
+            Fault::LostPack(name) => Self::LostPack { name },
             Fault::DeletionRefused(reason) => Self::DeletionRefused(reason),
             Fault::Storage(message) => Self::Storage(message),
             Fault::Format(cause) => Self::Format(cause),

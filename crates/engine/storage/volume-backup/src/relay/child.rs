@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::plan::{Limits, Permit};
 use super::{read_frame, write_frame};
 use crate::RepositoryConfig;
+use crate::fault::Fault;
 use crate::holder::Writer;
 use crate::identity::Expected;
 use crate::lineage::Catalog;
@@ -63,12 +64,12 @@ fn prepare(Order { origin, permit, writer }: Order) -> Result<(Repository, Limit
     Ok((repository, limits, room))
 }
 
-fn announce(result: Result<Room, String>) -> Result<()> {
+fn announce(result: Result<Room, Fault>) -> Result<()> {
     Ok(write_frame(&mut io::stdout(), &serde_json::to_vec(&result)?)?)
 }
 
 fn refuse(error: &anyhow::Error) -> Result<()> {
-    announce(Err(format!("{error:#}")))
+    announce(Err(error.into()))
 }
 
 /// Serves requests until the input ends.

@@ -23,6 +23,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub use self::client::open_for_restore;
 pub use self::server::{METHOD, Relay};
 use crate::ClaimName;
+use crate::fault::Fault;
 use crate::identity::Expected;
 use crate::job::Report;
 use crate::share::Room;
@@ -76,6 +77,7 @@ pub(crate) enum Opened {
     /// The control member has done the work itself.
     Done(Box<Report>),
     Busy,
+    Failed(Fault),
 }
 
 impl Call {

@@ -96,7 +96,10 @@ impl Relay {
         match Call::decode(payload)? {
             (Call::Open(purpose, made), _) => {
                 let opened = match self.sessions.reserve(node) {
-                    Some(slot) => Box::pin(self.open(slot, *purpose, made)).await?,
+                    Some(slot) => {
+                        let opened = Box::pin(self.open(slot, *purpose, made)).await;
+                        opened.unwrap_or_else(|error| Opened::Failed((&error).into()))
+                    }
                     None => Opened::Busy,
                 };
                 return Ok(serde_json::to_vec(&opened)?.into());

@@ -16,6 +16,7 @@ use super::child::Order;
 use super::plan::Permit;
 use super::{IDLE_MAX, Opened, parse, receive_frame, send_frame};
 use crate::ClaimName;
+use crate::fault::Fault;
 use crate::job::{Launch, Runner};
 use crate::share::Room;
 
@@ -85,7 +86,7 @@ impl Sessions {
         let greeting = async {
             input.write_all(&line).await?;
             let frame = receive_frame(&mut output).await.context(ENDED)?;
-            parse::<Result<Room, String>>(&frame)?.map_err(anyhow::Error::msg)
+            parse::<Result<Room, Fault>>(&frame)?.map_err(Fault::into_error)
         };
         let greeted = timeout(lifetime, greeting).await;
         let room = match greeted.unwrap_or_else(|_| Err(anyhow!("the repository did not open in time"))) {

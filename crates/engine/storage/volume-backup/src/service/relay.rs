@@ -46,14 +46,15 @@ impl Service {
                 let open = Call::Open(Box::new(purpose.clone()), made.clone());
                 match self.call_relay(relay, open, &[]).await.and_then(|reply| parse(&reply)) {
                     Ok(Opened::Busy) => is_busy = true,
+                    Ok(Opened::Failed(fault)) => failure = Some((name, fault.into_error())),
                     Ok(opened) => return Ok((relay, opened)),
-                    Err(error) => failure = Some(format!("control member {name}: {error:#}")),
+                    Err(error) => failure = Some((name, error)),
                 }
             }
             match failure {
                 _ if is_busy && started.elapsed() < QUEUE_DEADLINE => sleep(BUSY_RETRY).await,
                 _ if is_busy => bail!("the control members are busy with other backups: try again later"),
-                Some(failure) => bail!("{failure}"),
+                Some((name, error)) => return Err(error.context(format!("control member {name}"))),
                 None => bail!("no control member relays backups ({silence}): check `engenho status`"),
             }
         }

@@ -19,6 +19,7 @@ use super::volumes::{Held, Storage};
 use super::{PERIOD, Service};
 use crate::ClaimName;
 use crate::catalog::Source;
+use crate::fault::Fault;
 use crate::hooks::{Hook, Hooks};
 use crate::protocol::{
     self, Answer, Data, Grant, LINE_BYTES_MAX, Progress, QUEUE_DEADLINE, Request, SOCKET_NAME, Verdict,
@@ -38,7 +39,7 @@ pub(super) async fn receive<T: DeserializeOwned>(connection: &mut Connection) ->
 }
 
 pub(super) fn reply(result: Result<impl serde::Serialize>) -> Result<Vec<u8>> {
-    protocol::encode(&result.map_err(|error| format!("{error:#}")))
+    protocol::encode(&result.map_err(|error| Fault::from(&error)))
 }
 
 fn is_trusted(stream: &UnixStream) -> bool {

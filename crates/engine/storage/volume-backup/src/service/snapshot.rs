@@ -10,7 +10,7 @@ use engenho_volume_agent::Directories;
 use tokio::time::{sleep, timeout};
 
 use super::Service;
-use crate::protocol::SNAPSHOT_LOST;
+use crate::fault::SnapshotLost;
 
 const ID: &str = "backup";
 const POLL: Duration = Duration::from_millis(250);
@@ -65,7 +65,8 @@ impl Service {
     /// Fails with the cause if the snapshot was given up. Its reader sees only I/O errors, which a file system may hide.
     pub(super) async fn check_snapshot(&self, handle: &str) -> Result<()> {
         let export = self.directories().client().export(handle, ID).await;
-        export.map(drop).context(SNAPSHOT_LOST)
+        let lost = |error| SnapshotLost(format!("{:#}", anyhow::Error::from(error)));
+        Ok(export.map(drop).map_err(lost)?)
     }
 
     /// Deletes the snapshot. A data path that is not running does so when it starts.
