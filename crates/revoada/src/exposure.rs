@@ -101,7 +101,9 @@ impl History {
                     member, witness: true, ..
                 } => _ = witnesses.insert(member),
                 Event::Admit { member, .. } => _ = controls.insert(member, None),
-                Event::Level { level } if level >= format::CLASSES => _ = history.recorded_since.get_or_insert(index),
+                Event::Level { level } if format::records_access(level) => {
+                    _ = history.recorded_since.get_or_insert(index)
+                }
                 Event::Expel { member } if block.reason.starts_with(REASON_PREFIX) => {
                     history.node_tickets_until = index;
                     if controls.contains_key(&member) || witnesses.contains(&member) {

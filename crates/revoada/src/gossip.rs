@@ -121,7 +121,7 @@ pub struct HeartbeatPayload {
     /// True if a full disk prevents the member from writing its log.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// The election timeout that the member's disk and network require, in milliseconds. Zero from engenho 0.1.0.
+    /// The election timeout that the member's disk and network require, in milliseconds.
     pub election_timeout_ms: u64,
     /// The member's role in its own membership view.
     pub role: Option<Role>,
@@ -133,7 +133,7 @@ pub struct HeartbeatPayload {
     pub sealed_head: Option<(u64, revoada_core::Hash32)>,
     /// Format levels that the member's binary supports.
     pub levels: Levels,
-    /// The member's recovery epoch. Zero from engenho 0.1.0.
+    /// The member's recovery epoch.
     pub epoch: u64,
     /// Proposal time of the recovery that started this epoch, in milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -192,7 +192,7 @@ impl Superseded {
     /// raised it, because their revocations cannot wait for members that may be gone.
     pub fn level(&self) -> Option<u32> {
         if self.is_lost() {
-            return Some(revoada_core::format::IMPLICIT_MAX);
+            return Some(revoada_core::format::RECEIPTS);
         }
         self.blocks.iter().rev().find_map(|block| match block.event {
             Event::Level { level } => Some(level),

@@ -293,7 +293,7 @@ pub enum Action {
         within_ms: u64,
     },
     /// Restarts a machine with a binary that supports the newest format level. Before this step its binary supports
-    /// only the first level.
+    /// only the levels of the previous release.
     Upgrade {
         /// Machine number.
         machine: u16,

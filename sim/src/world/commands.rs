@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use revoada::Member;
+use revoada::member::AbsentMembers;
 use revoada_core::Class;
 use revoada_core::command::Hold;
+use revoada_core::format;
 use revoada_core::formation::Formation;
 
 use super::host::{EPOCH_MS, Host, HostCommand};
@@ -36,7 +38,13 @@ pub(crate) async fn execute(host: &Host, recorder: &Recorder, member: &Member, c
             let for_nodes = matches!(command, HostCommand::NodeTicket);
             let class = if for_nodes { Class::Node } else { Class::Control };
             let expires = EPOCH_MS + recorder.now_ms() + 3_600_000;
-            let ticket = member.issue_ticket(class, expires, 20, REASON).await;
+            let issue = async {
+                if for_nodes {
+                    lifecycle::reach_base_level(member).await?;
+                }
+                member.issue_ticket(class, expires, 20, REASON).await
+            };
+            let ticket = issue.await;
             let answer = format_result(&ticket);
             *host.ticket.lock() = ticket.ok().map(|ticket| (ticket, for_nodes));
             answer
@@ -52,7 +60,11 @@ pub(crate) async fn execute(host: &Host, recorder: &Recorder, member: &Member, c
         HostCommand::Snapshot => format_result(&member.compact_log().await),
         HostCommand::Recover => format_result(&member.recover(false).await),
         HostCommand::Backup => format_result(&lifecycle::back_up(host, member).await),
-        HostCommand::Finalize => format_result(&member.raise_level().await),
+        HostCommand::Finalize => format_result(
+            &member
+                .raise_level_to(format::SUPPORTED.max, AbsentMembers::TrustLastHeartbeat)
+                .await,
+        ),
         HostCommand::UpgradeKubernetes => format_result(&lifecycle::upgrade_kubernetes(recorder, member).await),
         HostCommand::Join(_) => "already a member".into(),
         HostCommand::Leave | HostCommand::Report | HostCommand::Stop => return,

@@ -55,7 +55,7 @@ pub(crate) const API_PORT: u16 = 6443;
 /// Initial port of the mesh.
 pub(crate) const MESH_PORT: u16 = 7443;
 
-pub(crate) const VERSION: &str = "0.1.0";
+pub(crate) const VERSION: &str = "0.4.0";
 
 /// Number of fake nodes in runs with workloads, and the time a pod takes to become ready on them.
 const FAKE_NODES: u32 = 5;

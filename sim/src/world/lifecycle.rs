@@ -11,7 +11,8 @@ use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::LocalApi;
 use engenho_member::{kubernetes, settings};
 use parking_lot::Mutex;
-use revoada::Member;
+use revoada::member::AbsentMembers;
+use revoada::{AdminError, Member};
 use revoada_core::Role;
 use revoada_core::format::{self, Levels};
 use sim_check::record::FinalVersion;
@@ -68,7 +69,10 @@ impl State {
     /// Returns the format levels of the installed binary.
     pub(crate) fn levels(&self) -> Levels {
         match self.has_old_binary.load(Ordering::Relaxed) {
-            true => Levels::default(),
+            true => Levels {
+                max: format::BASE,
+                ..format::SUPPORTED
+            },
             false => format::SUPPORTED,
         }
     }
@@ -96,9 +100,17 @@ pub(crate) async fn back_up(host: &Host, member: &Member) -> anyhow::Result<()> 
     Ok(())
 }
 
+/// Raises the format level to the base. A simulated cluster stays at the first level until a step needs more.
+pub(crate) async fn reach_base_level(member: &Member) -> Result<u32, AdminError> {
+    member
+        .raise_level_to(format::BASE, AbsentMembers::TrustLastHeartbeat)
+        .await
+}
+
 /// Raises the Kubernetes version to the newest, and records the acknowledgement.
 pub(crate) async fn upgrade_kubernetes(recorder: &Recorder, member: &Member) -> anyhow::Result<()> {
     let newest = *KubernetesVersion::SERVED.last().context("no version is served")?;
+    reach_base_level(member).await?;
     kubernetes::raise(member, newest, "told to".to_owned()).await?;
     recorder.add(|record| record.upgraded_to = Some(newest.minor()));
     Ok(())

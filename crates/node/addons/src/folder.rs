@@ -91,6 +91,12 @@ impl Folder {
         Ok(listing)
     }
 
+    /// Writes the `.skip` file of a subfolder.
+    pub(crate) fn skip(&self, subfolder: &str) -> std::io::Result<()> {
+        let marker = self.0.join(format!("{subfolder}{SKIP}"));
+        file::replace(&marker, crate::skip::SUBFOLDER_NOTE.as_bytes(), file::PRIVATE)
+    }
+
     /// Returns whether a link leads to this directory or a parent, through which every file would be listed twice.
     fn is_within(&self, link: &Path) -> bool {
         matches!((self.0.canonicalize(), link.canonicalize()), (Ok(own), Ok(target)) if own.starts_with(&target))

@@ -45,7 +45,10 @@ const CAUSES: [(&str, &str); 11] = [
         "the object has been modified",
         "metadata.resourceVersion must be removed",
     ),
-    ("`engenho upgrade finalize`", "it needs `engenho upgrade finalize`"),
+    (
+        "needs a higher format level",
+        "it waits for the format level: see `engenho status`",
+    ),
     ("quantities must match", "a quantity is invalid"),
 ];
 
@@ -155,7 +158,7 @@ mod tests {
         for (code, message, remedy) in [
             (409, "uid mismatch: the provided object specified UID 1", "metadata.uid"),
             (409, "the object has been modified; please apply", "resourceVersion"),
-            (403, "needs format level 5; run `engenho upgrade finalize`", "finalize"),
+            (403, "this kind needs a higher format level: n2 is down", "format level"),
         ] {
             assert!(described(code, message, json!([])).contains(remedy), "{message}");
         }

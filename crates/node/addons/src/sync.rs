@@ -295,10 +295,10 @@ fn notices(folder: &Folder, cx: &Context<'_>, packaged: &[&str], unlisted: &BTre
         ))
     }));
     for (path, stamp) in cx.listing {
-        if let Some(subfolder) = path.strip_suffix('/').filter(|_| !cx.with_subfolders) {
-            if let Err(error) = folder.skip(subfolder) {
-                notices.push(unusable(format!("add-ons: failed to write {subfolder}{SKIP}: {error}")));
-            }
+        if let Some(subfolder) = path.strip_suffix('/').filter(|_| !cx.with_subfolders)
+            && let Err(error) = folder.skip(subfolder)
+        {
+            notices.push(unusable(format!("add-ons: failed to write {subfolder}{SKIP}: {error}")));
         }
         let is_note = stamp.is_some_and(|(_, size, ..)| size == SUBFOLDER_NOTE.len() as u64);
         if let Some(subfolder) = path.strip_suffix(SKIP).filter(|_| is_note) {

@@ -61,10 +61,10 @@ async function chain(blocks) {
   await sees("Verified in this browser");
   await fits("chain");
   for (const [forge, fault] of [
-    [(bundle) => (bundle.blocks[0].event.name = "other"), /Block 1 .* signature does not match/],
+    [(bundle) => (bundle.blocks[0].reason = "other"), /Block 1 .* signature does not match/],
     [(bundle) => (bundle.blocks[0].event.to = "voter"), /Block 1 .* unexpected/],
     [(bundle) => bundle.blocks.splice(1, 1), /Block 2 .* does not link/],
-    [(bundle) => bundle.seals[1].signatures.fill(bundle.seals[1].signatures[0]), /Block 2 .* too few/],
+    [(bundle) => bundle.seals.forEach(({ signatures }) => signatures.fill(signatures[0])), /Block \d+ .* too few/],
     [(bundle) => (bundle.seals[0].signatures[0].member = "ab".repeat(32)), /Block 1 .* not admitted/],
   ]) {
     await withEdited("**/v1/chain", forge, () => sees(fault));

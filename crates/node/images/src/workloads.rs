@@ -11,7 +11,6 @@ use engenho_apiserver::{Identity, roles};
 use engenho_client::read_body;
 use engenho_content::Reference;
 use engenho_member::api::ApiRouter;
-use revoada::Member;
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -34,20 +33,13 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 type Filter<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 
 /// Reads the workloads from the API.
+#[derive(Default)]
 pub(crate) struct ClusterWorkloads {
-    member: Member,
     /// Unset until the member serves the API.
     pub router: OnceLock<Weak<ApiRouter>>,
 }
 
 impl ClusterWorkloads {
-    pub(crate) fn new(member: Member) -> Self {
-        Self {
-            member,
-            router: OnceLock::new(),
-        }
-    }
-
     /// Returns those of the fully qualified `candidates` that a workload names now, or all if the list fails.
     pub(crate) async fn needed_among(&self, candidates: BTreeSet<String>) -> BTreeSet<String> {
         let qualify = |text: &str| text.parse::<Reference>().ok().map(|reference| reference.to_string());
@@ -100,8 +92,6 @@ impl ClusterWorkloads {
             .body(Bytes::new())?;
         let reader = Identity {
             user: roles::NETWORK.into(),
-            // Below this format level, the leader may not have created the role.
-            groups: Vec::from_iter((!self.member.records_access()).then(|| "system:masters".into())),
             ..Identity::default()
         };
         let client = Arc::clone(router).client(reader);

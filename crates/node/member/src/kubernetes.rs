@@ -5,9 +5,7 @@ use std::time::Duration;
 use engenho_features::KubernetesVersion;
 use engenho_host::announce::{KubernetesReport, NodeAnnouncement};
 use futures_util::future::BoxFuture;
-use revoada::member::AbsentMembers;
 use revoada::{AdminError, Announcement, Member, PeerStates};
-use revoada_core::format;
 
 use crate::settings::{ClusterSettings, minor_version};
 
@@ -72,16 +70,13 @@ pub async fn check(member: &Member, version: KubernetesVersion) -> Result<[Clust
     }
 }
 
-/// Raises the format level if necessary, and then the cluster's version. Does nothing if the cluster has that version.
+/// Raises the cluster's version. Does nothing if the cluster has that version.
 pub fn raise(member: &Member, version: KubernetesVersion, reason: String) -> BoxFuture<'_, Result<(), AdminError>> {
     Box::pin(async move {
         let [old, new] = check(member, version).await?;
         if old == new {
             return Ok(());
         }
-        member
-            .raise_level_to(format::APPLICATION, AbsentMembers::TrustLastHeartbeat)
-            .await?;
         member
             .raise_application(new.encode(Some(old.features.version())), reason)
             .await

@@ -57,6 +57,17 @@ pub fn minor_version(view: &MembershipView) -> u32 {
         .map_or(Features::UNRECORDED.version().minor(), |config| config.version)
 }
 
+/// Fails unless a new cluster can have this format level.
+pub fn check_new_level(level: u32) -> Result<()> {
+    ensure!(
+        format::has_base(level),
+        "--format-level {level} would admit members older than engenho 0.4.0, which this release does not run beside: \
+         remove it, or give {} to admit 0.4.0",
+        format::BASE
+    );
+    Ok(())
+}
+
 /// Returns whether a cluster was created at format level 5 or higher, given the first settings in its chain.
 pub(crate) fn is_from_creation(first: Option<&ApplicationConfig>) -> bool {
     first.is_some_and(|first| !first.settings.contains_key(UPGRADED_FROM_KEY))
@@ -186,26 +197,19 @@ impl RequestedSettings {
 
     /// Returns the settings of a cluster that is created at format level `level`.
     pub fn for_new_cluster(&self, level: u32) -> Result<ClusterSettings> {
-        let (defaults, is_recorded) = (ClusterSettings::default(), level >= format::APPLICATION);
-        let version = self
-            .version
-            .or(is_recorded.then_some(KubernetesVersion::DEFAULT))
-            .unwrap_or(defaults.features.version());
+        check_new_level(level)?;
+        let defaults = ClusterSettings::default();
+        let version = self.version.unwrap_or(KubernetesVersion::DEFAULT);
         let features = match Features::with_gates(version, &self.gates) {
             Ok(features) => features,
             Err(error) => bail!("{error}: correct --feature-gates"),
         };
-        let settings = ClusterSettings {
+        Ok(ClusterSettings {
             features,
             gates: self.gates.clone(),
             domain: self.domain.clone().unwrap_or(defaults.domain),
             issuer: self.issuer.clone().unwrap_or(defaults.issuer),
-        };
-        ensure!(
-            is_recorded || settings == ClusterSettings::default(),
-            "format level {level} has only Kubernetes 1.34 with the default domain, issuer and feature gates: remove --format-level"
-        );
-        Ok(settings)
+        })
     }
 
     /// Checks that this build serves the cluster with these blocks, and that no flag conflicts with it. A value that
@@ -266,11 +270,9 @@ mod tests {
     }
 
     #[test]
-    fn settings_need_level_5_and_survive_an_upgrade() {
-        assert_eq!(
-            RequestedSettings::default().for_new_cluster(4).unwrap(),
-            ClusterSettings::default()
-        );
+    fn settings_need_the_base_level_and_survive_an_upgrade() {
+        let refusal = RequestedSettings::default().for_new_cluster(5).unwrap_err();
+        assert!(refusal.to_string().contains("remove it, or give 6"), "{refusal}");
         for (name, value) in [
             ("kubernetes-version", "1.36"),
             (DOMAIN_KEY, "example.test"),
@@ -278,10 +280,9 @@ mod tests {
             (GATES_KEY, "ContainerRestartRules=true"),
         ] {
             let flags = requested(name, value);
-            assert!(flags.for_new_cluster(4).is_err());
             assert!(flags.check_history(&[]).unwrap_err().to_string().contains(name));
             let settings = flags
-                .for_new_cluster(5)
+                .for_new_cluster(format::BASE)
                 .unwrap()
                 .upgraded(KubernetesVersion::V1_36)
                 .unwrap();

@@ -50,7 +50,7 @@ pub fn clients(deps: &KubeletDeps) -> anyhow::Result<(Client, Client)> {
     let metrics = ClientMetrics::new()?;
     Ok((
         client(deps, node(&deps.name), &metrics),
-        client(deps, network(&deps.member), &metrics),
+        client(deps, network(), &metrics),
     ))
 }
 
@@ -63,12 +63,10 @@ pub(crate) fn node(name: &str) -> Identity {
     }
 }
 
-/// Returns the identity with which the network components watch Services, NetworkPolicies and Nodes. It is in
-/// `system:masters` until the format level guarantees that the leader has created its read-only role.
-pub(crate) fn network(member: &revoada::Member) -> Identity {
+/// Returns the identity with which the network components watch Services, NetworkPolicies and Nodes.
+pub(crate) fn network() -> Identity {
     Identity {
         user: engenho_apiserver::roles::NETWORK.into(),
-        groups: Vec::from_iter((!member.records_access()).then(|| "system:masters".into())),
         ..Identity::default()
     }
 }

@@ -12,8 +12,9 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use ed25519_dalek::{SigningKey, VerifyingKey};
 use engenho_cni::{EncryptedPeer, EncryptionMode, Keyring, Network, Peer};
-use engenho_member::announce::{NodeAnnouncement, POD_ENCRYPTION_LEVEL, PodKey};
+use engenho_member::announce::{NodeAnnouncement, PodKey};
 use revoada_core::MemberId;
+use revoada_core::format::has_custody;
 use revoada_core::key::{self, SecretKey};
 
 use crate::KubeletDeps;
@@ -39,7 +40,7 @@ pub enum EncryptionSetting {
 
 impl EncryptionSetting {
     fn mode(self, level: u32) -> EncryptionMode {
-        match (self, level >= POD_ENCRYPTION_LEVEL) {
+        match (self, has_custody(level)) {
             (Self::Off, _) | (Self::Unset, false) => EncryptionMode::Off,
             // Members of 0.4.0 may differ in this setting, and their pods reach each other.
             (Self::On, false) => EncryptionMode::Partial,
@@ -221,7 +222,7 @@ async fn follow_keys(deps: &KubeletDeps, network: &Network) {
 async fn announce_obstacle(deps: &KubeletDeps, network: &Network) {
     let mut settings = deps.slot.encryption.subscribe();
     loop {
-        let is_ahead = deps.member.membership_view().state().level() < POD_ENCRYPTION_LEVEL;
+        let is_ahead = !has_custody(deps.member.level());
         let is_unset = *settings.borrow_and_update() == EncryptionSetting::Unset;
         let obstacle = match is_ahead && is_unset {
             true => network.encryption_obstacle().await,

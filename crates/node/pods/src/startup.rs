@@ -56,7 +56,7 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
     }
 
     let requests = metrics::ClientMetrics::new()?;
-    let reader = client::client(deps, client::network(&deps.member), &requests);
+    let reader = client::client(deps, client::network(), &requests);
     let client = client::client(deps, client::node(&deps.name), &requests);
     // The kubelet shares the proxy's watches of all Services and of this Node.
     let client = client

@@ -3,10 +3,12 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
+use engenho_host::data_dir::FOUNDING_FILE;
 use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings};
 use engenho_pki::CLOCK_MIN_MS;
+use engenho_settings::config::{Mode, RunConfig};
 use foundation::failure::{Failure, FailureKind, refused};
 use foundation::{file, input};
 use revoada::member::{Arrival, Departure, JoinCheck, JoinError, Joined};
@@ -15,16 +17,12 @@ use revoada::{JoinParams, MembershipView, RequestedName, Start};
 use revoada_core::chain::{Block, Genesis};
 use revoada_core::env::{Clock, Entropy};
 use revoada_core::key::SecretKey;
-use revoada_core::{Hash32, MemberId};
+use revoada_core::{Hash32, MemberId, format};
 use revoada_mesh::Identity;
 use revoada_mesh::quic::JoinListener;
 
-use super::config::{Mode, RunConfig};
 use super::{Removed, VERSION};
 use crate::output::progress::Progress;
-
-/// File that exists from the creation of a cluster until its format level and settings are recorded.
-pub(crate) const FOUNDING_FILE: &str = "founding";
 
 /// File with the ID of the cluster that has admitted this directory's key. It covers a first start that fails before the
 /// member file is written.
@@ -180,11 +178,25 @@ pub(crate) async fn bootstrap(
                 witness: *witness,
                 version: VERSION.to_owned(),
             };
-            let check = |blocks: &[Block]| requested.check(blocks).err().map(|error| error.to_string());
+            let check = |blocks: &[Block]| {
+                older_cluster(blocks).or_else(|| requested.check(blocks).err().map(|error| error.to_string()))
+            };
             let joined = Box::pin(join(config, key, intent, &check, progress)).await?;
             InitialState::admitted(joined, config, progress)
         }
     }
+}
+
+/// Returns the reason not to join a cluster that may have members of an older release. A joining member cannot ask them.
+fn older_cluster(blocks: &[Block]) -> Option<String> {
+    let level = format::level_of(blocks);
+    (!format::has_base(level)).then(|| {
+        format!(
+            "it is at format level {level}, which admits members older than engenho 0.4.0, and this release runs beside \
+             0.4.0 and later only: {}; then run `engenho upgrade finalize` there, and join again",
+            format::UPGRADE_PATHS
+        )
+    })
 }
 
 /// Joins through the ticket's addresses and those of `--peer`, or waits for the call of an invitation's issuer.
@@ -226,7 +238,7 @@ async fn join(
         ),
         Err(error) => return Err(refused(error.to_string())),
     };
-    super::join_wait::record(&config.data_dir, &message);
+    engenho_install::join_wait::record(&config.data_dir, &message);
     let kind = FailureKind::Failed;
     Err(Failure { kind, message }.into())
 }

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
+use engenho_cli::join_secret::{UNKNOWN_SECRET_HINT, unknown_secret};
 use engenho_host::data_dir::DataDir;
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{RequestedSettings, check_new_level};
+use engenho_settings::config::RunConfig;
+use engenho_settings::source::ConfigSource;
 use foundation::failure::refused;
 use foundation::finding::{Finding, Findings};
 use foundation::task;
 use revoada::member::{Arrival, Rendezvous};
 use revoada::quic::QuicJoinDialer;
-use revoada::{JoinDialer, Member, MembershipView, RequestedName};
+use revoada::{JoinDialer, Member, RequestedName};
 use revoada_core::chain::Block;
 use revoada_core::join_secret::JoinSecret;
 use revoada_core::key::SecretKey;
@@ -21,16 +24,11 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::VERSION;
-use super::config::RunConfig;
-use crate::cli::EffectiveConfig;
-use crate::cli::join_secret::{SecretSettings, load, peers};
+use crate::cli::join_secret::{SecretSettings, load};
 use crate::output::progress::Progress;
 
 /// Maximum number of greetings that wait for an answer.
 const GREETINGS_MAX: usize = 64;
-/// The ways out of [`unknown_secret`].
-pub(crate) const UNKNOWN_SECRET_HINT: &str = "run `engenho join-secret add` to admit the secret's holders to this \
-    cluster, or `engenho reset --archive` to leave it and join theirs";
 
 /// The first start of a machine that has a join secret.
 pub(super) struct FirstStart<'a> {
@@ -118,8 +116,9 @@ impl FirstStart<'_> {
 }
 
 /// Returns the join secret of a machine that is a member already. It starts without one, so an error is only logged.
-pub(super) fn settings_of_member(flags: &EffectiveConfig) -> Option<SecretSettings> {
-    let loaded = load(flags).inspect_err(|error| tracing::debug!(%error, "failed to load the join secret"));
+pub(super) fn settings_of_member(source: &ConfigSource) -> Option<SecretSettings> {
+    let loaded = load(&source.join_secret, &source.effective)
+        .inspect_err(|error| tracing::debug!(%error, "failed to load the join secret"));
     loaded.ok().flatten()
 }
 
@@ -143,22 +142,10 @@ pub(super) async fn record(member: &Member, secret: &JoinSecret, findings: &Arc<
     Ok(())
 }
 
-/// Describes the mismatch if a member's cluster has never had this secret. The secret's other holders cannot join it.
-pub(crate) fn unknown_secret(view: &MembershipView, secret: &JoinSecret) -> Option<String> {
-    let is_known = view.state().join_secret(&secret.id()).is_some() || secret.has_founded(view.chain().genesis_block());
-    (!is_known).then(|| {
-        format!(
-            "this machine is in cluster {}, which does not know the join secret {}",
-            view.chain().cluster().short(),
-            secret.id().short()
-        )
-    })
-}
-
 /// Gives the mesh the current addresses of the names in `--join-peers`, which containers change at each start. Once is
 /// enough, because the machine that starts last resolves all others.
-pub(super) fn resolve_peers(member: &Member, mesh: &Arc<QuicMesh>, flags: &EffectiveConfig) {
-    let mut names = peers(flags);
+pub(super) fn resolve_peers(member: &Member, mesh: &Arc<QuicMesh>, peers: &[String]) {
+    let mut names = peers.to_vec();
     names.retain(|peer| peer.parse::<std::net::SocketAddr>().is_err());
     for name in names {
         let (view, me, mesh) = (member.membership_view(), member.id(), Arc::clone(mesh));

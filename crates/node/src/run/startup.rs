@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use engenho_host::address_book::read_book;
-use engenho_host::addresses::MemberAddresses;
+use engenho_host::addresses::{self, MemberAddresses};
 use engenho_host::announcer::Announcer;
 use engenho_host::copied::Stamp;
-use engenho_host::data_dir::DataDir;
+use engenho_host::data_dir::{DataDir, FOUNDING_FILE};
 use engenho_host::machine_info::cache_bytes;
-use engenho_host::{addresses, identity, listen};
+use engenho_host::{identity, listen};
 use engenho_images::ImageThreads;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
@@ -19,6 +19,9 @@ use engenho_member::kubernetes;
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::settings::{ClusterSettings, RequestedSettings, minor_version};
 use engenho_peers::Socket;
+use engenho_settings::config::{Mode, RunConfig};
+use engenho_settings::source::ConfigSource;
+use engenho_settings::{Settings, Started};
 use foundation::failure::refused;
 use foundation::file;
 use foundation::finding::Findings;
@@ -39,19 +42,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::MeshCallHandler;
 use super::components::Context;
-use super::config::{Mode, RunConfig};
 use super::consensus_threads::{ConsensusThreads, OffloadedCalls};
 use super::halt::HaltGuard;
 use super::host::{HostMonitor, Listeners};
-use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
 use super::{
     COMMIT, ExitReason, VERSION, announce, bootstrap, copy_guard, fixed_settings, ip_family, older_data, rendezvous,
 };
-use crate::cli::{EffectiveConfig, ignored, join_secret};
+use crate::cli::{ignored, join_secret};
 use crate::container::{self, LAST_WAIT_MAX};
 use crate::output::progress::Progress;
-use crate::settings::{Settings, Started};
 
 /// File in the data directory with the peers' addresses.
 pub(super) const ADDRESS_BOOK: &str = "peers.json";
@@ -79,13 +79,13 @@ pub async fn run(
     identity::store_key(data_dir.path(), &key)?;
     let boot = data_dir.next_boot(OsClock.unix_ms())?;
     let key_store = open_key_store(&config, &data_dir, &key).await?;
-    ip_family::adapt(&mut config, &source.effective, &key_store, stored.is_none()).await?;
+    ip_family::adapt(&mut config, &source, &key_store, stored.is_none()).await?;
     let mut tcp = TcpListeners::bind(&config).await?;
     let requested = RequestedSettings::from_flags(|name| source.effective.values(name).join(","))?;
     let secret = match (&stored, &config.mode) {
         (_, Mode::Join { .. }) => None,
-        (None, Mode::Up) => join_secret::load(&source.effective)?,
-        (Some(_), Mode::Up) => rendezvous::settings_of_member(&source.effective),
+        (None, Mode::Up) => join_secret::load(&source.join_secret, &source.effective)?,
+        (Some(_), Mode::Up) => rendezvous::settings_of_member(&source),
     };
     let is_resuming = stored.is_some();
     let mut arrival = None;
@@ -97,7 +97,7 @@ pub async fn run(
             data_dir: &data_dir,
             key: &key,
             requested: &requested,
-            is_witness: source.effective.is_on("witness"),
+            is_witness: source.witness,
             progress: &progress,
         };
         arrival = Box::pin(first.wait(settings, &stop)).await?;
@@ -133,7 +133,7 @@ pub async fn run(
         key,
         boot,
     };
-    startup.warn_about_ignored_flags(&source.effective, &key_store, &initial.known, founding.is_some());
+    startup.warn_about_ignored_flags(&source, &key_store, &initial.known, founding.is_some());
     let trust = startup.trust(initial.known);
     let consensus = ConsensusThreads::start().context("failed to start the consensus threads")?;
     let mesh = startup.bind_mesh(&trust, &consensus)?;
@@ -175,7 +175,7 @@ pub async fn run(
     Box::pin(startup.prepare_cluster(&member, &trust, founding, &settings)).await?;
     if is_resuming {
         older_data::raise_level(&member);
-        rendezvous::resolve_peers(&member, &mesh, &source.effective);
+        rendezvous::resolve_peers(&member, &mesh, &source.join_secret.join_peers);
     }
     if let Some(secret) = &secret {
         let recorded = Box::pin(rendezvous::record(&member, &secret.secret, &findings)).await;
@@ -277,17 +277,18 @@ struct Startup<'a> {
 impl Startup<'_> {
     fn warn_about_ignored_flags(
         &self,
-        flags: &EffectiveConfig,
+        source: &ConfigSource,
         key_store: &KeyStore,
         known: &MembershipView,
         is_founding: bool,
     ) {
+        let flags = &source.effective;
         let config = self.config;
         let info = key_store.info().borrow().clone();
         let requested_level = config.format_level.to_string();
         let level = known.state().level().to_string();
         let mut settings = vec![("name", config.name.as_str(), self.name)];
-        if flags.is_on("witness") && !self.is_witness {
+        if source.witness && !self.is_witness {
             settings.push(("witness", "true", "false"));
         }
         if !is_founding && matches!(config.mode, Mode::Up) {
@@ -461,11 +462,11 @@ impl Startup<'_> {
             // The next start compares its flags with the member file.
             trust.save()?;
         }
-        if self.data_dir.join(bootstrap::FOUNDING_FILE).exists() && member.membership_view().members().len() == 1 {
+        if self.data_dir.join(FOUNDING_FILE).exists() && member.membership_view().members().len() == 1 {
             let seeded = stored.seed().await;
             seeded.context("failed to store the settings of the new cluster")?;
         }
-        match std::fs::remove_file(self.data_dir.join(bootstrap::FOUNDING_FILE)) {
+        match std::fs::remove_file(self.data_dir.join(FOUNDING_FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(error).context("failed to finish the creation of the cluster");
             }

@@ -190,7 +190,7 @@ fn witness_rejects_admin_commands() {
 fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
-        cluster.add(&["--format-level=1"]).await?;
+        cluster.add(&[]).await?;
         cluster
             .member("n1")?
             .cli(&["formation", "set", "--standbys", "0"])
@@ -206,7 +206,7 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
         let founder = cluster.member("n1")?;
         let expelled = json_of(founder, &["expel", "n2", "--disk-is-safe"]).await?;
         assert_eq!(expelled["hadKeys"], false);
-        assert_eq!(expelled["mayHaveKeys"], true);
+        assert_eq!(expelled["mayHaveKeys"], false);
         assert_eq!(expelled["imagesUnchecked"], true);
         let ended = tokio::time::timeout(SOON, watch.next(2 * SOON))
             .await
@@ -215,7 +215,6 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
         until_secrets_answer(&stolen, 401).await?;
         until_secrets_answer(&founder.kubeconfig(), 200).await?;
         until_refused(&cluster, &ticket, "issuer is no control member").await?;
-        assert_eq!(json_of(founder, &["status"]).await?["formatLevel"], 1);
         cluster.finish().await
     });
 }
@@ -224,25 +223,21 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
 fn format_level_is_raised_while_a_member_is_down() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
-        cluster.add(&["--format-level=1"]).await?;
+        cluster.add(&["--format-level=6"]).await?;
         cluster.add(&[]).await?;
         cluster.settled(SOON).await?;
-        let ticket = json_of(cluster.member("n1")?, &["ticket"]).await?;
-        let revoke = ["ticket", "revoke", ticket["id"].as_str().context("no id")?];
         // After its restart, n1 has no heartbeat of n2.
         cluster.kill_all().await?;
         let founder = cluster.member_mut("n1")?;
         founder.up()?;
         founder.ready(SOON).await?;
-        let refusal = founder.cli(&revoke).await?.refused(4)?;
+        let refusal = founder.cli(&["upgrade", "finalize", "--yes"]).await?.refused(4)?;
         for way_out in ["engenho expel n2", "engenho upgrade finalize --force"] {
             ensure!(refusal.contains(way_out), "{refusal}");
         }
         let finalized = json_of(founder, &["upgrade", "finalize", "--force", "--yes"]).await?;
         assert_eq!(finalized["formatLevel"], revoada_core::format::SUPPORTED.max);
         assert_eq!(founder.status().await?.names_of("worker"), ["n2"]);
-        founder.cli(&revoke).await?.ok()?;
-        founder.cli(&["rotate", "all", "--now", "--yes"]).await?.ok()?;
         cluster.finish().await
     });
 }

@@ -9,9 +9,9 @@ use crate::support::{READY, RESUME, SETTLED, binary, gentle, require_all, side_b
 
 const LOADS: &str = "loads";
 
-async fn two_and_a_witness(format_level: &str) -> anyhow::Result<Cluster> {
+async fn two_and_a_witness() -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::empty(binary())?;
-    cluster.add(&["--format-level", format_level]).await?;
+    cluster.add(&[]).await?;
     cluster.grow(1).await?;
     cluster.settled(SETTLED).await?;
     let ticket = cluster.running()?.ticket_with(&["--uses", "1"]).await?;
@@ -42,14 +42,14 @@ async fn two_and_a_witness(format_level: &str) -> anyhow::Result<Cluster> {
 #[test]
 fn two_members_and_a_witness_survive_one_failure() {
     side_by_side(async || {
-        let mut cluster = two_and_a_witness("1").await?;
+        let mut cluster = two_and_a_witness().await?;
         prepare(&cluster.running()?.api()?, LOADS).await?;
         let leader = cluster.leader().await?;
         let serving = if leader == "n1" { "n2" } else { "n1" };
         let load = Load::start(vec![cluster.member(serving)?.api()?], gentle(LOADS, 0));
         load.resumed_after(Instant::now(), RESUME).await?;
         let killed = Instant::now();
-        let dead = if leader == "n3" { "n1".to_owned() } else { leader };
+        let dead = leader;
         cluster.member_mut(&dead)?.kill().await?;
         load.retarget(vec![
             cluster.members[..2]
@@ -72,7 +72,7 @@ fn two_members_and_a_witness_survive_one_failure() {
 #[test]
 fn witness_has_no_kubelet_and_no_node_even_without_a_vote() {
     side_by_side(async || {
-        let cluster = two_and_a_witness("4").await?;
+        let cluster = two_and_a_witness().await?;
         let status = cluster.member("n3")?.cli(&["status", "-o", "json"]).await?.ok()?;
         ensure!(!status.contains("podsNotReady"), "{status}");
 
@@ -98,9 +98,9 @@ fn witness_has_no_kubelet_and_no_node_even_without_a_vote() {
 }
 
 #[test]
-fn at_level_3_a_witness_hands_over_entries_without_leading() {
+fn witness_hands_over_entries_without_leading() {
     side_by_side(async || {
-        let mut cluster = two_and_a_witness("4").await?;
+        let mut cluster = two_and_a_witness().await?;
         eventually("n2 has the keys", SETTLED, async || {
             ensure!(cluster.member("n2")?.data_dir().join("material.json").exists());
             Ok(())

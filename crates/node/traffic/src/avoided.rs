@@ -18,7 +18,7 @@ pub fn avoid_endpoints(data_dir: &Path, avoided: watch::Receiver<Arc<Avoided>>) 
         let dir = dir.clone();
         async move {
             let sending = move || engenho_gateway::avoid(&dir, &list.unreachable, &list.degraded);
-            // There may be no data plane, or one of an older release.
+            // There may be no data plane.
             if let Ok(Err(error)) = tokio::task::spawn_blocking(sending).await {
                 tracing::trace!(%error, "failed to send the avoided addresses to the gateway");
             }

@@ -420,7 +420,6 @@ impl Follower {
             {
                 sent_at = Instant::now();
                 if let Err(error) = self.send_report(*leader, report).await {
-                    // A leader of an older release does not know the call.
                     tracing::debug!(%error, "failed to report the host's addresses to the leader; retrying");
                     next = None;
                 }

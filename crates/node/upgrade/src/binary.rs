@@ -6,7 +6,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_features::Features;
 use revoada_core::Hash32;
 use revoada_core::format::{self, Levels};
 use serde::{Deserialize, Serialize};
@@ -16,9 +15,6 @@ pub(super) const RUNNING: &str = "/proc/self/exe";
 
 /// Deadline for a binary to print its version.
 const VERSION_DEADLINE: Duration = Duration::from_secs(30);
-
-/// Releases that support this format level can relay, and connect through a relay.
-const RELAYING_LEVEL: u32 = 5;
 
 /// Maximum size of the version output.
 const VERSION_BYTES_MAX: u64 = 4096;
@@ -62,6 +58,13 @@ impl Release {
             bail!("{name} printed invalid output for `version -o json`: give an engenho binary");
         };
         ensure!(
+            format::has_base(release.format_levels.max),
+            "{name} is engenho {}, and this release runs beside 0.4.0 and later only: give a later one; to upgrade an \
+             older cluster, {}",
+            release.version,
+            format::UPGRADE_PATHS
+        );
+        ensure!(
             release.format_levels.contains(level),
             "{name} is engenho {} and supports format {}, but this upgrade needs level {level}: use a version that \
              supports it",
@@ -75,26 +78,13 @@ impl Release {
         );
         Ok(release)
     }
-
-    /// Fails if the cluster depends on `relay`, and this release has no relays. A rollback would cut members off.
-    pub(super) fn check_relay(&self, relay: Option<&str>) -> Result<()> {
-        match relay {
-            Some(relay) if self.format_levels.max < RELAYING_LEVEL => bail!(
-                "engenho {} has no relays, but members reach each other only through {relay}: use 0.3.0 or later",
-                self.version
-            ),
-            _ => Ok(()),
-        }
-    }
 }
 
-/// Returns whether the binary with this version output serves Kubernetes 1.`minor`. Older releases print no list.
+/// Returns whether the binary with this version output serves Kubernetes 1.`minor`.
 fn serves(printed: &[u8], minor: u32) -> bool {
     let printed: serde_json::Value = serde_json::from_slice(printed).unwrap_or_default();
-    match printed["kubernetesVersions"].as_array() {
-        Some(versions) => versions.contains(&format!("1.{minor}").into()),
-        None => minor == Features::UNRECORDED.version().minor(),
-    }
+    let versions = printed["kubernetesVersions"].as_array();
+    versions.is_some_and(|versions| versions.contains(&format!("1.{minor}").into()))
 }
 
 async fn print_version(path: &Path) -> std::io::Result<Vec<u8>> {
@@ -188,19 +178,4 @@ pub(super) fn previous_path(installed: &Path) -> PathBuf {
 pub fn is_replaceable() -> bool {
     let is_writable = |dir: &Path| rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_ok();
     installed_path().is_ok_and(|path| path.parent().is_some_and(is_writable))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn release_without_relays_is_refused_only_if_one_is_needed() {
-        let mut release = Release::own("");
-        release.check_relay(Some("vm")).unwrap();
-        release.format_levels.max = 4;
-        release.check_relay(None).unwrap();
-        let error = release.check_relay(Some("vm")).unwrap_err().to_string();
-        assert!(error.contains("only through vm"), "{error}");
-    }
 }

@@ -15,8 +15,6 @@ const PREFIX: &str = "engenho1";
 const VERSION: u8 = 1;
 /// Version of a ticket with an anchor, which follows the other fields.
 const ANCHORED_VERSION: u8 = 2;
-/// First format level at which tickets have an anchor. Every binary that can join such a cluster reads them.
-pub const ANCHOR_LEVEL: u32 = crate::format::CUSTODY;
 const CHECKSUM_BYTES: usize = 4;
 /// Number of bytes of a secret that identify its issuer.
 const ISSUER_BYTES: usize = 8;
@@ -57,7 +55,7 @@ pub struct Ticket {
     /// True if the joining member becomes a witness.
     pub witness: bool,
     /// Hash of the block that issued the ticket. The peer's chain must contain it, so a former control member cannot
-    /// present one that ends before its removal. `None` below [`ANCHOR_LEVEL`].
+    /// present one that ends before its removal. `None` below format level 7.
     #[borsh(skip)]
     pub anchor: Option<Hash32>,
 }

@@ -194,6 +194,12 @@ pub enum MeshError {
         /// Description of the mismatch.
         detail: String,
     },
+    /// This member does not run beside the peer's release.
+    #[error("{reason}")]
+    Release {
+        /// The refusal of [`crate::Trust::check_release`].
+        reason: String,
+    },
     /// The peer violated the protocol.
     #[error("{peer} violated the mesh protocol: {detail}")]
     Protocol {
@@ -239,7 +245,7 @@ impl MeshError {
             MeshError::Fenced { .. } => Some(Refusal::Fenced),
             MeshError::WrongCluster { .. } => Some(Refusal::WrongCluster),
             MeshError::ClockSkew { .. } => Some(Refusal::ClockSkew),
-            MeshError::Version { .. } => Some(Refusal::Version),
+            MeshError::Version { .. } | MeshError::Release { .. } => Some(Refusal::Version),
             MeshError::Protocol { .. } => Some(Refusal::Protocol),
             MeshError::Backoff { last, .. } => last.refusal(),
             _ => None,

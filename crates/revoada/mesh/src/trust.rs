@@ -53,6 +53,11 @@ pub trait Trust: Send + Sync + 'static {
         true
     }
 
+    /// Returns the reason to refuse an admitted peer that reports this name and software version. Both sides log it.
+    fn check_release(&self, _name: &str, _version: &str) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Returns this member's handshake information.
     fn hello(&self) -> LocalHello;
 

@@ -2,8 +2,8 @@
 
 use revoada_core::chain::{AccessChange, Block, Event};
 use revoada_core::command::MeshCommand;
-use revoada_core::join_secret::{self, JoinSecret, Registration};
-use revoada_core::ticket::{ANCHOR_LEVEL, Ticket, new_secret};
+use revoada_core::join_secret::{JoinSecret, Registration};
+use revoada_core::ticket::{Ticket, new_secret};
 use revoada_core::{Class, Hash32, format};
 
 use super::{AdminError, Member};
@@ -21,14 +21,19 @@ impl Member {
 
     /// Returns whether the cluster's format level has blocks for access changes.
     pub fn records_access(&self) -> bool {
-        self.membership_view().state().level() >= format::CLASSES
+        format::records_access(self.level())
     }
 
-    /// Appends an access change to the chain, raising the format level first if necessary.
+    /// Appends an access change to the chain. A revocation does not wait for a format level that it does not need.
     pub async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), AdminError> {
         self.require_control()?;
-        if self.membership_view().state().level() < change.level() {
-            self.raise_level().await?;
+        if self.level() < change.level() {
+            self.require_base_level().await?;
+        }
+        // A replica of 0.4.0 would stop at the entry.
+        if self.level() < change.level() {
+            let message = "the cluster's format level is too low for this: run `engenho upgrade finalize`";
+            return Err(AdminError::Refused(message.to_owned()));
         }
         let (reason, height) = (reason.to_owned(), self.membership_view().chain().height());
         self.shared
@@ -100,7 +105,7 @@ impl Member {
     /// earlier one may precede an expulsion, and a later one may be withheld from the ticket's holder.
     fn anchor_of(&self, ticket: Hash32) -> Result<Option<Hash32>, AdminError> {
         let view = self.membership_view();
-        if view.state().level() < ANCHOR_LEVEL {
+        if !format::has_custody(view.state().level()) {
             return Ok(None);
         }
         match view.issuing_block(&|issued| *issued == ticket) {
@@ -119,10 +124,7 @@ impl Member {
             let message = "the join secret was prepared for another cluster: check the kubeconfig's server";
             return Err(AdminError::Refused(message.to_owned()));
         }
-        if self.membership_view().state().level() < join_secret::LEVEL {
-            let message = "the cluster's format level is too low for join secrets: run `engenho upgrade finalize`";
-            return Err(AdminError::Refused(message.to_owned()));
-        }
+        self.require_base_level().await?;
         // After a restore, the chain may have the revocation of a secret that it has never had.
         if crate::superseded::revokes(self.membership_view().state().blocks(), registration.id) {
             let message = "this join secret was revoked for good: run `engenho join-secret generate`";
@@ -145,7 +147,7 @@ impl Member {
         {
             return Ok(());
         }
-        self.set_initial_level(join_secret::LEVEL).await?;
+        self.set_initial_level(format::BASE).await?;
         let registration = secret.registration(self.cluster());
         self.add_join_secret(&registration, "the cluster was created from it")
             .await

@@ -80,7 +80,7 @@ pub(super) fn may_propose(state: &MeshState, member: MemberId, command: &MeshCom
         MeshCommand::Hold {
             member: subject,
             hold: Some(Hold::Drained),
-        } => *subject == member && state.level() < format::CLASSES,
+        } => *subject == member && !format::records_access(state.level()),
         MeshCommand::Leave { member: subject }
         | MeshCommand::Access {
             change:

@@ -7,7 +7,7 @@ use revoada_core::MemberId;
 use revoada_core::chain::AccessChange;
 use revoada_core::rotation::{KeyKinds, Step};
 
-use super::{AbsentMembers, AdminError, Member};
+use super::{AdminError, Member};
 use crate::exposure::{Exposure, REASON_PREFIX, keys_at_expulsion};
 use crate::membership::MembershipView;
 
@@ -102,10 +102,6 @@ impl Member {
 
     async fn revoke_exposed(&self) -> Result<(), AdminError> {
         while let Some(change) = self.next_revocation(&self.membership_view()) {
-            if !self.records_access() {
-                self.raise_level_to(revoada_core::format::IMPLICIT_MAX, AbsentMembers::TrustLastHeartbeat)
-                    .await?;
-            }
             let recorded = self.change_access(change.clone(), REASON).await;
             // Another member may have made the same change.
             if self.next_revocation(&self.membership_view()) == Some(change) {

@@ -1,7 +1,7 @@
 //! The member file: the latest membership view, so that a restarted member can authenticate its peers.
 //!
-//! The format is a version byte, the content in postcard, then the format level and a checksum. engenho 0.1.0 neither
-//! reads nor writes the last two.
+//! The format is a version byte, the content in postcard, then the format level and a checksum. A file of engenho 0.1.0
+//! lacks the last two.
 
 use std::io;
 

@@ -40,9 +40,6 @@ use crate::membership::MembershipView;
 use crate::raft::network::{envelope, open};
 use crate::rpc::{JoinPeer, PeerStream, pb};
 
-/// The only version that members of engenho 0.1.0 admit.
-const LEVEL_1_VERSION: &str = "0.1.0";
-
 /// Timeout for one address, including proof and admission.
 const ADDRESS_DEADLINE: Duration = Duration::from_secs(12);
 
@@ -114,6 +111,8 @@ pub enum JoinError {
     Refused {
         /// The cluster's reason.
         reason: String,
+        /// True if another member may know better, because this one does not know the ticket or cannot prove itself.
+        is_inconclusive: bool,
     },
     /// The ticket has expired according to this machine's clock.
     #[error("the ticket expired {} s ago: make a new one with `engenho ticket`", late_ms / 1000)]
@@ -197,9 +196,11 @@ async fn join_as_holder(
         match result {
             Ok(joined) => return Ok(joined),
             // Any host can say this, so the other addresses are still tried.
-            Err(JoinError::Refused { reason }) if reason == INVALID_TICKET || reason == OLD_TICKET => {
-                denied = Some(JoinError::Refused { reason })
-            }
+            Err(
+                error @ JoinError::Refused {
+                    is_inconclusive: true, ..
+                },
+            ) => denied = Some(error),
             Err(error @ JoinError::Refused { .. }) => return Err(error),
             // A wrong cluster is more informative than an unreachable address.
             Err(error @ JoinError::WrongCluster { .. }) => last = Some(error),
@@ -258,7 +259,10 @@ async fn attempt(
         && let Ok(bundle) = Bundle::from_json(&proof.get_ref().bundle_json)
         && let Some(reason) = check(&bundle.blocks)
     {
-        return Err(JoinError::Refused { reason });
+        return Err(JoinError::Refused {
+            reason,
+            is_inconclusive: false,
+        });
     }
     let _sending = secret_lock.lock().await;
     let request = pb::JoinRequest {
@@ -266,7 +270,7 @@ async fn attempt(
         name: params.name.name.clone(),
         name_is_explicit: params.name.is_explicit,
         witness: params.witness || params.ticket.witness,
-        version: LEVEL_1_VERSION.to_owned(),
+        version: params.version.clone(),
         release: params.version.clone(),
         level_min: format::SUPPORTED.min,
         level_max: format::SUPPORTED.max,
@@ -288,6 +292,7 @@ async fn attempt(
         Some(pb::join_reply::Result::Refused(failure)) if failure.outcome_unknown => Err(silent(failure.message)),
         Some(pb::join_reply::Result::Refused(failure)) => Err(JoinError::Refused {
             reason: failure.message,
+            is_inconclusive: failure.ticket_unknown,
         }),
         None => Err(silent("empty response".into())),
     }
@@ -328,6 +333,7 @@ async fn prove(
     };
     let denied = |reason: &str| JoinError::Refused {
         reason: reason.to_owned(),
+        is_inconclusive: true,
     };
     let failed = |status: Status| match status.code() {
         Code::PermissionDenied => denied(INVALID_TICKET),
@@ -494,6 +500,7 @@ fn refused(message: impl Into<String>) -> pb::Failure {
     pb::Failure {
         message: message.into(),
         outcome_unknown: false,
+        ticket_unknown: false,
     }
 }
 
@@ -518,6 +525,7 @@ impl JoinService {
         self.shared.require_control().map_err(|_| pb::Failure {
             message: "this is no control member".into(),
             outcome_unknown: true,
+            ticket_unknown: false,
         })?;
         self.check(peer, &secret, &request)?;
         let mut name = request.name.clone();
@@ -552,6 +560,7 @@ impl JoinService {
                     return Err(pb::Failure {
                         message: error.to_string(),
                         outcome_unknown: !matches!(error, ProposeError::NoQuorum { .. }),
+                        ticket_unknown: false,
                     });
                 }
             }
@@ -613,6 +622,7 @@ impl JoinService {
                 return Err(pb::Failure {
                     message: "admitted, but this member has not seen it yet: try again".into(),
                     outcome_unknown: true,
+                    ticket_unknown: false,
                 });
             }
         };
@@ -641,12 +651,19 @@ fn wire_peer(id: &MemberId, addresses: &[SocketAddr]) -> pb::PeerAddresses {
     }
 }
 
-/// Refuses a joining member that does not support the cluster's format level.
+/// Refuses a joining member of an older release, or one that does not support the cluster's format level.
 fn check_levels(request: &pb::JoinRequest, level: u32, our_version: &str) -> Result<(), String> {
     let (version, levels) = match (request.level_min, request.level_max) {
         (_, 0) => (&request.version, Levels::default()),
         (min, max) => (&request.release, Levels { min, max }),
     };
+    if !format::has_base(levels.max) {
+        return Err(format!(
+            "this machine runs engenho {version}, and the cluster runs {our_version}, which runs beside 0.4.0 and later \
+             only: install {our_version} here; to upgrade an older cluster, {}",
+            format::UPGRADE_PATHS
+        ));
+    }
     if levels.contains(level) {
         return Ok(());
     }
@@ -670,28 +687,19 @@ mod tests {
             version: "0.1.0".into(),
             ..Default::default()
         };
-        assert_eq!(check_levels(&old, 1, "0.2.0"), Ok(()));
-        assert!(
-            check_levels(&old, 2, "0.2.0")
-                .unwrap_err()
-                .contains("runs engenho 0.1.0")
-        );
-        assert!(
-            check_levels(&old, 2, "0.1.0")
-                .unwrap_err()
-                .contains("install the same build")
-        );
-        let future = pb::JoinRequest {
-            release: "0.9.0".into(),
-            level_min: 2,
-            level_max: 5,
-            ..old
+        let request = |release: &str, level_min, level_max| pb::JoinRequest {
+            release: release.into(),
+            level_min,
+            level_max,
+            ..old.clone()
         };
-        assert_eq!(check_levels(&future, 2, "0.2.0"), Ok(()));
-        assert!(
-            check_levels(&future, 1, "0.2.0")
-                .unwrap_err()
-                .contains("runs engenho 0.9.0")
-        );
+        let refusal = |request: &pb::JoinRequest, level| check_levels(request, level, "0.5.0").unwrap_err();
+        // An older release is refused also at a level that it supports.
+        assert!(refusal(&old, 1).contains("runs engenho 0.1.0"));
+        assert!(refusal(&request("0.3.0", 1, 5), 5).contains(format::UPGRADE_PATHS));
+        assert_eq!(check_levels(&request("0.4.0", 1, 6), 6, "0.5.0"), Ok(()));
+        assert!(refusal(&request("0.4.0", 1, 6), 7).contains("install engenho 0.5.0"));
+        assert!(refusal(&request("0.5.0", 1, 6), 7).contains("install the same build"));
+        assert!(refusal(&request("0.9.0", 8, 9), 7).contains("runs engenho 0.9.0"));
     }
 }

@@ -15,9 +15,6 @@ use crate::gossip::links::{LinkTracker, ReportedLink};
 /// Interval between measurements of this member's links.
 const MEASURE_MS: u64 = 2_000;
 
-/// Builds that support this format level also relay, and answer join tunnels.
-const RELAYING_LEVEL: u32 = 5;
-
 /// The kind of path that a link takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -158,7 +155,7 @@ impl Shared {
         let is_small = membership.chain().admitted().len() <= SMALL_CLUSTER_MAX;
         let relays: BTreeSet<MemberId> = reports.iter().filter_map(|(.., link)| link.via).collect();
         let is_relayed = |id: &MemberId| reports.iter().any(|(_, to, link)| to == id && link.via.is_some());
-        let mut able = self.live_with_relaying();
+        let mut able = self.live_members();
         able.retain(|id| {
             let is_known = membership.state().is_trusted(id) && (is_small || membership.config().contains(id));
             is_known || relays.contains(id) || (is_small && !is_relayed(id))
@@ -166,11 +163,10 @@ impl Shared {
         links.update(&reports, able, self.gossip.now_ms());
     }
 
-    /// Returns the live members whose build can relay.
-    pub(super) fn live_with_relaying(&self) -> BTreeSet<MemberId> {
+    /// Returns the members that are alive.
+    pub(super) fn live_members(&self) -> BTreeSet<MemberId> {
         let peer_states = self.gossip.peer_states().borrow().clone();
         let live = peer_states.iter().filter(|(_, state)| state.liveness.is_alive());
-        let able = live.filter(|(_, state)| state.heartbeat.levels.max >= RELAYING_LEVEL);
-        able.map(|(id, _)| *id).collect()
+        live.map(|(id, _)| *id).collect()
     }
 }

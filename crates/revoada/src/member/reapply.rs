@@ -287,7 +287,7 @@ impl Member {
     async fn apply(&self, revocation: Revocation, level: Option<u32>) -> Result<(), AdminError> {
         // The superseded blocks show that the members support their level, although they may be down now.
         if let Some(level) = level.filter(|_| !self.records_access()) {
-            self.record_level(level.min(revoada_core::format::IMPLICIT_MAX)).await?;
+            self.record_level(level.min(revoada_core::format::RECEIPTS)).await?;
         }
         let change = match revocation {
             Revocation::Expel(member) => return self.expel(member, REASON).await,

@@ -246,7 +246,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
         links.measure(&shared);
         let announced = announcement.borrow_and_update().clone();
         let membership = shared.trust.membership_view();
-        let signer = (membership.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
+        let signer = revoada_core::format::records_access(membership.state().level()).then_some(&shared.options.key);
         shared.examine(&membership);
         shared.gossip.publish(&announced, &shared.heartbeat(), signer).await;
         shared.gossip.refresh(&membership, &*shared.mesh).await;

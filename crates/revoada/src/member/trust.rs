@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_core::chain::{Block, Event, Standing as ChainStanding, verify_recovery};
+use revoada_core::format;
 use revoada_log::Disk;
 use revoada_mesh::{LocalHello, Standing, Trust};
 use tokio::sync::watch;
@@ -290,6 +291,17 @@ impl Trust for MemberTrust {
 
     fn is_preferred_relay(&self, peer: MemberId) -> bool {
         self.membership.borrow().state().is_trusted(&peer)
+    }
+
+    fn check_release(&self, name: &str, version: &str) -> Result<(), String> {
+        match format::is_older_release(version) {
+            true => Err(format!(
+                "{name} runs engenho {version}, but other members run a release that needs 0.4.0 or later beside it: \
+                 install their release on {name}; to upgrade an older cluster, {}",
+                format::UPGRADE_PATHS
+            )),
+            false => Ok(()),
+        }
     }
 
     fn hello(&self) -> LocalHello {

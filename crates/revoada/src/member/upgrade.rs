@@ -1,5 +1,7 @@
 //! Proposals that raise the format level or the application's version, and record the steps of an upgrade.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 use revoada_core::chain::{ApplicationConfig, UpgradeStep};
 use revoada_core::command::MeshCommand;
@@ -10,20 +12,21 @@ use super::{AdminError, Member};
 use crate::gossip::PeerState;
 
 /// Time limit for saving changed release keys.
-const SAVE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(20);
+const SAVE_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Time for a member that has just joined or restarted to appear in gossip.
-const FIRST_HEARTBEAT_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
+const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(3);
+
+/// Interval between attempts to raise the format level to the base.
+const BASE_LEVEL_RETRY: Duration = Duration::from_secs(1);
 
 /// Treatment of members that are down when the format level is raised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AbsentMembers {
-    /// Every member has to be alive.
-    Refuse,
     /// A member may be down if its last heartbeat shows that it supports the level.
     TrustLastHeartbeat,
     /// Like [`Self::TrustLastHeartbeat`], and the other absent members are drained. They may return with a binary that
-    /// skips the new log entries, which must not hold a replica.
+    /// cannot apply the new log entries, which must not hold a replica.
     Drain,
 }
 
@@ -37,26 +40,96 @@ enum Support {
     Absent,
 }
 
-fn support(peer: Option<&PeerState>, level: u32, absent: AbsentMembers) -> Support {
+impl Support {
+    /// Returns what the member with this name lacks, and the ways out.
+    fn obstacle(&self, name: &str) -> Option<String> {
+        match self {
+            Self::Supports => None,
+            Self::TooOld(version) => Some(format!(
+                "{name} runs engenho {version}: install this version there first, or run \
+                 `engenho expel {name} --disk-is-safe`"
+            )),
+            Self::Absent => Some(format!(
+                "{name} does not answer: start it with this version, run `engenho expel {name}` if it is gone or \
+                 stolen, or run `engenho upgrade finalize --force` to go on without it"
+            )),
+        }
+    }
+}
+
+fn support(peer: Option<&PeerState>, level: u32) -> Support {
     match peer.map(|peer| (peer, peer.liveness.is_alive(), peer.heartbeat.levels.contains(level))) {
-        Some((_, true, true)) => Support::Supports,
-        Some((_, false, true)) if absent != AbsentMembers::Refuse => Support::Supports,
+        Some((_, _, true)) => Support::Supports,
         Some((peer, true, false)) => Support::TooOld(peer.announcement.version.clone()),
         _ => Support::Absent,
     }
 }
 
 impl Member {
-    /// Raises the format level to [`format::IMPLICIT_MAX`], and returns it. Older binaries cannot run in the
-    /// cluster afterwards.
-    ///
-    /// Every member has to be alive and support the level, workers too: they store the chain.
-    pub async fn raise_level(&self) -> Result<u32, AdminError> {
-        self.raise_level_to(format::IMPLICIT_MAX, AbsentMembers::Refuse).await
+    /// Returns the cluster's format level.
+    pub fn level(&self) -> u32 {
+        self.membership_view().state().level()
     }
 
-    /// Like [`Member::raise_level`], up to `level` or the highest that this build supports. `absent` says how to treat
-    /// members that are down.
+    /// Raises the format level of older data to [`format::BASE`], as soon as every member supports it. Completes then.
+    ///
+    /// Every control member runs this, because a leader of 0.4.0 does not.
+    pub fn reach_base_level(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut last_error = String::new();
+            while !format::has_base(self.level()) {
+                if self.require_control().is_ok() {
+                    let raised = self.raise_level_to(format::BASE, AbsentMembers::TrustLastHeartbeat);
+                    match raised.await.map_err(|error| error.to_string()) {
+                        Ok(level) => tracing::info!(level, "raised the format level"),
+                        Err(error) if error == last_error => {}
+                        Err(error) => {
+                            tracing::warn!(error, "failed to raise the format level; retrying");
+                            last_error = error;
+                        }
+                    }
+                }
+                self.tick(BASE_LEVEL_RETRY).await;
+            }
+        })
+    }
+
+    /// Returns the reason that the cluster is below [`format::BASE`], with the way out. `None` if it is not.
+    pub fn base_level_obstacle(&self) -> Option<String> {
+        let membership = self.membership_view();
+        let level = membership.state().level();
+        if format::has_base(level) {
+            return None;
+        }
+        let peer_states = self.watch_peer_states().borrow().clone();
+        let mut others = membership.chain().admitted().iter().filter(|(id, _)| **id != self.id());
+        let obstacle =
+            others.find_map(|(id, member)| support(peer_states.get(id), format::BASE).obstacle(&member.name));
+        Some(format!(
+            "the cluster is at format level {level}, and rises to {} by itself {}",
+            format::BASE,
+            match obstacle {
+                Some(obstacle) => format!("once every member can, but {obstacle}"),
+                None => "as soon as it has a quorum".to_owned(),
+            }
+        ))
+    }
+
+    /// Fails while the cluster is below [`format::BASE`]. Waits briefly, because the level rises just after a start.
+    pub fn require_base_level(&self) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(async move {
+            self.await_view(|view| format::has_base(view.state().level())).await;
+            match self.base_level_obstacle() {
+                Some(obstacle) => Err(AdminError::Refused(format!(
+                    "this needs a higher format level: {obstacle}"
+                ))),
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// Raises the format level to `level` or the highest that this build supports, and returns it. Every member has to
+    /// support it, workers too: they store the chain. `absent` says how to treat members that are down.
     pub fn raise_level_to(&self, level: u32, absent: AbsentMembers) -> BoxFuture<'_, Result<u32, AdminError>> {
         // Boxed, because the nested futures of its callers would exceed the compiler's depth limit.
         Box::pin(self.check_and_raise_level(level, absent))
@@ -80,26 +153,14 @@ impl Member {
             if sim_mutation::is("raise-level-early") {
                 continue;
             }
-            let name = &member.name;
-            let obstacle = match support(peer_states.get(id), level, absent) {
-                Support::Supports => continue,
-                Support::Absent if absent == AbsentMembers::Drain => {
-                    to_drain.push(*id);
-                    continue;
-                }
-                Support::TooOld(version) => {
-                    format!(
-                        "runs engenho {version}: install this version there first, or run `engenho expel {name} --disk-is-safe`"
-                    )
-                }
-                Support::Absent => format!(
-                    "does not answer: start it, run `engenho expel {name}` if it is gone or stolen, or run \
-                     `engenho upgrade finalize --force` to go on without it; then repeat this command"
-                ),
-            };
-            return Err(AdminError::Refused(format!(
-                "the format level cannot be raised to {level}, because {name} {obstacle}"
-            )));
+            let support = support(peer_states.get(id), level);
+            if support == Support::Absent && absent == AbsentMembers::Drain {
+                to_drain.push(*id);
+            } else if let Some(obstacle) = support.obstacle(&member.name) {
+                return Err(AdminError::Refused(format!(
+                    "the format level cannot be raised to {level}, because {obstacle}"
+                )));
+            }
         }
         for id in to_drain {
             self.drain(id, "it was down when the format level was raised").await?;
@@ -145,11 +206,7 @@ impl Member {
     ) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(async move {
             self.require_control()?;
-            // Replicas of an older release would stop at the entry.
-            if self.membership_view().state().level() < format::APPLICATION {
-                let message = "the cluster's format level is too low for this: run `engenho upgrade finalize`";
-                return Err(AdminError::Refused(message.to_owned()));
-            }
+            self.require_base_level().await?;
             let version = config.version;
             self.shared
                 .admin(MeshCommand::RaiseApplication { config, reason })
@@ -170,13 +227,7 @@ impl Member {
     ) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(async move {
             self.require_control()?;
-            if self.membership_view().state().level() < format::RELEASE_KEYS {
-                return Err(AdminError::Refused(format!(
-                    "release keys need format level {}, so that no member can run a binary that ignores them: run \
-                     `engenho upgrade finalize` once every member is upgraded",
-                    format::RELEASE_KEYS
-                )));
-            }
+            self.require_base_level().await?;
             let config = record.encode(version);
             self.shared
                 .admin(MeshCommand::RaiseApplication { config, reason })
@@ -210,10 +261,6 @@ impl Member {
     /// Appends a step of an upgrade to the chain.
     pub async fn record_upgrade(&self, step: UpgradeStep, reason: &str) -> Result<(), AdminError> {
         let membership = self.membership_view();
-        // Replicas of an older release would skip the entry.
-        if membership.state().level() < format::UPGRADE_BLOCKS {
-            return Err(AdminError::Refused("no upgrade is running".to_owned()));
-        }
         let (reason, before) = (reason.to_owned(), membership.state().rollout());
         self.shared.admin(MeshCommand::Upgrade { step, reason }).await?;
         self.await_view(|membership| membership.state().rollout() != before)
@@ -225,7 +272,7 @@ impl Member {
     pub(super) async fn await_view(&self, has_seen: impl Fn(&crate::MembershipView) -> bool) {
         let mut membership = self.watch_membership_view();
         let seen = membership.wait_for(|membership| has_seen(membership));
-        let _ = tokio::time::timeout(std::time::Duration::from_secs(5), seen).await;
+        let _ = tokio::time::timeout(Duration::from_secs(5), seen).await;
     }
 }
 
@@ -246,16 +293,11 @@ mod tests {
                 ..Default::default()
             },
         };
-        let (level, old) = (format::SUPPORTED.max, format::Levels::default());
-        let down = peer(Liveness::Unknown, format::SUPPORTED);
-        assert_eq!(support(Some(&down), level, AbsentMembers::Refuse), Support::Absent);
-        for absent in [AbsentMembers::TrustLastHeartbeat, AbsentMembers::Drain] {
-            assert_eq!(support(Some(&down), level, absent), Support::Supports);
-            assert_eq!(
-                support(Some(&peer(Liveness::Unknown, old)), level, absent),
-                Support::Absent
-            );
-            assert_eq!(support(None, level, absent), Support::Absent);
-        }
+        let level = format::SUPPORTED.max;
+        let current = peer(Liveness::Unknown, format::SUPPORTED);
+        assert_eq!(support(Some(&current), level), Support::Supports);
+        let old = peer(Liveness::Unknown, format::Levels::default());
+        assert_eq!(support(Some(&old), level), Support::Absent);
+        assert_eq!(support(None, level), Support::Absent);
     }
 }

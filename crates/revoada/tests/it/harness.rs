@@ -24,7 +24,7 @@ use revoada_core::ticket::Ticket;
 use revoada_core::{Hash32, MemberId};
 use revoada_mesh::{DiscoveryConfig, Identity, Mesh, MeshConfig, QuicMesh};
 
-pub(crate) const VERSION: &str = "0.1.0";
+pub(crate) const VERSION: &str = "0.4.0";
 
 /// A payload that takes seconds to apply.
 pub(crate) const SLOW: &str = "slow";
@@ -346,6 +346,11 @@ impl Node {
     /// Writes the member file now.
     pub(crate) fn save(&self) {
         self.trust.save().unwrap();
+    }
+
+    /// Raises the format level to the one that the class `node` and revocations need.
+    pub(crate) async fn reach_base_level(&self) {
+        self.member.clone().reach_base_level().await;
     }
 
     pub(crate) async fn ticket(&self) -> Ticket {

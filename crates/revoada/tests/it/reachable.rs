@@ -26,6 +26,7 @@ async fn invited_node_joins_and_passes_the_next_join_on() {
     let root = tempfile::tempdir().unwrap();
     let home = Node::found(root.path(), 201).await;
     let expires_ms = home.member.clock().unix_ms() + 600_000;
+    home.reach_base_level().await;
     let mut ticket = home.member.issue_ticket(Class::Node, expires_ms, 1, "").await.unwrap();
     let identity = Identity::from_secret(key(202).expose_bytes());
     let listener = JoinListener::bind(&identity, ([127, 0, 0, 202], 0).into()).unwrap();

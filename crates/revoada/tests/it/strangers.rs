@@ -12,7 +12,8 @@ use revoada::{JoinDialer, JoinError, JoinParams, RequestedName};
 use revoada_core::Class;
 use revoada_core::chain::{Block, Bundle, Event, verify_bundle};
 use revoada_core::env::Clock;
-use revoada_core::ticket::{ANCHOR_LEVEL, Ticket};
+use revoada_core::format::CUSTODY;
+use revoada_core::ticket::Ticket;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::it::harness::{Node, VERSION, key, wait};
@@ -86,6 +87,7 @@ async fn read_chain(member: &Node, caller: u8, ticket: &Ticket) -> Vec<Block> {
 }
 
 async fn node_ticket(issuer: &Node, uses: u32) -> Ticket {
+    issuer.reach_base_level().await;
     let expires_ms = issuer.member.clock().unix_ms() + 600_000;
     issuer
         .member
@@ -243,8 +245,8 @@ async fn ticket_is_sent_only_to_a_member_whose_chain_has_its_anchor() {
     let issuer = Node::found(root.path(), 245).await;
     let earlier = node_ticket(&issuer, 1).await;
     assert_eq!(earlier.anchor, None);
-    let raised = issuer.member.raise_level_to(ANCHOR_LEVEL, AbsentMembers::Refuse);
-    assert_eq!(raised.await.unwrap(), ANCHOR_LEVEL);
+    let raised = issuer.member.raise_level_to(CUSTODY, AbsentMembers::TrustLastHeartbeat);
+    assert_eq!(raised.await.unwrap(), CUSTODY);
     let other = Node::join(root.path(), 246, &issuer.ticket().await).await.unwrap();
     let ticket = node_ticket(&issuer, 1).await;
     assert!(ticket.anchor.is_some());

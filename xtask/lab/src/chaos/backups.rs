@@ -10,8 +10,6 @@ use super::addon;
 use super::workload::create_all;
 use super::world::{World, until};
 
-/// The format level of the kinds of `backup.engenho.io`.
-pub(crate) const FORMAT_LEVEL: u64 = 6;
 const API_VERSION: &str = "backup.engenho.io/v1alpha1";
 pub(crate) const PASSPHRASE: &str = "chaos-backups-51c7e2";
 /// The schedule's interval of a minute, its grace period, and the longest transfer that the leader allows for.

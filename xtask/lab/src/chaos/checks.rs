@@ -22,15 +22,11 @@ pub(crate) async fn all(world: &mut World) -> anyhow::Result<()> {
     settled?;
     api_is_reachable(world).await?;
     secrets_are_kept(world).await?;
-    if world.has_volumes {
-        volume_recovers(world).await?;
-    }
+    volume_recovers(world).await?;
     for database in world.writer.record().databases {
         records_are_kept(world, &database).await?;
     }
-    if world.has_backups {
-        backups::are_recent(world, true).await?;
-    }
+    backups::are_recent(world, true).await?;
     addon::is_applied(world).await?;
     site_is_served(world).await?;
     revocations_hold(world).await?;

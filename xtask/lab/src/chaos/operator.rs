@@ -111,9 +111,7 @@ pub(crate) async fn restore(world: &mut World, step: &Step) -> anyhow::Result<()
         false => world.keep_passphrase().await?,
     }
     addon::recover_after_restore(world).await?;
-    if world.has_backups {
-        super::backups::take_over(world).await?;
-    }
+    super::backups::take_over(world).await?;
     Ok(())
 }
 

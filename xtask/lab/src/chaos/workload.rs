@@ -156,11 +156,9 @@ pub(crate) async fn deploy(world: &mut World) -> anyhow::Result<()> {
     create_all(world, "shop", &objects).await?;
     let node_port = register_database(world, addon::DATABASE);
     addon::install(world, node_port).await?;
-    if world.has_volumes {
-        let [_, deployment, service] = database_objects(REPLICATED, register_database(world, REPLICATED));
-        let claim = engenho_harness::volumes::claim(REPLICATED, "replicated", "16Mi");
-        create_all(world, "shop", &[claim, deployment, service]).await?;
-    }
+    let [_, deployment, service] = database_objects(REPLICATED, register_database(world, REPLICATED));
+    let claim = engenho_harness::volumes::claim(REPLICATED, "replicated", "16Mi");
+    create_all(world, "shop", &[claim, deployment, service]).await?;
     first_record(world).await
 }
 

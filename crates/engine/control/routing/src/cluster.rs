@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::ApiServer;
-use engenho_controller_runtime::{Cache, ControllerContext, Key, Kind, Members};
+use engenho_controller_runtime::{Cache, ControllerContext, Key, Kind};
 use engenho_gateway_config::KeyPair;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -22,8 +21,6 @@ use crate::translate::{Certificate, Cluster, Layout};
 
 /// Largest certificate chain or CA bundle.
 const PEM_BYTES_MAX: usize = 512 * 1024;
-/// The format level from which all members know the cluster-wide settings.
-pub(crate) const SETTINGS_LEVEL: u32 = 5;
 
 /// The result of a check for each object, with its resourceVersion.
 type Checked<T> = Mutex<BTreeMap<Key, (Option<String>, Result<T, String>)>>;
@@ -38,8 +35,6 @@ pub(crate) struct CachedCluster {
     /// The names of all NetworkPolicies.
     policies: Mutex<BTreeSet<Key>>,
     layout: Layout,
-    members: Arc<dyn Members>,
-    awaits_upgrade: AtomicBool,
     is_hardened: bool,
 }
 
@@ -66,8 +61,6 @@ impl CachedCluster {
             cache: Arc::clone(&context.cache),
             policies: Mutex::default(),
             layout: layout(ApiServer::of(&context.deps.api), &context.deps.pod_cidr),
-            members: Arc::clone(&context.deps.members),
-            awaits_upgrade: AtomicBool::new(false),
             is_hardened,
             reads: Mutex::default(),
             certificates: Mutex::default(),
@@ -92,14 +85,8 @@ impl CachedCluster {
                 .contains(&(storage_key::NETWORK_POLICIES, Key::new(&key.namespace, "")))
     }
 
-    /// Returns whether the last plan depends on a format level that the cluster had not reached.
-    pub(crate) fn awaits_upgrade(&self) -> bool {
-        self.awaits_upgrade.load(Ordering::Relaxed)
-    }
-
     /// Starts a new record of reads. Call it before a plan that uses no earlier results.
     pub(crate) fn forget_reads(&self) {
-        self.awaits_upgrade.store(false, Ordering::Relaxed);
         let reads = std::mem::take(&mut *self.reads.lock());
         self.certificates
             .lock()
@@ -191,12 +178,6 @@ impl Cluster for CachedCluster {
 
     fn is_hardened(&self) -> bool {
         self.is_hardened
-    }
-
-    fn is_upgraded(&self) -> bool {
-        let is_upgraded = self.members.format_level() >= SETTINGS_LEVEL;
-        self.awaits_upgrade.fetch_or(!is_upgraded, Ordering::Relaxed);
-        is_upgraded
     }
 }
 

@@ -22,7 +22,7 @@ pub fn missing_grants(api: &ApiServer, pod_cidr: &str, is_import: bool) -> Resul
 
 /// Returns the grants of routes, certificates and trusted proxies.
 pub(crate) fn missing_route_grants(api: &ApiServer, pod_cidr: &str) -> Result<Vec<Grant>, Status> {
-    let (granted, missing, orders) = survey(&StoredSetup::new(api.clone(), pod_cidr.to_owned(), u32::MAX));
+    let (granted, missing, orders) = survey(&StoredSetup::new(api.clone(), pod_cidr.to_owned()));
     let mut grants = Vec::new();
     for (annotation, namespace, items) in missing.lists.all() {
         let known = granted.get(annotation, namespace).into_iter().flatten();

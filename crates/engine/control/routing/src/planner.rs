@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_controller_runtime::{Cache, ControlError, ControllerContext, Key, Kind, Reconciler, Requeue, Watches};
@@ -30,9 +29,6 @@ use crate::translate::records::Records;
 use crate::translate::{Cluster, Layout, Network, Translator};
 use crate::trigger::{Trigger, publish};
 use crate::{host_records, status};
-
-/// Interval between checks of the format level, while a setting waits for it.
-const LEVEL_CHECK: Duration = Duration::from_secs(2);
 
 /// The receivers of a plan.
 pub(crate) struct Outputs {
@@ -192,7 +188,7 @@ impl Shared {
         for service in &pending.endpoints {
             translator.invalidate_endpoints(service);
         }
-        if pending.is_stale || self.cluster.awaits_upgrade() && self.cluster.is_upgraded() {
+        if pending.is_stale {
             translator.invalidate();
         }
         if translator.is_invalid() {
@@ -292,9 +288,6 @@ impl Reconciler for Planner {
                 what: format!("failed to translate the routes: {error}"),
             });
         }
-        Ok(match self.shared.cluster.awaits_upgrade() {
-            true => Requeue::After(LEVEL_CHECK),
-            false => Requeue::OnChange,
-        })
+        Ok(Requeue::OnChange)
     }
 }

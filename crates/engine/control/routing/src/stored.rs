@@ -33,8 +33,6 @@ pub struct StoredSetup {
     pub api: ApiServer,
     /// The cluster's pod CIDRs, comma-separated.
     pub pod_cidr: String,
-    /// The cluster's format level.
-    pub format_level: u32,
     /// The members.
     pub hosts: Vec<Host>,
     /// Selects the defaults of `--profile hardened`.
@@ -45,11 +43,10 @@ pub struct StoredSetup {
 
 impl StoredSetup {
     /// Returns a setup without members or corrections.
-    pub fn new(api: ApiServer, pod_cidr: String, format_level: u32) -> Self {
+    pub fn new(api: ApiServer, pod_cidr: String) -> Self {
         Self {
             api,
             pod_cidr,
-            format_level,
             hosts: Vec::new(),
             is_hardened: false,
             slice_amendment: None,
@@ -261,10 +258,6 @@ impl Cluster for Stored<'_> {
 
     fn layout(&self) -> &Layout {
         &self.layout
-    }
-
-    fn is_upgraded(&self) -> bool {
-        self.setup.format_level >= cluster::SETTINGS_LEVEL
     }
 
     fn is_hardened(&self) -> bool {

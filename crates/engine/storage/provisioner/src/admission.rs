@@ -8,7 +8,7 @@ use engenho_apimachinery::storage_key;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
-use engenho_volume_api::{FORMAT_LEVEL, GROUP, Parameters, SnapshotHandle, Volume, VolumeSpec, is_ours};
+use engenho_volume_api::{GROUP, Parameters, SnapshotHandle, Volume, VolumeSpec, is_ours};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -21,8 +21,8 @@ const CRDS: &str = "customresourcedefinitions";
 /// Maximum size of one node's report, so that the record always has room.
 const REPORT_BYTES_MAX: usize = 64 << 10;
 
-/// The admission plugin. Its function returns the cluster's format level.
-pub struct Admission(pub Box<dyn Fn() -> u32 + Send + Sync>);
+/// The admission plugin.
+pub struct Admission;
 
 #[async_trait]
 impl Admitter for Admission {
@@ -60,18 +60,14 @@ impl Admitter for Admission {
             "namespaces" | "storageclasses" => deleted::admission::warn_of_period(write, object),
             "deletedclaims" => deleted::admission::validate(write, object).await?,
             "volumeswitches" => switch::admission::validate(write, object).await?,
-            "volumereverts" => {
-                snapshot_admission::check_level(write, object, self.0())?;
-                if write.old.is_none() {
-                    let claim = object["spec"]["claimName"].as_str().unwrap_or_default();
-                    engenho_apiserver::tenants::check_claim(write, object, claim).await?;
-                }
+            "volumereverts" if write.old.is_none() => {
+                let claim = object["spec"]["claimName"].as_str().unwrap_or_default();
+                engenho_apiserver::tenants::check_claim(write, object, claim).await?;
             }
-            "snapshotschedules" => {
-                snapshot_admission::check_level(write, object, self.0())?;
-                snapshot_admission::check_schedule(write, object).await?;
+            "snapshotschedules" => snapshot_admission::check_schedule(write, object).await?,
+            "volumes" => {
+                check(&write.user().user, object, write.old).map_err(|reason| write.forbidden(object, &reason))?
             }
-            "volumes" => self.check_volume(write, object)?,
             _ => {}
         }
         Ok(TxnExtras::default())
@@ -82,19 +78,6 @@ impl Admitter for Admission {
             snapshot_admission::check_crd_deletion(write, object)?;
         }
         Ok(TxnExtras::default())
-    }
-}
-
-impl Admission {
-    fn check_volume(&self, write: &Write<'_>, object: &Value) -> Result<(), Status> {
-        let checked = if write.old.is_none() && self.0() < FORMAT_LEVEL {
-            Err(format!(
-                "Volumes need format level {FORMAT_LEVEL}; run `engenho upgrade finalize`"
-            ))
-        } else {
-            check(&write.user().user, object, write.old)
-        };
-        checked.map_err(|reason| write.forbidden(object, &reason))
     }
 }
 

@@ -9,9 +9,7 @@ use engenho_controller_runtime::{
 };
 use engenho_replication::ReplicaState;
 use engenho_scheduler::StorageClassInfo;
-use engenho_volume_api::{
-    ClaimRef, DeletedClaim, FINALIZER, FORMAT_LEVEL, NodeStorage, SIZE_BYTES_MAX, Volume, handle_of,
-};
+use engenho_volume_api::{ClaimRef, DeletedClaim, FINALIZER, NodeStorage, SIZE_BYTES_MAX, Volume, handle_of};
 use engenho_volumes::events::{DedupRecorder, PlannedEvent};
 use engenho_volumes::storage::{annotation, claim_ref, name, referred, uid, volume_name};
 use engenho_volumes::users::{ClaimUsers, claim_of, is_terminated, volumes};
@@ -206,13 +204,9 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn has_format_level(&self) -> bool {
-        self.context.deps.members.format_level() >= FORMAT_LEVEL
-    }
-
-    /// Returns whether every member knows DeletedClaims.
-    pub(crate) fn keeps_claims(&self) -> bool {
-        self.context.deps.members.format_level() >= DeletedClaim::FORMAT_LEVEL
+    /// Returns whether every node and every leader has the features of format level 7.
+    pub(crate) fn has_custody(&self) -> bool {
+        revoada_core::format::has_custody(self.context.deps.members.format_level())
     }
 
     /// Returns a text that changes with each restore or recovery; `None` while it or the membership is not known.
@@ -398,6 +392,12 @@ impl Cluster {
         let (queue, cache) = (on.queue().clone(), self.cache.clone());
         self.liveness
             .subscribe(move || keys(&cache).into_iter().for_each(|key| queue.add(key)));
+    }
+
+    /// Returns whether a Node has a label.
+    pub(crate) fn is_labelled(&self, node: &str, label: &str) -> bool {
+        let node = self.cache.get::<Node>(&named(node));
+        node.is_some_and(|node| engenho_apimachinery::maintenance::has(&node.metadata.labels, label))
     }
 
     /// Deletes an object, unless it has changed since it was read.

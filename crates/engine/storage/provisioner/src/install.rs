@@ -1,7 +1,6 @@
 //! Installation of the CSIDriver and the initial StorageClasses. Users may then change or delete the classes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, Key, Reconciler, Requeue, Watches};
 use engenho_volume_api::{DRIVER, PROVISIONER};
@@ -17,8 +16,6 @@ pub(crate) const CLASSES: [(&str, &str); 2] = [("sized", "1"), ("replicated", "2
 /// The Namespace that has the CSIStorageCapacity objects and the annotation [`CREATED`].
 pub(crate) const NAMESPACE: &str = "kube-system";
 const CREATED: &str = "storage.engenho.io/initial-classes";
-/// Interval between checks of the format level, which has no notification.
-const LEVEL_RECHECK: Duration = Duration::from_secs(1);
 
 pub(crate) struct Install(pub Arc<Cluster>);
 
@@ -34,9 +31,6 @@ impl Reconciler for Install {
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let Cluster { cache, objects, .. } = &*self.0;
-        if !self.0.has_format_level() {
-            return Ok(Requeue::After(LEVEL_RECHECK));
-        }
         if cache.get::<CSIDriver>(&named(DRIVER)).is_none() {
             let spec = json!({"attachRequired": false, "storageCapacity": true, "fsGroupPolicy": "File"});
             let driver = json!({"metadata": {"name": DRIVER}, "spec": spec});

@@ -3,7 +3,7 @@
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Write;
 use engenho_apiserver::{Attributes, Status};
-use engenho_volume_api::{DeletedClaim, is_ours};
+use engenho_volume_api::is_ours;
 use serde_json::Value;
 
 const GROUP: &str = "snapshot.storage.k8s.io";
@@ -11,18 +11,6 @@ const GROUP: &str = "snapshot.storage.k8s.io";
 const ALLOW_DELETION: &str = "storage.engenho.io/delete-snapshots";
 /// A schedule's name is the value of a label.
 const SCHEDULE_NAME_BYTES_MAX: usize = 63;
-
-/// Refuses a new schedule or revert that an older leader would ignore.
-pub(crate) fn check_level(write: &Write<'_>, object: &Value, format_level: u32) -> Result<(), Status> {
-    if write.old.is_some() || format_level >= DeletedClaim::FORMAT_LEVEL {
-        return Ok(());
-    }
-    let reason = format!(
-        "it needs format level {}; run `engenho upgrade finalize`",
-        DeletedClaim::FORMAT_LEVEL
-    );
-    Err(write.forbidden(object, &reason))
-}
 
 /// Checks a schedule's times, and that its author could take and delete the snapshots without it.
 pub(crate) async fn check_schedule(write: &Write<'_>, object: &Value) -> Result<(), Status> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
-use engenho_volume_api::{DeletedClaim, KeptSnapshot, PATH, SnapshotHandle, SnapshotRequest, SnapshotState, Volume};
+use engenho_volume_api::{KeptSnapshot, PATH, SnapshotHandle, SnapshotRequest, SnapshotState, Volume};
 use engenho_volumes::storage::{annotation, is_terminating, uid};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use serde_json::json;
@@ -176,8 +176,7 @@ impl Contents {
         }
         // A schedule that was created again would delete it as soon as it is back.
         kept.labels.remove(schedules::LABEL);
-        let is_kept = self.context.deps.members.format_level() >= DeletedClaim::FORMAT_LEVEL
-            && is_terminating(&namespace.metadata)
+        let is_kept = is_terminating(&namespace.metadata)
             && !is_terminating(&volume.metadata)
             && matches!(volume.snapshot_state(id), SnapshotState::Ready { .. });
         is_kept.then_some(kept)

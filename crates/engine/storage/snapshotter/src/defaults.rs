@@ -8,7 +8,7 @@ use std::time::Duration;
 use engenho_apimachinery::json::text;
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
-use engenho_volume_api::{DRIVER, FORMAT_LEVEL, is_ours};
+use engenho_volume_api::{DRIVER, is_ours};
 use engenho_volumes::storage::annotate;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -18,11 +18,10 @@ use crate::external;
 
 const CLASSES: &str = "volumesnapshotclasses";
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// Interval of the check whether the objects are due. The format level cannot be watched.
+/// Interval of the check whether the objects are due.
 const POLL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Defaults {
-    context: ControllerContext,
     client: TypedClient,
     /// Whether the classes had a CRD at the last reconcile. `None` until the objects have been created.
     had_crd: Mutex<Option<bool>>,
@@ -31,7 +30,6 @@ pub(crate) struct Defaults {
 impl Defaults {
     pub(crate) fn new(context: &ControllerContext) -> Self {
         Self {
-            context: context.clone(),
             client: context.privileged_client(Self::NAME),
             had_crd: Mutex::default(),
         }
@@ -102,9 +100,7 @@ impl Reconciler for Defaults {
             return Ok(Requeue::OnChange);
         }
         // A cluster with its own snapshot setup gets the class with its first Volume.
-        if self.context.deps.members.format_level() < FORMAT_LEVEL
-            || (external::has_crds(client) && client.api().storage().list(VOLUMES)?.kvs.is_empty())
-        {
+        if external::has_crds(client) && client.api().storage().list(VOLUMES)?.kvs.is_empty() {
             return Ok(Requeue::After(POLL));
         }
         match self.create_class().await {

@@ -6,7 +6,7 @@ use engenho_controller_runtime::{
     ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches, reference,
     times,
 };
-use engenho_volume_api::{DRIVER, FORMAT_LEVEL, handle_of, quantity};
+use engenho_volume_api::{DRIVER, handle_of, quantity};
 use engenho_volumes::storage::{annotation, claim_phase, is_terminating, name};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
@@ -239,9 +239,7 @@ impl Reconciler for Snapshots {
             return Ok(Requeue::OnChange);
         }
         let is_deleted = is_terminating(&snapshot.metadata);
-        if self.context.deps.members.format_level() < FORMAT_LEVEL
-            || external::has_controller(&self.context, &self.client)?
-        {
+        if external::has_controller(&self.context, &self.client)? {
             let is_settled = snapshot.status["readyToUse"] == true && !is_deleted;
             return Ok(if is_settled {
                 Requeue::OnChange

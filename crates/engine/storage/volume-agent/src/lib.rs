@@ -51,7 +51,7 @@ pub use agent::{Agent, AgentSetup, Host, Metrics, VolumeMetrics};
 pub use directories::Directories;
 pub use disk::{MissingDisk, missing_disk};
 pub use engenho_datapath as datapath;
-pub use engenho_volume_api::{DRIVER, FORMAT_LEVEL};
+pub use engenho_volume_api::DRIVER;
 pub use filesystem::{missing_programs, mkfs};
 pub use offer::Space;
 pub use release::{Reset, release_at_exit, shutdown_main};

@@ -67,7 +67,7 @@ impl Volume {
     }
 
     /// Returns the IDs of the snapshots that nodes have and the cluster has forgotten, as after its restore. A request
-    /// for one takes it over. Below format level 6, an earlier release's leader could take a new snapshot instead.
+    /// for one takes it over.
     pub fn forgotten_snapshots(&self) -> BTreeSet<&str> {
         let record = self.record().filter(|record| record.phase == Phase::Active);
         let Some(record) = record.filter(|_| self.allows_layers()) else {

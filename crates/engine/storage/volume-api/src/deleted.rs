@@ -110,8 +110,6 @@ pub struct KeptCopy {
 }
 
 impl DeletedClaim {
-    /// Format level from which these objects, reverts and snapshot schedules may exist.
-    pub const FORMAT_LEVEL: u32 = 6;
     /// Annotation of a PersistentVolume, a StorageClass or `kube-system` with the period for which data is kept.
     pub const PERIOD_ANNOTATION: &str = "storage.engenho.io/keep-deleted-claims";
     /// Annotation of a PersistentVolume whose data a restore, a revert or an undeletion replaces.

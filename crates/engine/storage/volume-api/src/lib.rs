@@ -47,8 +47,6 @@ pub const PATH: &str = "/apis/storage.engenho.io/v1alpha1/volumes";
 /// The definitions of [`Volume`], [`DeletedClaim`], [`VolumeRevert`], [`VolumeSwitch`] and SnapshotSchedule, as
 /// bundled kinds of the API server.
 pub const KINDS: &str = include_str!("kinds.yaml");
-/// Format level from which Volumes may exist.
-pub const FORMAT_LEVEL: u32 = 5;
 /// Finalizer of Volumes and their PersistentVolumes.
 pub const FINALIZER: &str = "storage.engenho.io/data";
 /// Annotation of a Volume whose value `true` keeps upgrades and `kubectl drain` from waiting for a second copy.

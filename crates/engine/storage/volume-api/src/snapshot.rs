@@ -73,10 +73,7 @@ impl Volume {
     /// Maximum number of snapshots of one volume.
     pub const SNAPSHOTS_MAX: usize = 64;
 
-    /// The cluster's format level from which nodes may store copy-on-write layers.
-    pub const LAYERS_FORMAT_LEVEL: u32 = 6;
-
-    /// The annotation by which the volume controller tells the nodes that the cluster has that level.
+    /// The annotation by which the volume controller tells the nodes that the format level allows layers.
     pub const LAYERS_ANNOTATION: &str = "storage.engenho.io/copy-on-write";
 
     /// Returns whether nodes may store this volume's snapshots as copy-on-write layers.
@@ -85,14 +82,10 @@ impl Volume {
         annotations.any(|(key, value)| key == Self::LAYERS_ANNOTATION && value == "true")
     }
 
-    /// Sets or removes [`Self::LAYERS_ANNOTATION`] as the cluster's format level requires.
-    pub fn follow_format_level(&mut self, level: u32) {
-        if level >= Self::LAYERS_FORMAT_LEVEL {
-            let annotations = self.metadata.annotations.get_or_insert_default();
-            annotations.insert(Self::LAYERS_ANNOTATION.to_owned(), "true".to_owned());
-        } else if let Some(annotations) = &mut self.metadata.annotations {
-            annotations.remove(Self::LAYERS_ANNOTATION);
-        }
+    /// Sets [`Self::LAYERS_ANNOTATION`].
+    pub fn allow_layers(&mut self) {
+        let annotations = self.metadata.annotations.get_or_insert_default();
+        annotations.insert(Self::LAYERS_ANNOTATION.to_owned(), "true".to_owned());
     }
 
     /// Adds the request for a snapshot, unless it exists. The caller then writes the object.

@@ -37,15 +37,10 @@ pub struct Occupant {
     pub pods: Vec<String>,
 }
 
-/// Lists the DeletedClaims, the oldest first. A cluster of an earlier release has none.
+/// Lists the DeletedClaims, the oldest first.
 pub(crate) async fn list(client: &Client) -> Result<Vec<DeletedClaim>> {
-    let listed = async {
-        match client.custom::<DeletedClaim>("").list(&Selector::all()).await {
-            Err(error) if error.is_not_found() => Ok(Vec::new()),
-            listed => listed,
-        }
-    };
-    let mut all = api::call("list the deleted claims", listed).await?;
+    let claims = client.custom::<DeletedClaim>("");
+    let mut all = api::call("list the deleted claims", claims.list(&Selector::all())).await?;
     all.order_by(|a, b| a.spec.deleted_ms.cmp(&b.spec.deleted_ms));
     Ok(all)
 }

@@ -10,7 +10,7 @@ use revoada_core::MemberId;
 use revoada_core::chain::AccessChange;
 use revoada_core::rotation::Step;
 
-use super::access::{reason, require_level};
+use super::access::reason;
 
 /// Returns the status of the keys. If they have ever been rotated, this queries the other members.
 pub(crate) async fn status(member: &Member, rotator: &Rotator) -> Result<KeysStatus> {
@@ -58,8 +58,6 @@ pub(crate) async fn change(member: &Member, request: KeysRequest) -> Result<Acce
         (KeysRequest::Finish, Some(rotation)) if rotation.grace_s > 0 => Step::Finish,
         (KeysRequest::Finish, _) => return Ok(AccessReply::default()),
     };
-    let raised_level = !member.records_access();
-    require_level(member).await?;
     match member
         .change_access(AccessChange::KeyRotation { step }, &reason())
         .await
@@ -67,5 +65,5 @@ pub(crate) async fn change(member: &Member, request: KeysRequest) -> Result<Acce
         Err(_) if step == Step::Finish && under_way().is_none() => {}
         recorded => recorded?,
     }
-    Ok(AccessReply { raised_level })
+    Ok(AccessReply::default())
 }

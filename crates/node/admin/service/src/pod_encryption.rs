@@ -1,8 +1,9 @@
 //! Summary of `--pod-encryption` across members, for `engenho status` and `engenho upgrade finalize`.
 
 use engenho_admin::api::PodEncryption;
-use engenho_member::announce::{NodeAnnouncement, POD_ENCRYPTION_LEVEL};
+use engenho_member::announce::NodeAnnouncement;
 use revoada::{AdminError, Member};
+use revoada_core::format::{CUSTODY, has_custody};
 
 /// Groups the members that run pods by whether they announce encryption. Returns `None` if none does.
 pub(crate) fn summary(member: &Member) -> Option<PodEncryption> {
@@ -27,7 +28,7 @@ pub(crate) fn summary(member: &Member) -> Option<PodEncryption> {
 /// Refuses to raise the format level if the encryption that this turns on would break pod traffic between members.
 pub(crate) fn check_finalize(member: &Member) -> Result<(), AdminError> {
     let view = member.membership_view();
-    if view.state().level() >= POD_ENCRYPTION_LEVEL {
+    if has_custody(view.state().level()) {
         return Ok(());
     }
     let states = member.watch_peer_states().borrow().clone();
@@ -35,7 +36,7 @@ pub(crate) fn check_finalize(member: &Member) -> Result<(), AdminError> {
         let state = states.get(id)?;
         let extra = NodeAnnouncement::of(&state.announcement);
         // An older release does not say what it would do, and the level does not rise beside it.
-        let is_known = state.heartbeat.levels.contains(POD_ENCRYPTION_LEVEL);
+        let is_known = state.heartbeat.levels.contains(CUSTODY);
         (is_known && extra.agent.is_some()).then_some((admitted.name.as_str(), extra))
     });
     obstacle(&Vec::from_iter(nodes)).map_or(Ok(()), |reason| Err(AdminError::Refused(reason)))
@@ -48,7 +49,7 @@ fn obstacle(nodes: &[(&str, NodeAnnouncement)]) -> Option<String> {
     }
     let first_with_key = |has_key: bool| {
         let mut nodes = nodes.iter();
-        nodes.find(|(_, extra)| extra.pod_key_at(POD_ENCRYPTION_LEVEL).is_some() == has_key)
+        nodes.find(|(_, extra)| extra.pod_key_at(CUSTODY).is_some() == has_key)
     };
     if let Some(((on, _), (off, _))) = first_with_key(true).zip(first_with_key(false)) {
         return Some(format!(

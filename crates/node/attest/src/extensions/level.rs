@@ -1,36 +1,33 @@
-//! Admission plugin that raises the format level for the first ImagePolicy, SecretSource or caixa object.
+//! Admission plugin that holds back the kinds of format level 6 while older data has not reached that level.
 //!
-//! An older member would admit unsigned images, give pods a reference in place of its value, or ignore contracts.
-//! The level keeps it out.
+//! Below it, a leader of 0.4.0 would ignore such an object.
 
 use async_trait::async_trait;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
 use revoada::Member;
-use revoada_core::format;
 use serde_json::Value;
 
-pub(crate) struct RequiredLevel(pub Member);
+pub(crate) struct BaseLevel(pub Member);
 
 #[async_trait]
-impl Admitter for RequiredLevel {
-    fn handles(&self, group: &str, _: &str, _: &str) -> bool {
-        [engenho_sekiban::GROUP, engenho_cofre::GROUP, engenho_caixa::GROUP].contains(&group)
+impl Admitter for BaseLevel {
+    fn handles(&self, group: &str, plural: &str, _: &str) -> bool {
+        group == "backup.engenho.io"
+            || group == engenho_volume_api::GROUP && matches!(plural, "snapshotschedules" | "volumereverts")
+    }
+
+    fn uses_managed_fields(&self) -> bool {
+        false
     }
 
     async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
-        if self.0.membership_view().state().level() < format::RECEIPTS {
-            if !write.dry_run {
-                self.0.raise_level().await.map_err(|error| {
-                    write.forbidden(object, &format!("all members must support this kind, but {error}"))
-                })?;
+        match self.0.base_level_obstacle().filter(|_| write.old.is_none()) {
+            Some(obstacle) => {
+                Err(write.forbidden(object, &format!("this kind needs a higher format level: {obstacle}")))
             }
-            write.warn(format!(
-                "this raises the cluster's format level to {}, which older versions of engenho cannot run",
-                format::IMPLICIT_MAX
-            ));
+            None => Ok(TxnExtras::default()),
         }
-        Ok(TxnExtras::default())
     }
 }

@@ -22,8 +22,6 @@ pub(crate) struct ChainKinds {
 
 /// Returns the extensions of `member`'s API server.
 pub(crate) fn all(member: &Member, images: Arc<dyn ImageAccess>, chain: ChainKinds) -> Extensions {
-    let own = member.clone();
-    let format_level = Box::new(move || own.membership_view().state().level());
     Extensions {
         kinds: vec![
             chain.kinds,
@@ -40,12 +38,11 @@ pub(crate) fn all(member: &Member, images: Arc<dyn ImageAccess>, chain: ChainKin
             Arc::new(engenho_cofre::SecretReferences),
             chain.admitter,
             Arc::new(engenho_caixa::Validation),
-            Arc::new(engenho_helm::Admission(format_level.clone())),
-            Arc::new(engenho_provisioner::Admission(format_level)),
+            Arc::new(engenho_helm::Admission),
+            Arc::new(engenho_provisioner::Admission),
             Arc::new(switches::CurrentLeaders(member.clone())),
             Arc::new(host_peer::HostPeer),
-            // After the others, so that an invalid object changes nothing.
-            Arc::new(level::RequiredLevel(member.clone())),
+            Arc::new(level::BaseLevel(member.clone())),
         ],
         handlers: vec![Arc::new(engenho_cofre::SecretReferences)],
         derived: Some(chain.derived),

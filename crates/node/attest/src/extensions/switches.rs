@@ -9,7 +9,7 @@ use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
 use revoada::Member;
 use revoada_core::Class;
-use revoada_core::format::CUSTODY;
+use revoada_core::format::{CUSTODY, has_custody};
 use serde_json::Value;
 
 pub(crate) struct CurrentLeaders(pub Member);
@@ -22,7 +22,7 @@ impl CurrentLeaders {
         view.chain().admitted().iter().find_map(|(id, member)| {
             let peer = peers.get(id)?;
             let can_lead = view.chain().class(id) == Some(Class::Control) && peer.liveness.is_alive();
-            let is_outdated = view.state().level() < CUSTODY && !peer.heartbeat.levels.contains(CUSTODY);
+            let is_outdated = !has_custody(view.state().level()) && !peer.heartbeat.levels.contains(CUSTODY);
             (*id != self.0.id() && can_lead && is_outdated)
                 .then(|| (member.name.to_string(), peer.announcement.version.clone()))
         })

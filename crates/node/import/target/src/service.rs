@@ -7,7 +7,6 @@ use engenho_apiserver::extension::{Extensions, Handler, Loopback, RequestInfo};
 use engenho_apiserver::import::NODE_PORTS;
 use engenho_apiserver::{Body, Identity, Status, body};
 use http::{Request, Response, header};
-use revoada_core::format;
 use serde_json::json;
 
 use crate::bound_pods::BoundPods;
@@ -25,8 +24,6 @@ const SOURCE_BYTES_MAX: usize = 512;
 pub struct Cluster {
     /// The cluster ID.
     pub id: String,
-    /// The format level.
-    pub format_level: u32,
     /// The pod ranges, comma-separated.
     pub pod_cidr: String,
 }
@@ -127,12 +124,7 @@ impl Call<'_> {
                 "this cluster is not empty, because it has {occupants}: use a new cluster, without add-on manifests"
             )));
         }
-        let (level, needed) = (self.cluster.format_level, format::APPLICATION);
-        Ok((level < needed).then(|| {
-            format!(
-                "an import needs format level {needed}, and this cluster is at {level}: run `engenho upgrade finalize`"
-            )
-        }))
+        Ok(None)
     }
 
     async fn begin(&self, state: Option<State>, request: Begin) -> Result<Progress, Status> {

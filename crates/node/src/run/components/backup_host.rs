@@ -29,8 +29,7 @@ fn control_members(member: &Member) -> Vec<(MemberId, String)> {
 /// Below that level, a member may run a release without the relay.
 pub(super) fn gets_credentials(member: Member) -> GetsCredentials {
     Box::new(move |name| {
-        member.membership_view().state().level() < format::CUSTODY
-            || control_members(&member).iter().any(|(_, control)| control == name)
+        !format::has_custody(member.level()) || control_members(&member).iter().any(|(_, control)| control == name)
     })
 }
 

@@ -46,6 +46,7 @@ fn sample_blocks() -> Result<Vec<Value>> {
         json!({"type": "certificateIssued", "serial": "01", "user": "joão", "groups": ["a", "b"], "expiresMs": 5}),
         json!({"type": "certificateRevoked", "serial": "01"}),
         json!({"type": "receipts", "root": id, "count": 70_000}),
+        json!({"type": "command", "command": "apt-get -y upgrade"}),
     ];
     changes.extend(
         [json!(null), json!("drained"), json!({"pinned": "standby"})]
@@ -99,8 +100,7 @@ fn console_shows_the_cluster_and_survives_its_leader() {
     }
     offline(&[], async || {
         let mut cluster = Cluster::empty(binary())?;
-        // The script forges the first blocks, which at this level are admissions and role changes.
-        cluster.add(&["--zone", "attic", "--format-level", "1"]).await?;
+        cluster.add(&["--zone", "attic"]).await?;
         for zone in ["cellar", "garage", "attic"] {
             cluster.add(&["--zone", zone]).await?;
         }

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::ensure;
-use engenho_harness::Cluster;
 use engenho_harness::images::TestImage;
+use engenho_harness::{Cluster, eventually};
 use revoada_core::format;
 use revoada_core::release::{ReleaseKey, ReleaseSigner};
 
@@ -46,11 +46,15 @@ fn data_of_every_level_opens() {
             start(&mut member).await?;
             verify(&member).await?;
             ensure!(member.cli(&["image", "list"]).await?.ok()?.contains(IMAGE));
-            let status = cli_json(&member, &["status"]).await?;
-            ensure!(status["formatLevel"] == level);
-            let version = if level < format::APPLICATION { "1.34" } else { "1.36" };
+            let status = eventually("the level of older data has risen", READY, async || {
+                let status = cli_json(&member, &["status"]).await?;
+                ensure!(status["formatLevel"] == level.max(format::BASE), "{status}");
+                Ok(status)
+            })
+            .await?;
+            let version = if level <= format::RECEIPTS { "1.34" } else { "1.36" };
             ensure!(status["kubernetes"]["version"] == version, "{status}");
-            if level >= format::RELEASE_KEYS {
+            if format::has_base(level) {
                 ensure!(status["release"]["keys"][0] == release_key().to_string(), "{status}");
             }
             let bundle = cluster.root().join("chain.json");

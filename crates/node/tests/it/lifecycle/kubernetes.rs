@@ -35,7 +35,7 @@ fn version_is_raised_under_writes_and_snapshots_keep_theirs() {
         std::fs::write(&passphrase, "correct horse")?;
         let flags = [
             "--kubernetes-version=1.34",
-            "--format-level=4",
+            "--format-level=6",
             "--snapshot-passphrase-file",
             &passphrase,
         ];
@@ -57,7 +57,7 @@ fn version_is_raised_under_writes_and_snapshots_keep_theirs() {
             listed.contains("ClusterRole shell") && listed.contains("MutatingAdmissionPolicy"),
             "{listed}"
         );
-        ensure!(cli_json(first, &["status"]).await?["formatLevel"] == 4);
+        ensure!(cli_json(first, &["status"]).await?["formatLevel"] == 6);
         require_version(first, "1.34").await?;
 
         prepare(&api, LOADS).await?;

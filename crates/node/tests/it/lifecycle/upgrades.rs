@@ -1,5 +1,6 @@
-//! Rolling upgrades: by hand from the previous release, and by `engenho upgrade`.
+//! Upgrades: rolling ones by hand and by `engenho upgrade`, and those of older releases with all members stopped.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use engenho_harness::{CliOutput, Cluster, Load, MemberProcess, eventually, prepare, run};
+use revoada_core::format::{self, UPGRADE_PATHS};
 
 use super::{cli_json, populate, start, verify};
 use crate::support::{READY, SETTLED, binary, gentle, require_all, side_by_side};
@@ -19,7 +21,7 @@ const FAILS_TO_START: &str = r#"fn main() {
     if std::env::args().nth(1).unwrap() != "version" {
         std::process::exit(9);
     }
-    println!("{}", r"{'version':'9.0.0','kubernetes':'v1.34.0','formatLevels':{'min':1,'max':9}}".replace('\'', "\""));
+    println!("{}", r"{'version':'9.0.0','kubernetes':'v1.34.0','kubernetesVersions':['1.36'],'formatLevels':{'min':1,'max':9}}".replace('\'', "\""));
 }"#;
 
 pub(super) fn installed(cluster: &Cluster, name: &str) -> PathBuf {
@@ -67,22 +69,12 @@ async fn await_equal_hashes(cluster: &Cluster) -> anyhow::Result<()> {
     .await
 }
 
-/// Returns the highest format level that a binary supports. 0.1.0 reports none, and supports level 1.
-async fn highest_level(binary: &Path) -> anyhow::Result<u64> {
-    let mut command = tokio::process::Command::new(binary);
-    command.args(["version", "-o", "json"]);
-    let version: serde_json::Value = serde_json::from_str(&run(command, READY).await?.ok()?)?;
-    Ok(version["formatLevels"]["max"].as_u64().unwrap_or(1))
-}
-
 #[test]
 fn previous_release_is_replaced_one_member_at_a_time() {
     let Some(previous) = std::env::var_os("ENGENHO_PREVIOUS_BINARY").map(PathBuf::from) else {
         return eprintln!("skipped: ENGENHO_PREVIOUS_BINARY does not name the binary of the previous release");
     };
     side_by_side(async || {
-        let previous_level = highest_level(&previous).await?;
-        let supports_all_levels = previous_level == u64::from(revoada_core::format::SUPPORTED.max);
         let mut cluster = Cluster::empty(binary())?;
         for source in [&previous, &previous, binary()] {
             add(&mut cluster, source, &[]).await?;
@@ -92,19 +84,8 @@ fn previous_release_is_replaced_one_member_at_a_time() {
         prepare(&cluster.members[0].api()?, LOADS).await?;
         let load = Load::start(cluster.clients_without("")?, gentle(LOADS, 0));
         let early = cluster.members[2].cli(&["upgrade", "finalize", "--yes"]).await?;
-        if supports_all_levels {
-            early.ok()?;
-        } else {
-            let refusal = early.refused(4)?;
-            ensure!(refusal.contains("install this version there first"), "{refusal}");
-        }
-        // Releases from format level 5 on create their clusters at Kubernetes 1.36.
-        if previous_level < 5 {
-            let early = cluster.members[2]
-                .cli(&["upgrade", "kubernetes", "1.36", "--yes"])
-                .await?;
-            ensure!(early.refused(4)?.contains("does not serve it"));
-        }
+        let refusal = early.refused(4)?;
+        ensure!(refusal.contains("install this version there first"), "{refusal}");
         // The old binary can be put back as long as it supports the cluster's level.
         for (number, source) in [(1, binary()), (1, &previous), (1, binary()), (0, binary())] {
             replace(&mut cluster, number, source).await?;
@@ -116,22 +97,95 @@ fn previous_release_is_replaced_one_member_at_a_time() {
         // The previous release could not read a later ticket, and so would not ask the cluster.
         let ticket = cluster.members[0].ticket(1).await?;
         let finalized = cli_json(&cluster.members[0], &["upgrade", "finalize", "--yes"]).await?;
-        ensure!(
-            finalized["formatLevel"] == revoada_core::format::SUPPORTED.max,
-            "{finalized}"
-        );
+        ensure!(finalized["formatLevel"] == format::SUPPORTED.max, "{finalized}");
         let mut late = MemberProcess::new(&previous, cluster.root(), "late");
         late.join(&ticket, false)?;
-        if supports_all_levels {
-            late.ready(READY).await?;
-            cluster.members.push(late);
-            cluster.settled(SETTLED).await?;
-            verify(&cluster.members[3]).await?;
-        } else {
-            late.exit(READY).await?;
-            let said = late.log_tail(20);
-            ensure!(said.contains("and the cluster is at level"), "{said}");
+        late.exit(READY).await?;
+        let said = late.log_tail(20);
+        ensure!(said.contains("and the cluster is at level"), "{said}");
+        cluster.finish().await
+    });
+}
+
+/// Returns the hash of each file below `dir`, except the lock, which has the last process's ID.
+fn file_hashes(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, [u8; 32]>> {
+    let mut hashes = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            hashes.extend(file_hashes(&path)?);
+        } else if path.is_file() && !path.ends_with("lock") {
+            hashes.insert(path.clone(), *blake3::hash(&fs::read(&path)?).as_bytes());
         }
+    }
+    Ok(hashes)
+}
+
+/// Waits until the member has exited, and checks that it has named both ways to upgrade.
+async fn require_refusal(member: &mut MemberProcess) -> anyhow::Result<()> {
+    let status = member.exit(READY).await?;
+    let said = member.log_tail(20);
+    ensure!(
+        status.code() == Some(4) && said.contains(UPGRADE_PATHS),
+        "{status}: {said}"
+    );
+    Ok(())
+}
+
+#[test]
+fn older_release_is_refused_while_it_runs_and_upgrades_with_all_members_stopped() {
+    let Some(older) = std::env::var_os("ENGENHO_OLDER_BINARY").map(PathBuf::from) else {
+        return eprintln!("skipped: ENGENHO_OLDER_BINARY does not name the binary of a release before 0.4.0");
+    };
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        for _ in 0..3 {
+            add(&mut cluster, &older, &[]).await?;
+        }
+        cluster.settled(SETTLED).await?;
+        populate(&cluster.members[0]).await?;
+        let mut joining = MemberProcess::new(binary(), cluster.root(), "joining");
+        joining.join(&cluster.members[0].ticket(1).await?, false)?;
+        require_refusal(&mut joining).await?;
+
+        cluster.members[2].stop(READY).await?;
+        let before = file_hashes(cluster.members[2].data_dir())?;
+        install(binary(), &installed(&cluster, "n3"))?;
+        cluster.members[2].up()?;
+        require_refusal(&mut cluster.members[2]).await?;
+        ensure!(file_hashes(cluster.members[2].data_dir())? == before);
+
+        cluster.stop_all(READY).await?;
+        let addons = cluster.members[0].data_dir().join("addons");
+        fs::create_dir_all(addons.join("disabled"))?;
+        for number in [0, 1] {
+            install(binary(), &installed(&cluster, &cluster.members[number].name))?;
+            cluster.members[number].up()?;
+        }
+        cluster.members[0].ready(READY).await?;
+        verify(&cluster.members[0]).await?;
+        ensure!(addons.join("disabled.skip").exists());
+        let waiting = cli_json(&cluster.members[0], &["status"]).await?;
+        ensure!(waiting["formatLevel"].as_u64() < Some(format::BASE.into()), "{waiting}");
+        ensure!(
+            waiting["warnings"].to_string().contains("engenho expel n3"),
+            "{waiting}"
+        );
+
+        start(&mut cluster.members[2]).await?;
+        eventually("the level has risen by itself", SETTLED, async || {
+            let status = cli_json(&cluster.members[0], &["status"]).await?;
+            ensure!(status["formatLevel"] == format::BASE, "{status}");
+            Ok(())
+        })
+        .await?;
+        verify(&cluster.members[2]).await?;
+        let mut late = MemberProcess::new(&older, cluster.root(), "late");
+        late.join(&cluster.members[0].ticket(1).await?, false)?;
+        late.exit(READY).await?;
+        let said = late.log_tail(20);
+        ensure!(said.contains("0.4.0 and later only"), "{said}");
+        await_equal_hashes(&cluster).await?;
         cluster.finish().await
     });
 }
@@ -144,7 +198,7 @@ async fn upgrade(member: &MemberProcess, new: &Path) -> anyhow::Result<CliOutput
 fn upgrade_rolls_back_a_bad_binary_and_rolls_out_a_good_one() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
-        for flags in [&["--format-level=1"][..], &[], &["--no-self-upgrade"]] {
+        for flags in [&["--format-level=6"][..], &[], &["--no-self-upgrade"]] {
             add(&mut cluster, binary(), flags).await?;
         }
         cluster.settled(SETTLED).await?;
@@ -165,7 +219,7 @@ fn upgrade_rolls_back_a_bad_binary_and_rolls_out_a_good_one() {
                 .refused(4)?
                 .contains("give an engenho binary")
         );
-        ensure!(cli_json(first, &["status"]).await?["formatLevel"] == 1);
+        ensure!(cli_json(first, &["status"]).await?["formatLevel"] == 6);
 
         fs::write(root.join("bad.rs"), FAILS_TO_START)?;
         let compiled = std::process::Command::new("rustc")
@@ -207,7 +261,7 @@ fn upgrade_rolls_back_a_bad_binary_and_rolls_out_a_good_one() {
             blake3::hash(&fs::read(&good)?),
         );
         ensure!(chain.contains(&format!("n2 runs {}", &hash.to_hex()[..10])), "{chain}");
-        ensure!(cli_json(first, &["status"]).await?["formatLevel"] == revoada_core::format::IMPLICIT_MAX);
+        ensure!(cli_json(first, &["status"]).await?["formatLevel"] == 6);
         let has_snapshot = |member: &MemberProcess| member.data_dir().join("snapshots").exists();
         ensure!(cluster.members.iter().any(has_snapshot));
         cluster.finish().await

@@ -89,8 +89,7 @@ impl StoredSource {
         if last.routes.is_none() || last.revision != revision || amendments.has_changed().unwrap_or(false) {
             // A cancelled call must not leave an outdated translation behind.
             let before = last.routes.take();
-            let level = member.membership_view().state().level();
-            let mut setup = StoredSetup::new(api, replica.pod_cidr.clone(), level);
+            let mut setup = StoredSetup::new(api, replica.pod_cidr.clone());
             setup.hosts = hosts::list(member, &Default::default());
             setup.is_hardened = replica.is_hardened;
             setup.slice_amendment = amendments.borrow_and_update().clone();

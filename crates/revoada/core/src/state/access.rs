@@ -32,11 +32,11 @@ impl MeshState {
     }
 
     /// Returns whether other members trust this one to lead, recover the cluster, serve the membership view and relay
-    /// gossip. True for a control member, and for a witness below level 3, where it may run an older binary.
+    /// gossip. True for a control member, and for a witness below level 3, whose log may have unsigned entries.
     pub fn is_trusted(&self, member: &MemberId) -> bool {
         match self.class(member) {
             Some(Class::Control) => true,
-            Some(Class::Witness) => self.level() < format::CLASSES,
+            Some(Class::Witness) => !format::records_access(self.level()),
             Some(Class::Node) | None => false,
         }
     }
@@ -176,7 +176,8 @@ impl MeshState {
             AccessChange::CertificateIssued { .. }
             | AccessChange::CertificateRevoked { .. }
             | AccessChange::KeyRotation { .. }
-            | AccessChange::Receipts { .. } => {}
+            | AccessChange::Receipts { .. }
+            | AccessChange::Command { .. } => {}
         }
         self.append(stamp, event, reason)?;
         Ok(MeshOutcome::Recorded)

@@ -97,11 +97,7 @@ impl Rollout {
 impl MeshState {
     /// Returns the cluster's format level.
     pub fn level(&self) -> u32 {
-        let level = |block: &Block| match block.event {
-            Event::Level { level } => Some(level),
-            _ => None,
-        };
-        self.blocks.iter().rev().find_map(level).unwrap_or(format::FIRST)
+        format::level_of(&self.blocks)
     }
 
     /// Returns the application's version and settings, if the chain records them.

@@ -223,8 +223,8 @@ pub(crate) fn connection_error(peer: MemberId, address: Option<SocketAddr>, erro
     }
 }
 
-/// Sanitizes a peer's close reason for logs.
-fn printable(reason: &[u8]) -> String {
+/// Sanitizes a peer's text for logs.
+pub(super) fn printable(reason: &[u8]) -> String {
     String::from_utf8_lossy(reason)
         .chars()
         .filter(|c| !c.is_control())

@@ -1,5 +1,6 @@
 //! The hello exchange on the first stream of a connection: each side checks the other's cluster, clock and epoch.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,7 +8,11 @@ use quinn::{Connection, RecvStream, SendStream, VarInt};
 use revoada_core::MemberId;
 use tracing::debug;
 
+use super::dial::{DIAL_DEADLINE, printable};
+use super::join::connect_once;
+use super::tls::ALPN_MESH;
 use crate::error::{CLOCK_SKEW_MS_MAX, MeshError, Refusal};
+use crate::identity::Identity;
 use crate::trust::{Standing, Trust};
 use crate::wire::{FrameError, Hello, Verdict, decode_hello, decode_verdict, read_frame, write_frame};
 
@@ -114,7 +119,13 @@ async fn exchange(
     }
     let ours = &ours;
     let validate = |theirs: &Hello| {
-        let result = validate_hello(peer, standing, ours, theirs);
+        let result = validate_hello(peer, standing, ours, theirs).and_then(|()| {
+            let checked = trust.check_release(
+                &printable(theirs.name.as_bytes()),
+                &printable(theirs.software.as_bytes()),
+            );
+            checked.map_err(|reason| MeshError::Release { reason })
+        });
         let verdict = match &result {
             Ok(()) => Verdict::Accept,
             Err(error) => {
@@ -180,6 +191,30 @@ async fn exchange(
             }),
         },
     }
+}
+
+/// Returns the software version of a running member. It needs no mesh, and neither side keeps a connection.
+pub async fn peer_version(
+    identity: &Identity,
+    peer: MemberId,
+    address: SocketAddr,
+    ours: &Hello,
+) -> Result<String, MeshError> {
+    let ask = async {
+        let connection = connect_once(identity, address, Some(peer), ALPN_MESH).await?;
+        let failed = |error: FrameError| frame_error(peer, &connection, error);
+        let (mut send, mut recv) = open(&connection, peer).await?;
+        write_frame(&mut send, ours).await.map_err(failed)?;
+        let theirs = decode_hello(&read_frame(&mut recv).await.map_err(failed)?).map_err(failed)?;
+        // Without a refusal's code, the peer takes this for a lost connection, and logs no warning.
+        connection.close(VarInt::from_u32(0), b"version probe");
+        Ok(printable(theirs.software.as_bytes()))
+    };
+    let late = MeshError::Timeout {
+        what: "hello",
+        waited_ms: DIAL_DEADLINE.as_millis() as u64,
+    };
+    tokio::time::timeout(DIAL_DEADLINE, ask).await.unwrap_or(Err(late))
 }
 
 async fn open(connection: &Connection, peer: MemberId) -> Result<(SendStream, RecvStream), MeshError> {

@@ -108,6 +108,33 @@ pub async fn connect_join(
         tried: vec![address],
         cause,
     };
+    let connect = async {
+        let connection = connect_once(identity, address, expected, ALPN_JOIN).await?;
+        let server = peer_of(&connection).ok_or_else(|| unreachable("no ed25519 key in the handshake".into()))?;
+        let opened = connection.open_bi().await;
+        let (send, recv) = opened.map_err(|error| super::dial::connection_error(server, Some(address), &error))?;
+        Ok((server, MeshStream::new(JoinStream::new(connection, send, recv, true))))
+    };
+    let waited_ms = DIAL_DEADLINE.as_millis() as u64;
+    match tokio::time::timeout(DIAL_DEADLINE, connect).await {
+        Ok(Err(error @ (MeshError::Timeout { .. } | MeshError::Lost { .. }))) => Err(unreachable(error.cause())),
+        Ok(result) => result,
+        Err(_) => Err(unreachable(format!("no answer within {waited_ms} ms"))),
+    }
+}
+
+/// Connects from a port of its own, which is released with the connection.
+pub(super) async fn connect_once(
+    identity: &Identity,
+    address: SocketAddr,
+    expected: Option<MemberId>,
+    alpn: &[u8],
+) -> Result<Connection, MeshError> {
+    let unreachable = |cause: String| MeshError::Unreachable {
+        peer: expected.unwrap_or_default(),
+        tried: vec![address],
+        cause,
+    };
     let local = |error: BindError| unreachable(error.to_string());
     let tls = Tls::new(identity).map_err(local)?;
     let source: IpAddr = match address.ip() {
@@ -125,19 +152,7 @@ pub async fn connect_join(
         tls: &tls,
         transport: transport::join_transport(),
     };
-    let connect = async {
-        let connection = dialler.connect(expected, address, ALPN_JOIN).await?;
-        let server = peer_of(&connection).ok_or_else(|| unreachable("no ed25519 key in the handshake".into()))?;
-        let opened = connection.open_bi().await;
-        let (send, recv) = opened.map_err(|error| super::dial::connection_error(server, Some(address), &error))?;
-        Ok((server, MeshStream::new(JoinStream::new(connection, send, recv, true))))
-    };
-    let waited_ms = DIAL_DEADLINE.as_millis() as u64;
-    match tokio::time::timeout(DIAL_DEADLINE, connect).await {
-        Ok(Err(error @ (MeshError::Timeout { .. } | MeshError::Lost { .. }))) => Err(unreachable(error.cause())),
-        Ok(result) => result,
-        Err(_) => Err(unreachable(format!("no answer within {waited_ms} ms"))),
-    }
+    dialler.connect(expected, address, alpn).await
 }
 
 /// Accepts the single stream of a join connection, and holds the connection until it closes.

@@ -32,6 +32,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
 pub use config::{MeshConfig, MeshLimits};
+pub use hello::peer_version;
 pub(crate) use inner::Inner;
 pub use join::listener::JoinListener;
 pub use join::tunnel::{JOIN_TUNNEL_BYTE, accept_join_tunnel, open_join_tunnel};

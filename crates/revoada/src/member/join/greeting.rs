@@ -105,7 +105,10 @@ pub(super) async fn greet(
                 "is in a cluster that does not know this join secret (if it is the right cluster, run `engenho \
                  join-secret add` there)",
             ),
-            Err(Code::Unimplemented) => unusable("runs a release of engenho without join secrets"),
+            Err(Code::Unimplemented) => unusable(&format!(
+                "runs a release before engenho 0.4.0, which this one does not run beside (to upgrade that cluster, {})",
+                revoada_core::format::UPGRADE_PATHS
+            )),
             Err(Code::DataLoss) => unusable("failed to write to its data directory"),
             Err(_) => unusable("closed the connection"),
         }

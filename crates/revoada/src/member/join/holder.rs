@@ -38,9 +38,8 @@ pub(super) const OLD_TICKET: &str = "a member was expelled or fenced after the t
     through members from before that: make a new one with `engenho ticket`";
 
 /// The refusal of a caller that sends no tag. It prints this after "ADDRESS does not belong to the ticket's cluster ID: ".
-const OLD_RELEASE: &str = "or it does, but its newer release cannot prove that to engenho 0.3.0 and older, which must reach \
-    the ticket's issuer: install the cluster's release here, or run `engenho ticket` on a control member that this machine \
-    reaches";
+const OLD_RELEASE: &str =
+    "or it does, but it runs beside engenho 0.4.0 and later only: install the cluster's release here";
 
 /// An authenticated caller.
 enum Caller {
@@ -149,9 +148,10 @@ impl Shared {
                 Err(pb::Failure {
                     message: denial.to_string(),
                     outcome_unknown: true,
+                    ticket_unknown: false,
                 })
             }
-            Err(_) => Err(refused(INVALID_TICKET)),
+            Err(_) => Err(unknown_ticket()),
         }
     }
 
@@ -166,7 +166,7 @@ impl Shared {
         let mut state = self.trust.membership_view().state().clone();
         match state.apply(LogPosition { index: 0, term: 0 }, self.unix_ms(), self.me, &command) {
             MeshOutcome::Refused(refusal) if refusal != MeshRefusal::TicketUnknown => refused(refusal.to_string()),
-            _ => refused(INVALID_TICKET),
+            _ => unknown_ticket(),
         }
     }
 
@@ -203,6 +203,13 @@ impl Shared {
             true => Err(Denial::OutdatedView),
             false => Err(Denial::Unknown),
         }
+    }
+}
+
+fn unknown_ticket() -> pb::Failure {
+    pb::Failure {
+        ticket_unknown: true,
+        ..refused(INVALID_TICKET)
     }
 }
 

@@ -115,7 +115,7 @@ impl Shared {
     /// members precede newer ones, which a truncated chain may not admit.
     fn live_control_members(&self) -> Vec<MemberId> {
         let membership = self.trust.membership_view();
-        let mut members = Vec::from_iter(self.live_with_relaying());
+        let mut members = Vec::from_iter(self.live_members());
         members.retain(|id| membership.chain().class(id) == Some(Class::Control));
         let since_block = |id: &MemberId| membership.chain().member(id).map(|member| member.since_block);
         members.sort_by_key(|id| (!membership.config().contains(id), since_block(id)));

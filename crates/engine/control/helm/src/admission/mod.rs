@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
 use engenho_apiserver::{Attributes, Status, object, tenants};
-use revoada_core::format;
 use serde_json::Value;
 
 use crate::api::{self, APPROVE, CHARTS, CONFIGS, Chart, GROUP, MANAGED_BY, RERUN, SERVICE_ACCOUNT, SYSTEM, UNMANAGED};
@@ -28,8 +27,8 @@ const NAMESPACE_RIGHTS: [(&str, &str, &str); 6] = [
     ("update", "", "configmaps"),
 ];
 
-/// The admission plugin. Its function returns the cluster's format level.
-pub struct Admission(pub Box<dyn Fn() -> u32 + Send + Sync>);
+/// The admission plugin.
+pub struct Admission;
 
 #[async_trait]
 impl Admitter for Admission {
@@ -60,13 +59,6 @@ impl Admitter for Admission {
             releases::check_record(write, new).await?;
             check_input(write, new).await?;
             return approve_data(write, new).await;
-        }
-        if self.0() < format::APPLICATION {
-            let message = format!(
-                "this kind needs format level {}; run `engenho upgrade finalize`",
-                format::APPLICATION
-            );
-            return Err(write.forbidden(new, &message));
         }
         admit(write, new).await
     }

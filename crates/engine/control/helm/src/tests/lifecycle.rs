@@ -182,27 +182,25 @@ async fn stored_crd_leaves_charts_to_another_controller() {
         "group": api::GROUP, "scope": "Namespaced", "names": {"kind": "HelmChart", "plural": "helmcharts"},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
     });
-    for level in [4, 5] {
-        let cluster = Cluster::at_level(level).await;
-        let (code, _) = cluster.world.send("POST", CHARTS, chart(json!({}))).await;
-        assert_eq!(code, if level == 5 { 201 } else { 403 });
-        cluster.send("POST", SECRETS, record(1, "deployed")).await;
-        let crd = json!({"metadata": {"name": "helmcharts.helm.cattle.io"}, "spec": spec});
-        cluster
-            .send("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
-            .await;
-        cluster.send("DELETE", CHARTS, Value::Null).await;
-        cluster.expect_nothing_left().await;
-        let mut theirs = chart(json!({}));
-        theirs["metadata"]["finalizers"] = json!(api::K3S_FINALIZERS);
-        let created = cluster
-            .tenant("ann", &[api::GROUP])
-            .await
-            .create(CHARTS, &theirs)
-            .await
-            .unwrap();
-        assert_eq!(cluster.settled().await.to_string(), object::resource_version(&created));
-    }
+    let cluster = Cluster::new().await;
+    let (code, _) = cluster.world.send("POST", CHARTS, chart(json!({}))).await;
+    assert_eq!(code, 201);
+    cluster.send("POST", SECRETS, record(1, "deployed")).await;
+    let crd = json!({"metadata": {"name": "helmcharts.helm.cattle.io"}, "spec": spec});
+    cluster
+        .send("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
+        .await;
+    cluster.send("DELETE", CHARTS, Value::Null).await;
+    cluster.expect_nothing_left().await;
+    let mut theirs = chart(json!({}));
+    theirs["metadata"]["finalizers"] = json!(api::K3S_FINALIZERS);
+    let created = cluster
+        .tenant("ann", &[api::GROUP])
+        .await
+        .create(CHARTS, &theirs)
+        .await
+        .unwrap();
+    assert_eq!(cluster.settled().await.to_string(), object::resource_version(&created));
 }
 
 #[tokio::test(start_paused = true)]

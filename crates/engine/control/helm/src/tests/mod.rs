@@ -69,13 +69,9 @@ struct Cluster {
 
 impl Cluster {
     async fn new() -> Self {
-        Self::at_level(5).await
-    }
-
-    async fn at_level(level: u32) -> Self {
         let extensions = Extensions {
             kinds: vec![crate::KINDS],
-            admitters: vec![Arc::new(Admission(Box::new(move || level)))],
+            admitters: vec![Arc::new(Admission)],
             ..Extensions::default()
         };
         let world = World::with_extensions(Vec::new(), extensions);

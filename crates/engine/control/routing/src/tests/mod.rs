@@ -136,7 +136,7 @@ async fn grants_of_an_upgrade_are_complete_and_keep_the_configuration() {
     world.create(&ingresses("api"), guest).await;
     world.create(&ingresses("web"), ingress("web", "www.example")).await;
     let pod_cidr = world.deps(1).pod_cidr.to_string();
-    let mut setup = StoredSetup::new(world.api.clone(), pod_cidr.clone(), u32::MAX);
+    let mut setup = StoredSetup::new(world.api.clone(), pod_cidr.clone());
     setup.hosts = hosts.borrow().clone();
     let before = StoredRoutes::read(&setup);
     assert!(before.entries.contains_key("Ingress/api/api/www.example"));

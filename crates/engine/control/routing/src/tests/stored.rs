@@ -48,7 +48,7 @@ async fn replica_translates_the_same_routes_as_the_leader() {
         wants_config: true,
         ..Poll::default()
     };
-    let mut setup = StoredSetup::new(world.api.clone(), world.deps(1).pod_cidr.to_string(), u32::MAX);
+    let mut setup = StoredSetup::new(world.api.clone(), world.deps(1).pod_cidr.to_string());
     setup.hosts = hosts.borrow().clone();
     let routes = until("the leader's entries, with a frontend", || async {
         let mut entries = Entries::new();

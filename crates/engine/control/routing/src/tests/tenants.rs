@@ -66,7 +66,7 @@ async fn wildcard_over_another_namespace_needs_a_grant_only_with_tenants() {
         world.create(&ingresses(namespace), ingress(name, host)).await;
     }
     let refusals = || {
-        let setup = StoredSetup::new(world.api.clone(), world.deps(1).pod_cidr.to_string(), u32::MAX);
+        let setup = StoredSetup::new(world.api.clone(), world.deps(1).pod_cidr.to_string());
         let (_, _, orders) = survey(&setup);
         assert_eq!(orders.len(), 3);
         let server = world.api.loopback();

@@ -90,7 +90,7 @@ impl Globals {
         globals.read_proxies(&mut reader, are_grants_recorded);
         globals.proxy_fault = reader.refusals.first().cloned();
         globals.warnings.append(&mut reader.refusals);
-        globals.read_access(&mut reader, cluster);
+        globals.read_access(&mut reader);
         reader.tolerant(|reader| globals.read_others(reader, cluster));
         let mut unsupported = Vec::new();
         for (key, value) in std::mem::take(&mut reader.left) {
@@ -137,15 +137,7 @@ impl Globals {
         };
     }
 
-    fn read_access(&mut self, reader: &mut Reader<'_>, cluster: &dyn Cluster) {
-        let is_guard = |key: &&str| key.ends_with("-source-range") || matches!(*key, "global-auth-url" | "block-cidrs");
-        let guard = reader.left.keys().copied().find(is_guard);
-        if let Some(key) = guard.filter(|_| !cluster.is_upgraded()) {
-            reader.refuse(
-                key,
-                "a leader of an older release would ignore it: run `engenho upgrade finalize`, or use annotations",
-            );
-        }
+    fn read_access(&mut self, reader: &mut Reader<'_>) {
         for name in DEFAULTS.split(' ') {
             self.defaults
                 .extend(reader.left.remove(name).map(|value| (name, value.to_owned())));

@@ -565,16 +565,14 @@ fn settings_give_defaults_trusted_proxies_and_a_login() {
 
 #[test]
 fn settings_that_restrict_access_fail_closed() {
-    for (setting, has_old_members) in [
-        (("block-cidrs", "10.0.0.0/33"), false),
-        (("proxy-real-ip-cidr", "proxy"), false),
-        (("cluster-addresses", "router"), false),
-        (("global-auth-url", "login"), false),
-        (("server-snippet", "deny all;"), false),
-        (("global-auth-url", "https://sso.example/"), true),
+    for setting in [
+        ("block-cidrs", "10.0.0.0/33"),
+        ("proxy-real-ip-cidr", "proxy"),
+        ("cluster-addresses", "router"),
+        ("global-auth-url", "login"),
+        ("server-snippet", "deny all;"),
     ] {
         let mut world = world_with(&[setting]);
-        world.offline.cluster.has_old_members = has_old_members;
         let plan = serve(&mut world, "/", &[("allowlist-source-range", "10.0.0.0/8")]);
         assert!(is_blocked(route(&plan, SITE)), "{setting:?}");
         assert_eq!(reasons(&plan, "a", "s"), ["InvalidSetting"]);

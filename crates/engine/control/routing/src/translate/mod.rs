@@ -94,8 +94,6 @@ pub(crate) trait Cluster {
     fn config_map(&self, key: &Key) -> Option<Arc<ConfigMap>>;
     fn has_network_policy(&self, namespace: &str) -> bool;
     fn layout(&self) -> &Layout;
-    /// Returns whether every member that can lead knows the cluster-wide settings.
-    fn is_upgraded(&self) -> bool;
     fn is_hardened(&self) -> bool;
 }
 

@@ -34,7 +34,6 @@ pub(crate) struct Named {
     pub deleted_namespaces: BTreeSet<String>,
     /// True until the grants of an upgrade are recorded.
     pub awaits_grants: bool,
-    pub has_old_members: bool,
     pub is_hardened: bool,
 }
 
@@ -119,10 +118,6 @@ impl Cluster for Named {
             ranges: vec!["10.244.0.0/16".to_owned()],
         });
         &LAYOUT
-    }
-
-    fn is_upgraded(&self) -> bool {
-        !self.has_old_members
     }
 
     fn is_hardened(&self) -> bool {

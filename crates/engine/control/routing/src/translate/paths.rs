@@ -43,13 +43,7 @@ pub(crate) fn conditions(
         // A location of nginx need not end with a segment.
         "ImplementationSpecific" if !text.ends_with('/') => {
             is_partial = true;
-            let mut paths = vec![prefix];
-            // An older data plane matches whole segments, and would serve `/admin.php` past the login of `/admin`.
-            if settings.rule.filters.contains(&Filter::GUARDED) && !references.cluster.is_upgraded() {
-                let pattern = meter.regex(&[], String::from_iter(text.bytes().map(escape)) + ".*")?;
-                paths.push(PathMatch::Regex { pattern, rank });
-            }
-            paths
+            vec![prefix]
         }
         _ => vec![prefix],
     };
@@ -59,13 +53,6 @@ pub(crate) fn conditions(
         ..Match::default()
     };
     Ok(paths.into_iter().map(condition).collect())
-}
-
-fn escape(byte: u8) -> String {
-    match byte.is_ascii_alphanumeric() || byte == b'/' {
-        true => char::from(byte).to_string(),
-        false => format!("\\x{byte:02x}"),
-    }
 }
 
 /// Adapts a copy of [`Settings::rule`] to its matches, which stand for the path `text`.

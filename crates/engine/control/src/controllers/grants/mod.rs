@@ -10,7 +10,7 @@ use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::grants::{self, Grant};
 use engenho_apiserver::{ApiServer, Status};
 use engenho_controller_runtime::{ControlDeps, ControlError, Key, Members, Reconciler, Requeue, Watches};
-use revoada_core::format::CUSTODY;
+use revoada_core::format::{CUSTODY, has_custody};
 
 /// Interval between checks of the members' releases, while the format level admits one without grants.
 const RELEASE_CHECK: Duration = Duration::from_secs(1);
@@ -116,7 +116,7 @@ impl Reconciler for Grants {
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let what = "grant what is in use";
-        let admits_earlier_releases = self.members.format_level() < CUSTODY;
+        let admits_earlier_releases = !has_custody(self.members.format_level());
         let recorded = Box::pin(self.record()).await;
         recorded.map_err(|source| ControlError::Storage { what, source })?;
         Ok(match admits_earlier_releases {

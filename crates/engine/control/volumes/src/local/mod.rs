@@ -102,7 +102,6 @@ impl LocalPath {
             return vec![event(EventKind::Normal, "ProvisioningDelegated", message)];
         }
         let around = plan::Surroundings {
-            format_level: self.context.deps.members.format_level(),
             config: self.config(),
             volumes: cache.all::<PersistentVolume>(),
         };

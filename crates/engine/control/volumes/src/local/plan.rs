@@ -40,13 +40,10 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Annotations of a claim and of its class that select the PV's type, as in Rancher's provisioner.
 const VOLUME_TYPE: &str = "volumeType";
 const DEFAULT_VOLUME_TYPE: &str = "defaultVolumeType";
-/// Format level from which every kubelet creates and reclaims the directories of `local` volumes.
-const LOCAL_TYPE_LEVEL: u32 = 5;
 
 /// The cluster's state that a new volume depends on.
 #[derive(Default)]
 pub(super) struct Surroundings {
-    pub format_level: u32,
     pub config: Option<Config>,
     pub volumes: Vec<Arc<PersistentVolume>>,
 }
@@ -195,7 +192,7 @@ pub(super) fn provision(
     let (spec, volume) = (claim_spec(claim), volume_name_for(claim));
     let (root, hostname) = place(claim, class, node, around.config.as_ref())?;
     // The type `local` needs a node affinity.
-    let is_local = wants_local_type(claim, class)? && around.format_level >= LOCAL_TYPE_LEVEL && !root.is_shared;
+    let is_local = wants_local_type(claim, class)? && !root.is_shared;
     let path = location::directory(claim, class, &root, &around.volumes).map_err(ProvisionError::of_claim)?;
     let mut annotations = BTreeMap::from([
         (PROVISIONED_BY.to_owned(), PROVISIONER.to_owned()),
@@ -207,10 +204,6 @@ pub(super) fn provision(
         .filter(|config| config.has_own_teardown())
         .map(|_| "your teardown script might have kept the data");
     if path.rsplit('/').next() != Some(volume.as_str()) {
-        if around.format_level < LOCAL_TYPE_LEVEL {
-            let reason = format!("this pathPattern needs format level {LOCAL_TYPE_LEVEL}: finish the upgrade");
-            return Err(ProvisionError::of_claim(reason));
-        }
         annotations.insert(ADOPTED.to_owned(), path.clone());
         retained = Some("pathPattern does not end with /{{ .PVName }}");
     }

@@ -10,13 +10,8 @@ fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     node: Option<&Node>,
-    format_level: u32,
 ) -> Result<PersistentVolume, ProvisionError> {
-    let around = Surroundings {
-        format_level,
-        ..Surroundings::default()
-    };
-    provision(claim, class, node, &around).map(|planned| planned.volume)
+    provision(claim, class, node, &Surroundings::default()).map(|planned| planned.volume)
 }
 
 fn configured(namespace: &str, json: &Value, teardown: &str) -> Surroundings {
@@ -25,7 +20,6 @@ fn configured(namespace: &str, json: &Value, teardown: &str) -> Surroundings {
         ("teardown".into(), teardown.into()),
     ];
     Surroundings {
-        format_level: 5,
         config: Some(Config::parse(namespace, &BTreeMap::from(data))),
         volumes: Vec::new(),
     }
@@ -49,7 +43,7 @@ fn a_volume_is_a_directory_on_the_node() {
     let class = class("fast", PROVISIONER, &json!({"reclaimPolicy": "Delete"}));
     let claim = asking(&json!({}));
     assert!(needs_provisioning(&claim));
-    let volume = volume(&claim, &class, Some(&node()), 5).expect("a volume");
+    let volume = volume(&claim, &class, Some(&node())).expect("a volume");
     assert_eq!(
         serde_json::to_value(&volume).expect("JSON"),
         json!({
@@ -120,18 +114,17 @@ fn unsupported_claims_and_parameters_are_rejected() {
         ),
     ];
     for (claim, more, reason) in cases {
-        let refusal = volume(&asking(&claim), &class("fast", PROVISIONER, &more), Some(&node()), 5).expect_err(reason);
+        let refusal = volume(&asking(&claim), &class("fast", PROVISIONER, &more), Some(&node())).expect_err(reason);
         assert_eq!(refusal, ProvisionError::of_claim(reason));
     }
     let made = volume(
         &asking(&plain),
         &class("fast", PROVISIONER, &rooted("/data/")),
         Some(&node()),
-        5,
     );
     let path = made.ok().and_then(|volume| volume.spec?.local).map(|local| local.path);
     assert_eq!(path.as_deref(), Some("/data/pvc-c1"));
-    let gone = volume(&asking(&plain), &class("fast", PROVISIONER, &plain), None, 5);
+    let gone = volume(&asking(&plain), &class("fast", PROVISIONER, &plain), None);
     assert_eq!(gone, Err(ProvisionError::of_node("node \"n1\" not found")));
 }
 
@@ -145,17 +138,16 @@ fn local_path_class_is_default_only_if_no_default_exists() {
 }
 
 #[test]
-fn volume_type_follows_the_claim_the_class_and_the_format_level() {
+fn volume_type_follows_the_claim_and_the_class() {
     let path = "/var/lib/engenho/volumes/pvc-c1";
     let local = json!([{"path": path}, null]);
     let host_path = json!([null, {"path": path, "type": "DirectoryOrCreate"}]);
-    for (of_claim, of_class, level, expected) in [
-        (None, None, 4, Some(&host_path)),
-        (Some("local"), None, 4, Some(&host_path)),
-        (None, Some("hostPath"), 5, Some(&host_path)),
-        (Some("hostpath"), Some("local"), 5, Some(&host_path)),
-        (Some("local"), Some("hostPath"), 5, Some(&local)),
-        (Some("nfs"), None, 5, None),
+    for (of_claim, of_class, expected) in [
+        (None, None, Some(&local)),
+        (None, Some("hostPath"), Some(&host_path)),
+        (Some("hostpath"), Some("local"), Some(&host_path)),
+        (Some("local"), Some("hostPath"), Some(&local)),
+        (Some("nfs"), None, None),
     ] {
         let (mut claim, mut class) = (asking(&json!({})), class("fast", PROVISIONER, &json!({})));
         if let Some(asked) = of_claim {
@@ -164,11 +156,11 @@ fn volume_type_follows_the_claim_the_class_and_the_format_level() {
         if let Some(asked) = of_class {
             annotate(&mut class.metadata, DEFAULT_VOLUME_TYPE, asked);
         }
-        let made = volume(&claim, &class, Some(&node()), level).ok();
+        let made = volume(&claim, &class, Some(&node())).ok();
         let sources = made
             .and_then(|made| made.spec)
             .map(|spec| json!([spec.local, spec.host_path]));
-        assert_eq!(sources.as_ref(), expected, "{of_claim:?} {of_class:?} {level}");
+        assert_eq!(sources.as_ref(), expected, "{of_claim:?} {of_class:?}");
     }
 }
 

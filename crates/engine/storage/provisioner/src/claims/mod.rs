@@ -9,7 +9,7 @@ use std::time::Duration;
 use engenho_apimachinery::storage_key;
 use engenho_controller_runtime::EventKind::{Normal, Warning};
 use engenho_controller_runtime::{Cache, ControlError, Key, Reconciler, Requeue, Watches};
-use engenho_volume_api::{DRIVER, DeletedClaim, FORMAT_LEVEL, Volume, is_ours, persistent_volume};
+use engenho_volume_api::{DRIVER, DeletedClaim, Volume, is_ours, persistent_volume};
 use engenho_volumes::storage::{
     SELECTED_NODE, STORAGE_PROVISIONER, annotation, claim_access_modes, claim_class, is_terminating, name,
     remove_annotation, volume_name, waits_for_consumer,
@@ -25,8 +25,6 @@ use crate::cluster::{Cluster, StorageNodes, named};
 
 /// Interval at which a pending claim is tried again. Changes that it waits for also trigger that.
 const RETRY: Duration = Duration::from_secs(300);
-/// The same for a claim that waits for the format level, which has no notification.
-const LEVEL_RETRY: Duration = Duration::from_secs(5);
 
 const KEPT_FOR_OTHERS: &str = "deleted claims of other namespaces keep that space for up to a day: wait, or have an \
                                administrator run `engenho volume erase`";
@@ -37,7 +35,6 @@ pub(crate) struct Claims(pub Arc<Cluster>);
 pub(crate) enum Stop {
     Waiting(String),
     Refused(String),
-    NeedsLevel(String),
     Failed(ControlError),
 }
 
@@ -78,12 +75,6 @@ impl Claims {
             return Err(Stop::Waiting(
                 "Assuming an external populator will provision the volume".to_owned(),
             ));
-        }
-        if !cluster.has_format_level() {
-            return Err(format!("it needs format level {FORMAT_LEVEL}; run `engenho upgrade finalize`").into());
-        }
-        if let Some(reason) = plan::missing_level(claim, cluster.context.deps.members.format_level()) {
-            return Err(Stop::NeedsLevel(reason));
         }
         // Without the CSIDriver, the attach/detach controller would create VolumeAttachments.
         if cluster.cache.get::<CSIDriver>(&named(DRIVER)).is_none()
@@ -190,16 +181,11 @@ impl Reconciler for Claims {
             return Ok(Requeue::OnChange);
         };
         let result = Box::pin(self.provision(&claim, &class)).await;
-        let retry = if matches!(result, Err(Stop::NeedsLevel(_))) {
-            LEVEL_RETRY
-        } else {
-            RETRY
-        };
         match result {
             Ok(()) => {}
             Err(Stop::Failed(error)) => return Err(error),
             Err(Stop::Waiting(message)) => self.0.event(&*claim, Normal, "Provisioning", message),
-            Err(Stop::Refused(reason) | Stop::NeedsLevel(reason)) => {
+            Err(Stop::Refused(reason)) => {
                 let message = format!(
                     "failed to provision volume with StorageClass {:?}: {reason}",
                     name(&class.metadata)
@@ -207,6 +193,6 @@ impl Reconciler for Claims {
                 self.0.event(&*claim, Warning, "ProvisioningFailed", message);
             }
         }
-        Ok(Requeue::After(retry))
+        Ok(Requeue::After(RETRY))
     }
 }

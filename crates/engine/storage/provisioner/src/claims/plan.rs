@@ -4,7 +4,6 @@ use engenho_volume_api::{Parameters, VolumeSpec, quantity};
 use engenho_volumes::storage::{amount, claim_access_modes, claim_spec, uid};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
-use revoada_core::format::STORAGE;
 
 use crate::cluster::{Cordon, StorageNode, StorageNodes, claim_reference, requested_bytes};
 
@@ -22,14 +21,6 @@ pub(crate) fn is_shared_mode(mode: &str) -> bool {
 /// Returns a claim's first access mode for many nodes.
 pub(super) fn shared_mode(claim: &PersistentVolumeClaim) -> Option<&String> {
     claim_access_modes(claim).iter().find(|mode| is_shared_mode(mode))
-}
-
-/// Returns the reason that a claim waits for a higher format level. An older leader would spread its pods over nodes.
-pub(super) fn missing_level(claim: &PersistentVolumeClaim, format_level: u32) -> Option<String> {
-    let mode = shared_mode(claim).filter(|_| format_level < STORAGE)?;
-    Some(format!(
-        "the access mode {mode} needs format level {STORAGE}; run `engenho upgrade finalize`"
-    ))
 }
 
 /// Returns the name of a claim's Volume and PersistentVolume.
@@ -144,24 +135,4 @@ fn misfit(spec: &VolumeSpec, node: &StorageNode, is_selected: bool) -> Option<St
     } else {
         return None;
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn only_claims_for_many_nodes_wait_for_the_format_level() {
-        for (mode, level, waits) in [
-            ("ReadWriteMany", 5, true),
-            ("ReadOnlyMany", 5, true),
-            ("ReadWriteMany", 6, false),
-            ("ReadWriteOncePod", 5, false),
-        ] {
-            let claim = serde_json::from_value(json!({"spec": {"accessModes": ["ReadWriteOnce", mode]}})).unwrap();
-            assert_eq!(missing_level(&claim, level).is_some(), waits, "{mode} {level}");
-        }
-    }
 }

@@ -106,9 +106,7 @@ impl DeletedClaims {
         let Some(volume) = self.released.lock().get(name).cloned() else {
             return Ok(());
         };
-        if cluster.keeps_claims() {
-            keep::keep(cluster, &volume, keep::period_ms(cluster, &volume)).await?;
-        }
+        keep::keep(cluster, &volume, keep::period_ms(cluster, &volume)).await?;
         self.released.lock().remove(name);
         Ok(())
     }

@@ -70,7 +70,7 @@ pub(super) async fn proceed(
             report(cluster, deleted, DeletedClaim::RESTORING, &reason).await?;
             return Ok(Requeue::After(RETRY));
         }
-        Err(Stop::Refused(reason) | Stop::NeedsLevel(reason)) => reason,
+        Err(Stop::Refused(reason)) => reason,
         // A quota or a policy refuses the claim.
         Err(Stop::Failed(ControlError::Api {
             code: 400 | 403 | 422,

@@ -248,9 +248,7 @@ impl Reverts {
         let (phase, message) = match Box::pin(self.step(request, incarnation)).await {
             Ok(progress) => progress,
             Err(Stop::Failed(error)) => return Err(error),
-            Err(Stop::Waiting(reason) | Stop::Refused(reason) | Stop::NeedsLevel(reason)) => {
-                (VolumeRevert::FAILED, reason)
-            }
+            Err(Stop::Waiting(reason) | Stop::Refused(reason)) => (VolumeRevert::FAILED, reason),
         };
         let mut next = request.clone();
         next.status.phase = phase.to_owned();

@@ -18,7 +18,6 @@ use engenho_volumes::storage::{annotate, is_terminating, name, remove_annotation
 use engenho_volumes::users::is_terminated;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use parking_lot::Mutex;
-use revoada_core::format::CUSTODY;
 use tokio::time::Instant;
 
 use self::plan::{Binding, Commit, Disposal, Step, View};
@@ -123,7 +122,7 @@ impl Switches {
         if switch.status.phase == SwitchPhase::Pending {
             followed.insert(switch.name().to_owned(), uid.clone());
         }
-        followed.get(switch.name()) != Some(uid) && self.cluster.context.deps.members.format_level() < CUSTODY
+        followed.get(switch.name()) != Some(uid) && !self.cluster.has_custody()
     }
 
     /// Reads an object whose absence matters.
@@ -152,9 +151,7 @@ impl Switches {
         let cluster = &*self.cluster;
         match self.volume_of(Some(volume))? {
             Some(stored) if !is_terminating(&stored.metadata) => cluster.delete(&*stored).await,
-            None if keep::directory_of(volume).is_some() && cluster.keeps_claims() => {
-                keep::keep(cluster, volume, 0).await
-            }
+            None if keep::directory_of(volume).is_some() => keep::keep(cluster, volume, 0).await,
             _ => Ok(()),
         }
     }
@@ -235,7 +232,6 @@ impl Switches {
             is_expired: self.is_expired(switch),
             is_rewound: !["", incarnation].contains(&switch.status.incarnation.as_str()),
             is_unattended: self.is_unattended(switch),
-            keeps_claims: cluster.keeps_claims(),
         };
         let mut next = switch.clone();
         next.status = SwitchStatus {

@@ -1,7 +1,7 @@
 //! Limits on the writers of a Volume.
 
 use engenho_controller_runtime::Client;
-use engenho_volume_api::{PATH, Volume, VolumeSpec};
+use engenho_volume_api::PATH;
 use serde_json::json;
 
 use crate::it::world::{Cluster, PVS};
@@ -48,19 +48,6 @@ async fn node_writes_only_its_own_report_and_no_user_the_record() {
         let outcome = result.map_or_else(|error| error.to_string(), |_| "accepted".to_owned());
         assert!(outcome.contains(expected), "{expected}: {outcome}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn volume_needs_the_format_level() {
-    let cluster = Cluster::stopped(4).await;
-    let spec = VolumeSpec {
-        size_bytes: 1 << 30,
-        replicas: 1,
-        first_node: "n1".to_owned(),
-        ..VolumeSpec::default()
-    };
-    let (code, answer) = cluster.world.send("POST", PATH, json!(Volume::new("v", spec))).await;
-    assert!(code == 403 && answer.to_string().contains("format level 5"), "{answer}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ const CAPACITIES: &str = "/apis/storage.k8s.io/v1/csistoragecapacities";
 
 #[tokio::test(start_paused = true)]
 async fn classes_are_created_once_and_never_overwrite() {
-    let mut cluster = Cluster::stopped(5).await;
+    let mut cluster = Cluster::stopped().await;
     cluster
         .world
         .create(

@@ -90,8 +90,8 @@ fn report(record: &Record, node: &str, hears_primary: bool, are_snapshots_damage
 
 impl Cluster {
     /// Creates a cluster whose controllers do not run yet.
-    pub(crate) async fn stopped(format_level: u32) -> Self {
-        let cluster = Box::pin(Self::build(format_level, false, None)).await;
+    pub(crate) async fn stopped() -> Self {
+        let cluster = Box::pin(Self::build(false, None)).await;
         let off = json!({"metadata": {"annotations": {DeletedClaim::PERIOD_ANNOTATION: "false"}}});
         cluster.world.send("PATCH", "/api/v1/namespaces/kube-system", off).await;
         cluster
@@ -99,19 +99,19 @@ impl Cluster {
 
     /// Starts a new cluster, which keeps deleted claims, with the snapshot controllers.
     pub(crate) async fn keeping() -> Self {
-        let mut cluster = Box::pin(Self::build(DeletedClaim::FORMAT_LEVEL, true, None)).await;
+        let mut cluster = Box::pin(Self::build(true, None)).await;
         cluster.restart().await;
         cluster
     }
 
     /// Like [`Self::keeping`], with a further admission plugin.
     pub(crate) async fn with_plugin(plugin: Arc<dyn Admitter>) -> Self {
-        let mut cluster = Box::pin(Self::build(DeletedClaim::FORMAT_LEVEL, true, Some(plugin))).await;
+        let mut cluster = Box::pin(Self::build(true, Some(plugin))).await;
         cluster.restart().await;
         cluster
     }
 
-    async fn build(format_level: u32, has_snapshotter: bool, plugin: Option<Arc<dyn Admitter>>) -> Self {
+    async fn build(has_snapshotter: bool, plugin: Option<Arc<dyn Admitter>>) -> Self {
         let snapshots = if has_snapshotter {
             engenho_snapshotter::KINDS
         } else {
@@ -119,7 +119,7 @@ impl Cluster {
         };
         let mut extensions = Extensions {
             kinds: vec![KINDS, snapshots],
-            admitters: vec![Arc::new(engenho_provisioner::Admission(Box::new(move || format_level)))],
+            admitters: vec![Arc::new(engenho_provisioner::Admission)],
             ..Extensions::default()
         };
         extensions.admitters.extend(plugin);
@@ -163,7 +163,7 @@ impl Cluster {
     }
 
     pub(crate) async fn new() -> Self {
-        let mut cluster = Self::stopped(5).await;
+        let mut cluster = Self::stopped().await;
         cluster.restart().await;
         cluster
     }

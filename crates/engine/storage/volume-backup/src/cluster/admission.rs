@@ -8,7 +8,6 @@ use engenho_apimachinery::json_selector;
 use engenho_apiserver::extension::{Admitter, Write};
 use engenho_apiserver::storage::TxnExtras;
 use engenho_apiserver::{Attributes, Status};
-use revoada_core::format::STORAGE;
 use serde_json::Value;
 
 use super::GROUP;
@@ -21,8 +20,8 @@ type Invalid = (&'static str, &'static str);
 const INTERVAL: &str = "must be a duration from 1m to a year, such as 24h";
 const SELECTOR: &str = "must be a valid label selector";
 
-/// The admission plugin. Its function returns the cluster's format level.
-pub(super) struct Admission(pub Box<dyn Fn() -> u32 + Send + Sync>);
+/// The admission plugin.
+pub(super) struct Admission;
 
 #[async_trait]
 impl Admitter for Admission {
@@ -38,10 +37,6 @@ impl Admitter for Admission {
         let plural = &*write.resource().plural;
         let spec = &object["spec"];
         let old = write.old.map(|old| &old["spec"]);
-        if old.is_none() && self.0() < STORAGE {
-            let reason = format!("this kind needs format level {STORAGE}; run `engenho upgrade finalize`");
-            return Err(write.forbidden(object, &reason));
-        }
         // Members carry out the task in a status, so a role with all verbs in one namespace must not write one.
         let changes_status = write.old.is_some_and(|old| old["status"] != object["status"]);
         if changes_status && !write.server().is_administrator(write.user()).await {

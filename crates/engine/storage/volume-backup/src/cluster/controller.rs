@@ -13,7 +13,6 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, PersistentVolume, P
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use revoada_core::Class;
-use revoada_core::format::STORAGE;
 use serde_json::{Value, json};
 
 use super::objects::{BACKUPS, Backup, REPOSITORIES, RESTORES, Repository, Restore, SCHEDULES, Schedule, unix_ms};
@@ -186,10 +185,6 @@ impl Reconciler for Controller {
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
-        // The format level cannot be watched.
-        if self.context.deps.members.format_level() < STORAGE {
-            return Ok(Requeue::After(PERIOD));
-        }
         let mut errors = Vec::new();
         let mut requeue = Requeue::OnChange;
         let objects = self.objects(&mut errors)?;

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-/// Key of the annotation. Its value is a [`Ledger`] as JSON. It is written from format level 6.
+/// Key of the annotation. Its value is a [`Ledger`] as JSON.
 pub(super) const ANNOTATION: &str = "engenho.io/backup-status";
 /// Delay of a claim's first backup, unless the interval is shorter.
 pub(super) const FIRST_DELAY_MS: u64 = 300_000;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::ledger::Ledger;
 
 pub(super) const NAMESPACE: &str = "kube-system";
-/// Key of the annotation. Its value is a [`Summary`] as JSON. It is written from format level 6.
+/// Key of the annotation. Its value is a [`Summary`] as JSON.
 pub(super) const ANNOTATION: &str = "engenho.io/backup-summary";
 /// Length of each list, which keeps the annotation below 192 KiB.
 pub(super) const ENTRIES_MAX: usize = 64;

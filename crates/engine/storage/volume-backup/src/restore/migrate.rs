@@ -647,7 +647,7 @@ fn wants_local_type(new: &Binding, old: &PersistentVolume) -> bool {
         .as_ref()
         .and_then(|class| class.annotations().get("defaultVolumeType"));
     let wish = new.claim.annotations().get("volumeType").or(of_class);
-    // With an old `hostPath`, the cluster's format level may be too low.
+    // A `hostPath` volume keeps its type.
     old.spec.iter().all(|spec| spec.host_path.is_none()) && wish.is_none_or(|wish| wish.eq_ignore_ascii_case("local"))
 }
 

@@ -178,22 +178,11 @@ impl LocalNode {
         let nodes = self.client.all::<Node>();
         let persistent_volumes = self.client.all::<PersistentVolume>();
         let volumes = self.client.custom::<Volume>("");
-        // A cluster below format level 5 may not serve the kind.
-        let listed = async {
-            let listed = volumes.list(&all).await;
-            listed.or_else(|error| {
-                if error.is_not_found() {
-                    Ok(Vec::new())
-                } else {
-                    Err(error)
-                }
-            })
-        };
         // The API is read before the disk, so that a volume that is deleted meanwhile does not look orphaned.
         let objects = Objects {
             nodes: api::call("list the Nodes", nodes.list(&all)).await?,
             persistent_volumes: api::call("list the PersistentVolumes", persistent_volumes.list(&all)).await?,
-            volumes: api::call("list the Volumes", listed).await?,
+            volumes: api::call("list the Volumes", volumes.list(&all)).await?,
         };
         let subject = Subject {
             claim: binding.name.to_string(),

@@ -12,10 +12,7 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Error>, part: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn unfit_target_is_refused_without_a_write() {
-    let old = Target::at_level(4).await;
-    assert_refused(old.client.begin(&source("old")).await, "upgrade finalize");
-
-    let mut target = Target::at_level(5).await;
+    let mut target = Target::empty().await;
     target.restart_controllers().await;
     let (client, revision) = (&target.client, target.revision());
     let facts = client.facts().await.unwrap();
@@ -105,7 +102,7 @@ async fn only_the_latest_pass_of_an_open_import_writes() {
 
 #[tokio::test(start_paused = true)]
 async fn objects_wait_until_the_controllers_have_stopped() {
-    let mut target = Target::at_level(5).await;
+    let mut target = Target::empty().await;
     let (client, objects) = (target.client.clone(), [core("Namespace", "a")]);
     target
         .world
