@@ -45,7 +45,12 @@ fn of_volume(volume: &Volume, members: &BTreeSet<String>, now_ms: u64) -> Vec<Fi
         Finding::warning(
             "VolumeSnapshotsSingle",
             format!("volume {title} has snapshots with only one copy ({single})"),
-            "wait for its other replica to fetch them, and free space on that node if it reports a failure",
+            match volume.is_deleted() {
+                true => "restore those that you need into new claims",
+                false => {
+                    "wait for its other replica to fetch them, and free space on that node if it reports a failure"
+                }
+            },
         )
     });
     let forgotten = volume.forgotten_snapshots();
