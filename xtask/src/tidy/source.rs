@@ -12,7 +12,7 @@ const LINES_MAX: usize = 800;
 const LEFTOVERS: [&str; 3] = ["todo", "unimplemented", "dbg"];
 
 /// Directories of pure code, whose results depend only on its arguments.
-const PURE: [&str; 26] = [
+const PURE: [&str; 27] = [
     "crates/engine/caixa/src/plan",
     "crates/engine/kensa/src",
     "crates/engine/tameshi/src",
@@ -39,6 +39,7 @@ const PURE: [&str; 26] = [
     "crates/engine/storage/replication/src",
     "crates/engine/storage/volume-api/src",
     "crates/node/import/plan/src",
+    "crates/node/survival/src",
 ];
 
 /// Names that pure code must not use. `std::time::Duration` and network addresses are plain values, and are allowed.

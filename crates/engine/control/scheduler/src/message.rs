@@ -23,18 +23,19 @@ impl Reasons {
             *self.0.entry(reason.into()).or_default() += nodes;
         }
     }
+
+    /// Formats `1 Insufficient cpu, 2 node(s) were unschedulable`.
+    pub(crate) fn listed(&self) -> String {
+        let mut all = Vec::from_iter(self.0.iter().map(|(reason, count)| format!("{count} {reason}")));
+        all.sort();
+        all.join(", ")
+    }
 }
 
 /// Formats `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable.`, followed by the PostFilter
 /// message.
 pub(crate) fn unavailable(nodes: usize, reasons: &Reasons, after: &str) -> String {
-    let mut all: Vec<_> = reasons
-        .0
-        .iter()
-        .map(|(reason, count)| format!("{count} {reason}"))
-        .collect();
-    all.sort();
-    written(nodes, &all.join(", "), after)
+    written(nodes, &reasons.listed(), after)
 }
 
 /// Formats `0/3 nodes are available: REASON.`, followed by the PostFilter message.

@@ -250,6 +250,11 @@ impl Cluster {
         self.node(*self.by_name.get(name)?).filter(|node| node.present)
     }
 
+    /// Returns a node by name, to change its totals.
+    pub(crate) fn node_named_mut(&mut self, name: &str) -> Option<&mut NodeInfo> {
+        self.nodes.get_mut(*self.by_name.get(name)? as usize)?.as_mut()
+    }
+
     /// Returns the exclusive upper bound of node IDs.
     pub(crate) fn nodes_end(&self) -> usize {
         self.nodes.len()
