@@ -1,8 +1,8 @@
 //! The calls of access control: member classes, join tickets and kubeconfigs.
 
 use foundation::failure::{Failure, FailureKind};
+use revoada_core::Class;
 use revoada_core::rotation::KeyKinds;
-use revoada_core::{Class, format};
 use serde::{Deserialize, Serialize};
 
 use crate::{Client, ClientError, Reach, Route, call};
@@ -30,7 +30,7 @@ call!(AccessRequest => AccessReply, Route::post("/v1/access", Reach::Cluster));
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessReply {
-    /// True if the request raised the cluster's format level.
+    /// Always false. The command line of 0.4.0 requires the field.
     pub raised_level: bool,
 }
 
@@ -62,10 +62,10 @@ struct ExpelWithoutRevocation {
 call!(ExpelWithoutRevocation => (), ExpelRequest::ROUTE);
 
 impl Client {
-    /// Expels a member, also through a member of an older release, whose upgrade may be waiting for that.
+    /// Expels a member, also through a member of 0.4.0, whose upgrade may be waiting for that.
     pub async fn expel(&self, request: &ExpelRequest) -> Result<ExpelReply, ClientError> {
         match self.call(request).await {
-            Err(error) if self.is_too_old(&error, format::CUSTODY).await => {}
+            Err(error) if error.is_usage() && self.is_previous_release().await => {}
             reply => return reply,
         }
         if !request.disk_is_safe {
@@ -102,6 +102,9 @@ pub struct ExpelReply {
     pub kept: Vec<TicketRow>,
     /// The keys that the leader is rotating.
     pub rotated: KeyKinds,
+    /// The failover that the cluster has lost with the member, if any.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub lost_failover: Option<String>,
 }
 
 /// Lists tickets and kubeconfigs.

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use engenho_survival::{Report, Workloads};
 use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
 pub use foundation::failure::{Failure, FailureKind};
 use foundation::finding::Finding;
@@ -79,6 +80,12 @@ pub struct FullStatus {
     /// The causes for which members are unhealthy.
     #[serde(default)]
     pub unhealthy: Vec<HealthStatus>,
+    /// The effects of each machine's loss; `None` from a member of 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub survives: Option<Report>,
+    /// What runs, and its problems; `None` if this member does not know the cluster's objects.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub workloads: Option<Workloads>,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.
@@ -287,6 +294,8 @@ pub enum RoleRequest {
     Demote,
     /// Remove the member from all replica roles. This does not evict pods.
     Drain,
+    /// Pin the member as a worker, and wait until it is one.
+    Worker,
     /// Cancel an earlier promote, demote or drain.
     Release,
 }
@@ -296,6 +305,12 @@ pub enum RoleRequest {
 pub struct Leave(pub Option<LeaveOptions>);
 
 call!(Leave => (), Route::post("/v1/leave", Reach::Member));
+
+/// Fails if a [`Leave`] would be refused now. A drain that precedes it should not begin then.
+#[derive(Serialize, Deserialize)]
+pub struct CheckLeave;
+
+call!(CheckLeave => (), Route::post("/v1/leave/check", Reach::Member));
 
 /// Options of [`Leave`].
 #[derive(Default, Serialize, Deserialize)]

@@ -32,13 +32,19 @@ pub fn is_alarm(finding: &Finding) -> bool {
     finding.severity == Severity::Alarm && !is_in_member_list(finding)
 }
 
+/// Returns true if the finding is in the status's `warnings`. A script that expects none does not mean workloads.
+pub fn is_warning(finding: &Finding) -> bool {
+    let is_of_quorum = matches!(&*finding.code, "QuorumAtRisk" | "SoleRelay");
+    finding.severity < Severity::Alarm && (is_of_quorum || !engenho_survival::is_own(finding))
+}
+
 pub(crate) fn serialize<S: Serializer>(findings: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {
     let alarms = findings.iter().filter(|finding| is_alarm(finding));
     let alarms = alarms.map(|finding| Alarm {
         kind: finding.code.to_string(),
         message: finding.to_string(),
     });
-    let warnings = findings.iter().filter(|finding| finding.severity < Severity::Alarm);
+    let warnings = findings.iter().filter(|finding| is_warning(finding));
     let lists = Lists {
         findings: Some(findings.to_vec()),
         alarms: alarms.collect(),
@@ -73,6 +79,7 @@ mod tests {
             Finding::alarm("DiskFull", "the disk is full", "free space").about_member("n1"),
             Finding::alarm("MemberDead", "n2 is dead", "start it").about_member("n2"),
             Finding::notice("UseGranted", "granted to shop", "").about_cluster(),
+            Finding::warning("CrashLoop", "web is in a crash loop", "").about("deployment", "shop/web"),
         ];
         let mut sent = serialize(&findings, serde_json::value::Serializer).unwrap();
         assert_eq!(deserialize(&sent).unwrap(), findings);

@@ -109,14 +109,3 @@ pub enum Removal<'a> {
     /// `engenho leave`.
     Leave,
 }
-
-/// Returns the reason for refusing to remove `holder`, which has the last copies of these claims and snapshots.
-pub fn describe_last_copies(holder: &str, titles: &[String]) -> String {
-    let (named, rest) = titles.split_at(titles.len().min(10));
-    let more = if rest.is_empty() {
-        String::new()
-    } else {
-        format!(" and {} more", rest.len())
-    };
-    format!("{holder} has the last good copy of {}{more}", named.join(", "))
-}

@@ -59,7 +59,7 @@ pub struct MemberRow {
     pub is_self: bool,
     /// `voter`, `standby`, `worker` or `witness`.
     pub role: String,
-    /// `alive`, `suspect`, `dead`, `left` or `expelled`.
+    /// `alive`, `unhealthy`, `suspect`, `dead`, `left` or `expelled`.
     pub state: String,
     /// API URL.
     pub api: String,
@@ -70,9 +70,9 @@ pub struct MemberRow {
 }
 
 impl MemberRow {
-    /// Returns true if the member is alive.
+    /// Returns true if the member is alive, even if it is unhealthy.
     pub fn is_alive(&self) -> bool {
-        self.state == "alive"
+        matches!(self.state.as_str(), "alive" | "unhealthy")
     }
 
     /// Returns true for a voter or a witness.

@@ -1,5 +1,6 @@
 //! `engenho expel`: bans a member's key, and reports the credentials that end with it.
 
+use clap::Args;
 use engenho_admin::access::{ExpelReply, ExpelRequest, TicketRow};
 use engenho_admin::chain::GetChain;
 use engenho_admin::{Client, Target};
@@ -11,11 +12,48 @@ use super::access::short;
 use super::key_exposure::KeyExposure;
 use super::keys::{key_names, until_ended};
 use super::role::print_result;
-use crate::cli::ExpelArgs;
+use super::{Invocation, Profile, ROLES_HINT, Run, Scope, block_on};
+use crate::cli::OutputFlag;
 use crate::output::{CommandError, clean};
 
+/// Remove a lost or stolen member, and revoke the credentials on its disk
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho expel n3 --reason 'disk stolen'\n  \
+    engenho expel n3 --disk-is-safe  # it has failed, or is being reinstalled\n\n\
+    This revokes the tickets and join secrets that the machine may have. For a control member it also rotates\n\
+    the cluster's keys, which ends every kubeconfig.")]
+pub struct ExpelArgs {
+    /// Member name, ID or ID prefix
+    #[arg(value_name = "MEMBER")]
+    pub member: String,
+    /// Reason to record in the chain
+    #[arg(long, value_name = "TEXT", default_value = "expelled by an operator")]
+    pub reason: String,
+    /// State that the machine's disk is destroyed or still yours, so that only the member's key, and the kubeconfigs and
+    /// tickets that it issued, are revoked
+    #[arg(long)]
+    pub disk_is_safe: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    /// Expel even if the cluster needs the member as a relay or for an imported image, and
+    /// even if the member has the last good copy of a volume
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl Run for ExpelArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(ROLES_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(expel(self, &cx.target))
+    }
+}
+
 /// Runs the command.
-pub(crate) async fn expel(args: ExpelArgs, target: &Target) -> Result<(), CommandError> {
+async fn expel(args: ExpelArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let keys = KeyExposure::of(&client.call(&GetChain).await?, &args.member);
     let request = ExpelRequest {
@@ -60,6 +98,10 @@ pub(crate) async fn expel(args: ExpelArgs, target: &Target) -> Result<(), Comman
                 .map(|id| format!("the join secret {} stays valid", short(id))),
         );
         result["validJoinSecrets"] = json!(valid_secrets);
+    }
+    if let Some(lost) = &reply.lost_failover {
+        result["lostFailover"] = json!(lost);
+        lines.push(format!("warning: {}", clean(lost)));
     }
     if reply.images_unchecked {
         result["imagesUnchecked"] = json!(true);

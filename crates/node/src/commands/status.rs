@@ -1,4 +1,4 @@
-//! `engenho status`: members, roles and transitions, printed once or watched.
+//! `engenho status`: the verdict, problems, members, roles and transitions, printed once or watched.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -11,18 +11,19 @@ use serde_json::Value;
 use super::{Invocation, LOG_HINT, Profile, Run, Scope, block_on, now_ms, print_json, unencodable};
 use crate::cli::{Output, OutputFlag};
 use crate::output::{
-    CommandError, LAST_KNOWN, NO_QUORUM, changes, link_changes, print, print_screen, quorum_warning, rfc3339,
+    CommandError, LAST_KNOWN, NO_QUORUM, changes, exceptions, link_changes, plural, print, print_screen, rfc3339,
     status_json, status_table,
 };
 
 /// Polling interval of `--watch`.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Show the cluster's members, roles, leader and health
+/// Show what the cluster survives, its problems, and its members
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     engenho status\n  \
     engenho status --watch\n  \
+    engenho status --check    # for monitoring\n  \
     engenho status --ready    # for a health check\n  \
     engenho status -o json | jq -r .leader")]
 pub struct StatusArgs {
@@ -34,6 +35,9 @@ pub struct StatusArgs {
     /// Only check that this member has a quorum, serves the API and can run its pods; fail if not
     #[arg(long, conflicts_with = "watch")]
     pub ready: bool,
+    /// Exit with code 1 if anything needs a person
+    #[arg(long, conflicts_with_all = ["watch", "ready"])]
+    pub check: bool,
 }
 
 impl Run for StatusArgs {
@@ -55,15 +59,33 @@ pub(crate) async fn status(args: StatusArgs, target: &Target) -> Result<(), Comm
     let form = args.output.output;
     let first = client.call(&GetStatus).await?;
     if !args.watch {
-        return match form {
-            Output::Json => print_json(&as_json(&first)?),
-            _ => print(&as_table(&first, form == Output::Wide)),
-        };
+        match form {
+            Output::Json => print_json(&as_json(&first)?)?,
+            _ => print(&as_table(&first, form == Output::Wide))?,
+        }
+        return if args.check { check(&first) } else { Ok(()) };
     }
     match form {
         Output::Json => watch_json(&client, first).await,
         _ if std::io::stdout().is_terminal() => watch_screen(&client, first, form == Output::Wide).await,
         _ => watch_lines(&client, first, form == Output::Wide).await,
+    }
+}
+
+/// Fails if anything needs a person. The exit code is 1 even without a quorum, so that monitoring needs one rule.
+fn check(status: &FullStatus) -> Result<(), CommandError> {
+    let all = exceptions(status);
+    let urgent = Vec::from_iter(all.iter().filter(|exception| exception.needs_person));
+    match urgent.first() {
+        Some(first) => Err(CommandError::failed(
+            format!(
+                "the check found {}, first: {}",
+                plural(urgent.len(), "problem"),
+                first.text
+            ),
+            "follow the remedies in the status",
+        )),
+        None => Ok(()),
     }
 }
 
@@ -132,40 +154,56 @@ fn as_table(reply: &FullStatus, wide: bool) -> String {
 }
 
 fn as_json(reply: &FullStatus) -> Result<Value, CommandError> {
-    let mut value = status_json(reply).map_err(|error| unencodable(&error))?;
-    if let Some(warnings) = value["warnings"].as_array_mut() {
-        warnings.extend(quorum_warning(&with_health(reply).cluster).map(Value::from));
-        if !reply.cluster.quorum {
-            warnings.extend([NO_QUORUM, LAST_KNOWN].map(Value::from));
-        }
+    let mut value = status_json(&with_health(reply)).map_err(|error| unencodable(&error))?;
+    if let Some(warnings) = value["warnings"].as_array_mut().filter(|_| !reply.cluster.quorum) {
+        warnings.extend([NO_QUORUM, LAST_KNOWN].map(Value::from));
     }
     Ok(value)
 }
 
 #[cfg(test)]
 mod tests {
-    use revoada_core::Role;
+    use foundation::finding::Finding;
     use serde_json::json;
 
     use super::*;
     use crate::output::example_status;
 
     #[test]
-    fn json_warns_if_the_quorum_is_lost_or_the_next_failure_ends_it() {
-        let warnings = |state: &str, has_quorum: bool| {
+    fn json_warns_of_a_lost_quorum_and_has_the_states_of_the_table() {
+        let mut status = example_status();
+        status.findings = vec![Finding::notice("Other", "other", "")];
+        assert_eq!(as_json(&status).unwrap()["warnings"], json!(["other"]));
+        status.cluster.quorum = false;
+        let sick = json!([{"member": status.cluster.members[1].id, "cause": "NetworkBlocked", "recovering": false}]);
+        status.unhealthy = serde_json::from_value(sick).unwrap();
+        let value = as_json(&status).unwrap();
+        assert_eq!(value["warnings"], json!(["other", NO_QUORUM, LAST_KNOWN]));
+        assert_eq!(value["members"][0]["state"], "alive");
+        assert_eq!(value["members"][1]["state"], "unhealthy");
+        assert_eq!(value["survives"]["verdict"], "no");
+    }
+
+    #[test]
+    fn check_fails_on_everything_but_notices() {
+        let code_after = |change: fn(&mut FullStatus)| {
             let mut status = example_status();
-            let mut voter = status.cluster.members[0].clone();
-            (voter.role, voter.state) = (Role::Voter, "alive".to_owned());
-            status.cluster.members = vec![voter; 3];
-            status.cluster.members[2].state = state.to_owned();
-            status.cluster.quorum = has_quorum;
-            status.findings = vec![foundation::finding::Finding::notice("Other", "other", "")];
-            as_json(&status).unwrap()["warnings"].take()
+            status.findings = vec![Finding::notice("NoFailover", "two machines", "")];
+            change(&mut status);
+            check(&status).err().map(|error| error.exit_code())
         };
-        assert_eq!(warnings("alive", true), json!(["other"]));
-        assert_eq!(warnings("alive", false), json!(["other", NO_QUORUM, LAST_KNOWN]));
-        let degraded = warnings("dead", true);
-        assert_eq!(degraded[0], "other");
-        assert!(degraded[1].as_str().unwrap().starts_with("writes stop if another"));
+        assert_eq!(code_after(|_| {}), None);
+        assert_eq!(
+            code_after(|it| it.findings.push(Finding::warning("CrashLoop", "web", ""))),
+            Some(1)
+        );
+        assert_eq!(code_after(|it| it.cluster.quorum = false), Some(1));
+        assert_eq!(code_after(|it| it.halted = Some("split".into())), Some(1));
+        assert_eq!(code_after(|it| it.survives = None), None);
+        let dead_under_older_release = |status: &mut FullStatus| {
+            status.survives = None;
+            status.cluster.members[2].state = "dead".into();
+        };
+        assert_eq!(code_after(dead_under_older_release), Some(1));
     }
 }

@@ -3,11 +3,12 @@
 use engenho_admin::api::{FullStatus, UpgradeStatus};
 use engenho_admin::findings::is_alarm;
 use engenho_admin::kubernetes::KubernetesStatus;
-use foundation::finding::Severity;
+use foundation::finding::{Finding, Severity};
 use revoada::member::{LinkStatus, MemberStatus, Status, TransitionStatus};
 use revoada_core::MemberId;
 use serde_json::{Value, json};
 
+use super::exceptions::{describe_missing, exceptions, verdict};
 use super::{bytes, duration, plural, rfc3339, table};
 use super::{clean, formation};
 
@@ -33,7 +34,9 @@ pub fn status_table(
     now_ms: u64,
 ) -> String {
     let cluster = &status.cluster;
-    let mut lines = vec![
+    let mut lines = vec![head("Verdict", &verdict(status))];
+    lines.extend(exceptions(status).iter().map(|it| head(it.label, &it.text)));
+    lines.extend([
         head(
             "Cluster",
             &format!(
@@ -61,7 +64,7 @@ pub fn status_table(
                 cluster.chain.head.short()
             ),
         ),
-    ];
+    ]);
     if let Some(KubernetesStatus { version, pending, .. }) = kubernetes {
         let text = match pending.is_empty() {
             true => version.clone(),
@@ -98,55 +101,12 @@ pub fn status_table(
     if let Some(upgrade) = status.upgrade.as_ref().filter(|upgrade| upgrade.phase != "Completed") {
         lines.push(head("Upgrade", &upgrade_words(upgrade)));
     }
-    for alarm in status.findings.iter().filter(|finding| is_alarm(finding)) {
-        lines.push(head("Alarm", &clean(&alarm.to_string())));
-    }
-    let not_ready = status
-        .pods_not_ready
-        .iter()
-        .map(|reason| format!("pods cannot run here: {reason}"));
-    let warnings = not_ready.chain(formation::quorum_warning(cluster));
-    let others = status
-        .findings
-        .iter()
-        .filter(|finding| finding.severity < Severity::Alarm);
-    for warning in warnings.chain(others.map(ToString::to_string)) {
-        lines.push(head("Warning", &clean(&warning)));
-    }
     for transition in &cluster.transitions {
         let age = duration(now_ms.saturating_sub(transition.since_ms));
         lines.push(head(
             "Transition",
             &format!("{}, for {age}", describe_transition(cluster, transition)),
         ));
-    }
-    if !cluster.quorum {
-        let missing = match status.missing.is_empty() {
-            true => "no known leader".to_owned(),
-            false => describe_missing(status),
-        };
-        lines.push(head("Problem", &format!("{}; {missing}", formation::NO_QUORUM)));
-        lines.push(head("Warning", formation::LAST_KNOWN));
-    }
-    for controller in &status.controllers {
-        for stuck in &controller.stuck {
-            if stuck.quarantined {
-                let (name, key, error) = (clean(&controller.name), clean(&stuck.key), clean(&stuck.error));
-                lines.push(head("Problem", &format!("controller {name} skips {key}: {error}")));
-                continue;
-            }
-            let text = format!(
-                "controller {} failed to reconcile {} {} in a row: {}",
-                clean(&controller.name),
-                clean(&stuck.key),
-                plural(stuck.failures as usize, "time"),
-                clean(&stuck.error)
-            );
-            lines.push(head("Problem", &text));
-        }
-    }
-    if let Some(reason) = &status.halted {
-        lines.push(head("Problem", &format!("this member is halted: {}", clean(reason))));
     }
     let mut header = vec!["NAME", "ID", "ROLE", "STATE", "API", "READY", "LAG", "ZONE", "VERSION"];
     if wide {
@@ -275,18 +235,6 @@ fn describe_transition(cluster: &Status, transition: &TransitionStatus) -> Strin
     )
 }
 
-/// Lists the missing voters. Those that still answer have a faulty disk, or have lost their replica.
-fn describe_missing(status: &FullStatus) -> String {
-    let answers = |name: &&str| {
-        let mut members = status.cluster.members.iter();
-        members.any(|it| it.name == *name && matches!(it.state.as_str(), "alive" | "unhealthy"))
-    };
-    let (unable, unreachable): (Vec<_>, Vec<_>) = status.missing.iter().map(String::as_str).partition(answers);
-    let groups = [("unreachable", unreachable), ("unable to store writes", unable)];
-    let groups = groups.iter().filter(|(_, names)| !names.is_empty());
-    Vec::from_iter(groups.map(|(fault, names)| format!("{fault}: {}", names.join(", ")))).join("; ")
-}
-
 /// Returns one line per difference between two statuses, ignoring counters that change constantly.
 pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
     let mut lines = Vec::new();
@@ -328,10 +276,20 @@ pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
             lines.push(describe_transition(new, transition));
         }
     }
+    if verdict(before) != verdict(after) {
+        lines.push(verdict(after));
+    }
     let alarms = after.findings.iter().filter(|finding| is_alarm(finding));
     for alarm in alarms.filter(|alarm| !before.findings.contains(alarm)) {
         lines.push(format!("alarm: {}", clean(&alarm.to_string())));
     }
+    // The message of a workload's problem changes while it lasts.
+    let is_known = |new: &Finding| (before.findings.iter()).any(|it| it.code == new.code && it.subject == new.subject);
+    let warnings = after
+        .findings
+        .iter()
+        .filter(|it| it.severity == Severity::Warning && !is_known(it));
+    lines.extend(warnings.map(|warning| format!("warning: {}", clean(&warning.to_string()))));
     if let Some(upgrade) = after.upgrade.as_ref().filter(|_| before.upgrade != after.upgrade) {
         lines.push(format!("upgrade {}", upgrade_words(upgrade)));
     }
@@ -441,12 +399,20 @@ pub(crate) mod tests {
             release: None,
             links: Vec::new(),
             unhealthy: Vec::new(),
+            survives: Some(engenho_survival::Report {
+                verdict: engenho_survival::Verdict::No,
+                summary: "the cluster does not survive the loss of n1 or n2".into(),
+                unchecked: Vec::new(),
+                machines: Vec::new(),
+            }),
+            workloads: None,
         }
     }
 
     #[test]
     fn table_lists_the_summary_and_members() {
         let want = "\
+Verdict     the cluster does not survive the loss of n1 or n2
 Cluster     c1c1c1c1c1, epoch 1, term 4
 Leader      n2, quorum yes
 Formation   3 voters, 1 standby wanted; now 2 voters, 0 standbys

@@ -80,7 +80,7 @@ pub(crate) async fn change(member: &Member, request: AccessRequest) -> anyhow::R
                 && view.chain().class(&id) == Some(Class::Control)
                 && view.role(&id).is_some_and(|role| role.is_replica())
             {
-                let message = format!("{name} holds a replica: run `engenho drain {name}` first");
+                let message = format!("{name} holds a replica: run `engenho demote {name} --worker` first");
                 return Err(AdminError::Refused(message).into());
             }
             AccessChange::Class { member: id, class }
@@ -110,6 +110,8 @@ pub(crate) async fn expel(member: &Member, id: MemberId, request: &ExpelRequest)
         false => request.reason.clone(),
     };
     let mut revoked = lists(member).tickets;
+    let votes = |member: &Member| member.status().members.iter().filter(|it| it.role.votes()).count();
+    let votes_before = votes(member);
     let rotated = match request.disk_is_safe {
         true => member.expel(id, &reason).await.map(|()| KeyKinds::default())?,
         false => member.expel_and_revoke(id, &reason).await?,
@@ -121,7 +123,30 @@ pub(crate) async fn expel(member: &Member, id: MemberId, request: &ExpelRequest)
         revoked,
         kept,
         rotated,
+        // The roles follow the formation in the next seconds.
+        lost_failover: engenho_survival::guard::lost_failover(votes_before, member.status().formation.voters),
     })
+}
+
+/// Fails if `wanted` names no member, but one that was expelled. This is no success, because nothing is revoked.
+pub(crate) fn check_not_expelled(member: &Member, wanted: &str) -> Result<(), Failure> {
+    if !matches!(member.find(wanted), Err(AdminError::NoSuchMember { .. })) {
+        return Ok(());
+    }
+    let view = member.membership_view();
+    let has_id = |id: &MemberId| wanted.len() >= 4 && id.to_string().starts_with(&wanted.to_lowercase());
+    let expelled = view.chain().expelled().iter();
+    let named = expelled.filter(|(id, departure)| departure.name == wanted || has_id(id));
+    match named.map(|(_, departure)| departure).max_by_key(|it| it.block) {
+        Some(departure) => Err(Failure {
+            kind: FailureKind::Usage,
+            message: format!(
+                "{} is already expelled: see `engenho chain show {}`",
+                departure.name, departure.block
+            ),
+        }),
+        None => Ok(()),
+    }
 }
 
 /// Returns the only ID that starts with `wanted`.

@@ -8,7 +8,7 @@ use engenho_apiserver::grants;
 use engenho_member::announce::NodeAnnouncement;
 use foundation::finding::Finding;
 
-use crate::{AdminService, controllers, links, recovery, volume_backups, volumes};
+use crate::{AdminService, controllers, recovery, volume_backups, volumes};
 
 type Check = fn(&AdminService) -> Vec<Finding>;
 
@@ -28,7 +28,7 @@ const CHECKS: &[Check] = &[
         )
     },
     |service| recovery::findings(&service.member),
-    |service| links::findings(&service.member, |ids| service.names(ids)),
+    |service| service.observer.findings(),
     AdminService::virtual_ip_findings,
     AdminService::node_findings,
     AdminService::store_size_findings,
@@ -36,6 +36,10 @@ const CHECKS: &[Check] = &[
     AdminService::switch_findings,
     AdminService::snapshot_findings,
     AdminService::upgrade_findings,
+    |service| {
+        let obstacle = service.member.base_level_obstacle();
+        Vec::from_iter(obstacle.map(|obstacle| Finding::warning("FormatLevelWaits", obstacle, "").about_cluster()))
+    },
 ];
 
 impl AdminService {
@@ -56,8 +60,16 @@ impl AdminService {
     }
 
     /// Returns the registry's findings, and those that follow from the leader's list of controllers.
-    pub(crate) fn findings_with(&self, answer: Option<&[ControllerStatus]>, has_quorum: bool) -> Vec<Finding> {
+    /// `of_model` are the survival model's current findings, as the caller may see them.
+    pub(crate) fn findings_with(
+        &self,
+        answer: Option<&[ControllerStatus]>,
+        has_quorum: bool,
+        of_model: Vec<Finding>,
+    ) -> Vec<Finding> {
         let mut findings = self.findings.all();
+        findings.retain(|finding| !engenho_survival::is_own(finding));
+        findings.extend(of_model);
         // Controllers cannot start without a quorum, and a restart would not help.
         findings.extend(controllers::finding(answer).filter(|_| has_quorum));
         let running = Vec::from_iter(

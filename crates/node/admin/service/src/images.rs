@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use engenho_admin::Handlers;
-use engenho_admin::api::{BinaryRow, Failure, FailureKind, ImagePeers, ImageRequest, ImageRow};
+use engenho_admin::api::{BinaryRow, Failure, ImagePeers, ImageRequest, ImageRow};
 use engenho_admin::images::{CheckImageRemoval, FindImagePeers, ListBinaries, ListImages, WORK};
-use engenho_admin::replicas::describe_last_copies;
 use engenho_member::api::member_name;
+use engenho_survival::guard::check_images;
 use revoada_core::MemberId;
 
-use crate::{AdminService, failed};
+use crate::{AdminService, failed, refused};
 
 pub(crate) fn register(handlers: &mut Handlers<AdminService>) {
     handlers.add(AdminService::list_images);
@@ -28,25 +28,6 @@ fn unchecked(error: impl std::fmt::Display) -> Failure {
     ))
 }
 
-/// Fails if there are last copies. `purpose` ends the advice to pass `--force`.
-fn refuse(holder: &str, references: &[String], purpose: &str) -> Result<(), Failure> {
-    let (noun, argument) = match references {
-        [] => return Ok(()),
-        [only] => ("image", only.as_str()),
-        _ => ("images", "IMAGE"),
-    };
-    let mut titles = references.to_vec();
-    titles[0] = format!("the {noun} {}", titles[0]);
-    Err(Failure {
-        kind: FailureKind::Refused,
-        message: format!(
-            "{}, which a workload may need; run `engenho image pull {argument}` on another member, or pass --force \
-             to {purpose}",
-            describe_last_copies(holder, &titles)
-        ),
-    })
-}
-
 impl AdminService {
     /// Returns false if the member's images could not be checked.
     pub(crate) async fn guard_images(&self, id: MemberId) -> Result<bool, Failure> {
@@ -57,7 +38,8 @@ impl AdminService {
         let Some(last) = self.content.last_copies_of(id).await.map_err(unchecked)? else {
             return Ok(false);
         };
-        refuse(&member_name(&self.member, &id), &last, "remove the member anyway").map(|()| true)
+        check_images(&member_name(&self.member, &id), &last, "remove the member anyway").map_err(refused)?;
+        Ok(true)
     }
 
     async fn list_images(&self, _: ListImages) -> Result<Vec<ImageRow>, Failure> {
@@ -74,6 +56,6 @@ impl AdminService {
 
     async fn check_image_removal(&self, CheckImageRemoval(name): CheckImageRemoval) -> Result<(), Failure> {
         let last = self.content.last_copies_in(&name).await.map_err(unchecked)?;
-        refuse("this member", &last, "remove it anyway")
+        check_images("this member", &last, "remove it anyway").map_err(refused)
     }
 }

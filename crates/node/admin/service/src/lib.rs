@@ -13,6 +13,7 @@ mod remote;
 #[cfg(test)]
 mod route_tests;
 mod store_size;
+mod survival;
 mod virtual_ips;
 mod volume_backups;
 mod volumes;
@@ -24,8 +25,8 @@ use std::time::Duration;
 use engenho_admin::Handlers;
 use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, ExpelReply, ExpelRequest, ListAccess};
 use engenho_admin::api::{
-    ChangeRole, Diagnostics, Failure, FailureKind, FullStatus, GetDiagnostics, GetFormation, GetStatus, Invite,
-    KubeconfigReply, KubeconfigRequest, Leave, PlanRecovery, Recover, RecoverReply, RoleRequest, SetFormation,
+    ChangeRole, CheckLeave, Diagnostics, Failure, FailureKind, FullStatus, GetDiagnostics, GetFormation, GetStatus,
+    Invite, KubeconfigReply, KubeconfigRequest, Leave, PlanRecovery, Recover, RecoverReply, RoleRequest, SetFormation,
     SnapshotRequest, StoreStatus, TicketReply, TicketRequest, UpgradeRequest,
 };
 use engenho_admin::chain::{GetAttachments, GetChain, IssueReceipts, ScanCompliance};
@@ -40,6 +41,7 @@ use engenho_member::api::{self, Stores, member_name};
 use engenho_member::certificates::Certificates;
 use engenho_member::os::OsClock;
 use engenho_pki::ClientSubject;
+use engenho_survival::guard;
 use engenho_tameshi::Attachments;
 use engenho_upgrade::Upgrades;
 use engenho_volume_api::backups::{VolumeBackup, latest_by_claim};
@@ -57,7 +59,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::access::ignored_labels;
 pub use self::remote::RemoteAdmin;
-pub use self::volumes::restart_obstacle;
+pub use self::survival::{Observer, restart_obstacle, restart_obstacle_without};
 
 /// Maximum lifetime of a ticket.
 const TICKET_LIFE_MAX_S: u64 = 365 * 24 * 3600;
@@ -89,6 +91,8 @@ pub struct AdminService {
     pub api_vip: Box<dyn Fn() -> Option<ApiVip> + Send + Sync>,
     /// The registry of findings.
     pub findings: Arc<Findings>,
+    /// The survival model.
+    pub observer: Arc<Observer>,
     /// Returns the recent log and the metrics.
     pub diagnostics: Box<dyn Fn() -> Diagnostics + Send + Sync>,
     /// The image store.
@@ -142,10 +146,10 @@ fn failed(error: impl std::fmt::Display) -> Failure {
     }
 }
 
-fn refused(message: String) -> Failure {
+fn refused(reason: impl std::fmt::Display) -> Failure {
     Failure {
         kind: FailureKind::Refused,
-        message,
+        message: reason.to_string(),
     }
 }
 
@@ -248,6 +252,7 @@ impl AdminService {
         handlers.add(Self::formation);
         handlers.add(Self::set_formation);
         handlers.add(Self::role);
+        handlers.add(Self::check_leave);
         handlers.add(Self::leave);
         handlers.add(Self::expel);
         handlers.add(Self::chain);
@@ -268,9 +273,10 @@ impl AdminService {
     }
 
     async fn status(&self, _: GetStatus) -> Result<FullStatus, Failure> {
-        let answer = controllers::ask_leader(&self.member, &self.local).await;
+        let asking = controllers::ask_leader(&self.member, &self.local);
+        let (answer, view) = tokio::join!(asking, Box::pin(self.observer.view()));
         let cluster = self.member.status();
-        let findings = self.findings_with(answer.as_deref(), cluster.quorum);
+        let findings = self.findings_with(answer.as_deref(), cluster.quorum, view.findings);
         let missing = if cluster.quorum {
             Vec::new()
         } else {
@@ -301,6 +307,8 @@ impl AdminService {
             release: self.upgrades.release_status(),
             links: self.member.links(),
             unhealthy: self.member.unhealthy(),
+            survives: Some(view.report),
+            workloads: view.workloads,
         })
     }
 
@@ -325,9 +333,9 @@ impl AdminService {
             Removal::Expel(member) => self.find(member)?,
             Removal::Leave => self.member.id(),
         };
-        let checked = match links::guard_relay(&self.member, id, |ids| self.names(ids)) {
+        let checked = match guard::check_relay(&survival::machines(&self.member), &member_name(&self.member, &id)) {
             Ok(()) => self.guard_images(id).await,
-            Err(refusal) => Err(refusal),
+            Err(refusal) => Err(refused(refusal)),
         };
         if checked.is_err() {
             self.cancel_departure(id).await;
@@ -440,6 +448,10 @@ impl AdminService {
                 self.end_drain(id).await;
                 return drained.map_err(|error| self.admin_failure(error));
             }
+            RoleRequest::Worker => {
+                let demoted = self.member.make_worker(id, Hold::Pinned(Role::Worker), &reason).await;
+                return demoted.map_err(|error| self.admin_failure(error));
+            }
             RoleRequest::Promote if witness => Some(Hold::Pinned(Role::Witness)),
             RoleRequest::Promote => Some(Hold::Pinned(Role::Voter)),
             RoleRequest::Demote if role == Role::Voter => Some(Hold::Pinned(Role::Standby)),
@@ -450,6 +462,17 @@ impl AdminService {
             .hold(id, hold, &reason)
             .await
             .map_err(|error| self.admin_failure(error))
+    }
+
+    async fn check_leave(&self, _: CheckLeave) -> Result<(), Failure> {
+        if self.member.membership_view().members().len() == 1 {
+            return Err(refused(
+                "the last member of a cluster cannot leave or be expelled".to_owned(),
+            ));
+        }
+        self.guard_removal(Removal::Leave).await?;
+        self.cancel_departure(self.member.id()).await;
+        Ok(())
     }
 
     async fn leave(&self, Leave(options): Leave) -> Result<(), Failure> {
@@ -463,6 +486,7 @@ impl AdminService {
     }
 
     async fn expel(&self, request: ExpelRequest) -> Result<ExpelReply, Failure> {
+        access::check_not_expelled(&self.member, &request.member)?;
         let images_unchecked = !request.force && !self.guard_removal(Removal::Expel(&request.member)).await?;
         let id = self.find(&request.member)?;
         if id == self.member.id() {

@@ -1,51 +1,13 @@
-//! Members behind NAT: the findings about relays, the guard of relays, and the address of `ticket --dial`.
+//! The address of `ticket --dial`, for a machine that cannot reach members behind NAT.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
 use engenho_admin::api::{Failure, FailureKind, TicketRequest};
-use foundation::finding::Finding;
-use revoada::member::SoleRelay;
+use revoada::JoinDialer;
 use revoada::quic::QuicJoinDialer;
-use revoada::{JoinDialer, Member};
-use revoada_core::MemberId;
 use revoada_core::ticket::is_host_port;
 
 const DEFAULT_MESH_PORT: u16 = 7443;
-
-/// Returns a finding for each relay that the cluster depends on.
-pub(crate) fn findings(member: &Member, names: impl Fn(&[MemberId]) -> Vec<String>) -> Vec<Finding> {
-    Vec::from_iter(member.sole_relays().iter().map(|sole| describe_loss(sole, &names)))
-}
-
-/// Refuses to remove a relay that the cluster depends on. Without a quorum, no other relay could join.
-pub(crate) fn guard_relay(
-    member: &Member,
-    id: MemberId,
-    names: impl Fn(&[MemberId]) -> Vec<String>,
-) -> Result<(), Failure> {
-    match member.sole_relays().iter().find(|sole| sole.relay == id) {
-        Some(sole) => Err(Failure {
-            kind: FailureKind::Refused,
-            message: format!("{} first, or pass --force", describe_loss(sole, names)),
-        }),
-        None => Ok(()),
-    }
-}
-
-fn describe_loss(sole: &SoleRelay, names: impl Fn(&[MemberId]) -> Vec<String>) -> Finding {
-    let effect = match &sole.cuts_off {
-        Some(members) => format!("cut off {}", names(members).join(", ")),
-        None => "end the quorum".to_owned(),
-    };
-    let relay = names(&[sole.relay]).concat();
-    let message = format!("the loss of the relay {relay} would {effect}");
-    Finding::notice(
-        "SoleRelay",
-        message,
-        "make another member's mesh port reachable from outside",
-    )
-    .about_member(&relay)
-}
 
 /// Checks an invitation, and resolves its address.
 pub(crate) async fn invited_addresses(request: &TicketRequest, address: &str) -> Result<Vec<SocketAddr>, Failure> {

@@ -18,6 +18,7 @@ use engenho_apiserver::Identity;
 use engenho_client::{Api, Client, Patch, Selector};
 use engenho_member::api::{ApiRouter, MeshApi, Stores, member_name};
 use engenho_store::{KeyRange, RangeRequest};
+use engenho_survival::guard;
 use engenho_volume_api::Volume;
 use revoada::Member;
 use revoada_core::consensus::ProposeError;
@@ -35,7 +36,7 @@ const ATTEMPTS_MAX: usize = 8;
 const COMMANDS_USER: &str = "system:engenho:volume-commands";
 
 /// Returns the Volumes of the local replica, which needs no quorum; `None` if they cannot be read there.
-fn stored(stores: &Stores) -> Option<Vec<Volume>> {
+pub(crate) fn stored(stores: &Stores) -> Option<Vec<Volume>> {
     let range = RangeRequest::new(KeyRange::prefix(storage_key::VOLUMES));
     let read = stores.current()?.range(&range).ok()?;
     read.kvs
@@ -55,12 +56,6 @@ fn alive(member: &Member) -> BTreeSet<String> {
 pub(crate) fn register(handlers: &mut Handlers<AdminService>) {
     handlers.add(AdminService::list_volumes);
     handlers.add(AdminService::change_volumes);
-}
-
-/// Returns the reason why an upgrade must not restart the member `name` yet.
-pub fn restart_obstacle(member: &Member, stores: &Stores, name: &str) -> Option<String> {
-    let volumes = stored(stores).filter(|volumes| !volumes.is_empty())?;
-    plan::check_restart(&volumes, name, &alive(member)).err()
 }
 
 /// Awaits an API request with a timeout.
@@ -197,7 +192,7 @@ impl AdminService {
         }
         if let VolumeRequest::Evacuate { member, cancel: false } = &request {
             let node = member_name(&self.member, &self.find(member)?);
-            plan::check_evacuation(&volumes, &node, &alive(&self.member), changed.len()).map_err(refused)?;
+            guard::check_evacuation(&volumes, &node, &alive(&self.member), changed.len()).map_err(refused)?;
         }
         Ok(Some(self.rows(&changed)))
     }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use engenho_admin::replicas::{CopyRow, Removal, VolumeRow, describe_last_copies};
-use engenho_replication::{Decision, Fault, Phase, ReplicaState};
-use engenho_volume_api::{ALLOW_RESTART, TOPOLOGY_KEY, Volume};
+use engenho_admin::replicas::{CopyRow, Removal, VolumeRow};
+use engenho_replication::{Decision, Fault, Phase};
+use engenho_survival::LocalVolume;
+use engenho_survival::guard::{self, Holders};
+use engenho_volume_api::{TOPOLOGY_KEY, Volume};
 use foundation::finding::Finding;
 use serde_json::{Value, json};
 
@@ -12,7 +14,6 @@ use serde_json::{Value, json};
 pub(crate) const LEAVING_UNTIL: &str = "storage.engenho.io/leaving-until";
 pub(crate) const DRAINING_UNTIL: &str = "storage.engenho.io/draining-until";
 const WARNINGS_MAX: usize = 10;
-const SAVE_SNAPSHOTS: &str = "snapshots cannot move, so restore those that you need into new claims, and delete them";
 
 /// Names of the members that are alive.
 type Alive = BTreeSet<String>;
@@ -122,156 +123,51 @@ pub(crate) fn findings(rows: &[VolumeRow]) -> Vec<Finding> {
     named.chain(more).collect()
 }
 
-/// Returns the volumes that depend on `node` until another replica has caught up.
-fn awaiting_resync(volumes: &[Volume], node: &str, alive: &Alive) -> Vec<String> {
-    volumes
-        .iter()
-        .filter(|volume| volume.awaits_second_copy(node, |other| alive.contains(other)))
-        .map(|volume| row(volume, alive).title().to_owned())
-        .collect()
-}
-
-fn is_diverged(volume: &Volume, node: &str) -> bool {
-    volume.spec.record.as_ref().and_then(|record| record.state_of(node)) == Some(ReplicaState::Diverged)
-}
-
-/// Returns the volumes and snapshots that would be lost with `node`.
-fn last_copies(volumes: &[Volume], node: &str, alive: &Alive) -> Vec<String> {
-    let is_up = |other: &str| alive.contains(other);
-    let lost = |volume: &Volume| {
-        if is_diverged(volume, node) && !volume.is_kept() || volume.holds_last_good_copy(node, is_up) {
-            return Some(row(volume, alive).title().to_owned());
-        }
-        let has_snapshots = !volume.last_snapshot_copies(node, is_up).is_empty();
-        has_snapshots.then(|| format!("snapshots of {}", row(volume, alive).title()))
-    };
-    volumes.iter().filter_map(lost).collect()
-}
-
-fn refuse(node: &str, titles: &[String], advice: &str) -> Result<(), String> {
-    match titles {
-        [] => Ok(()),
-        _ => Err(format!("{}; {advice}", describe_last_copies(node, titles))),
-    }
-}
-
-pub(crate) fn check_restart(volumes: &[Volume], node: &str, alive: &Alive) -> Result<(), String> {
-    let advice = format!(
-        "wait until `engenho volume status` shows another copy in sync, or annotate the Volume with {ALLOW_RESTART}=true"
-    );
-    refuse(node, &awaiting_resync(volumes, node, alive), &advice)
-}
-
-/// Returns the claims of the PersistentVolumes whose directory is on a node. Those that are being deleted do not count.
-pub(crate) fn local_volumes(persistent_volumes: &[Value], name: &str, node: Option<&Value>) -> Vec<String> {
+/// Returns the local volumes on the member `name`, whose Node is `node`.
+pub(crate) fn local_volumes(persistent_volumes: &[Value], name: &str, node: Option<&Value>) -> Vec<LocalVolume> {
     let hostname = node.and_then(|node| node["metadata"]["labels"][TOPOLOGY_KEY].as_str());
-    let only_here = json!([hostname.unwrap_or(name)]);
-    let is_here = |term: &Value| {
-        let mut required = term["matchExpressions"].as_array().into_iter().flatten();
-        required.any(|one| one["key"] == TOPOLOGY_KEY && one["operator"] == "In" && one["values"] == only_here)
-    };
-    let title = |volume: &Value| {
-        let spec = &volume["spec"];
-        let terms = spec["nodeAffinity"]["required"]["nodeSelectorTerms"].as_array()?;
-        let is_local = spec["local"].is_object() || spec["hostPath"].is_object();
-        let is_given_up = spec["persistentVolumeReclaimPolicy"] == "Delete"
-            && matches!(volume["status"]["phase"].as_str(), Some("Released" | "Failed"));
-        let (namespace, claim) = (
-            spec["claimRef"]["namespace"].as_str()?,
-            spec["claimRef"]["name"].as_str()?,
-        );
-        let title = match (volume["status"]["phase"].as_str(), volume["metadata"]["name"].as_str()) {
-            (Some("Released"), Some(name)) => format!("{namespace}/{claim} (retained PersistentVolume {name})"),
-            _ => format!("{namespace}/{claim} (local-path)"),
-        };
-        (is_local && !is_given_up && terms.iter().all(is_here)).then_some(title)
-    };
-    persistent_volumes.iter().filter_map(title).collect()
+    let local = persistent_volumes.iter().filter_map(LocalVolume::of);
+    local.filter(|volume| volume.is_on(hostname.unwrap_or(name))).collect()
 }
 
-/// The members as a removal sees them.
-pub(crate) struct Members {
+/// Returns the members as a removal sees them. A drained member is about to go down, but keeps its data, so it matters
+/// only to another drain.
+pub(crate) fn holders(
     alive: Alive,
-    /// The live members whose copies it cannot count on, because they are being taken out too.
-    departing: BTreeSet<String>,
-}
-
-impl Members {
-    /// A drained member is about to go down, but keeps its data. So it matters only to another drain.
-    pub(crate) fn new(
-        alive: Alive,
-        nodes: &[Value],
-        drained: BTreeSet<String>,
-        removal: Removal<'_>,
-        now_ms: u64,
-    ) -> Self {
-        let is_drain = matches!(removal, Removal::Drain(_));
-        let departs = |name: &&String| {
-            // The Node of a member that has just left can go before gossip says so.
-            let Some(node) = nodes.iter().find(|node| node["metadata"]["name"] == **name) else {
-                return true;
-            };
-            let announces = |key: &str| {
-                let until_ms = node["metadata"]["annotations"][key].as_str();
-                until_ms.is_some_and(|text| text.parse::<u64>().is_ok_and(|until_ms| until_ms > now_ms))
-            };
-            announces(LEAVING_UNTIL) || is_drain && (announces(DRAINING_UNTIL) || drained.contains(*name))
+    nodes: &[Value],
+    drained: BTreeSet<String>,
+    removal: Removal<'_>,
+    now_ms: u64,
+) -> Holders {
+    let is_drain = matches!(removal, Removal::Drain(_));
+    let departs = |name: &&String| {
+        // The Node of a member that has just left can go before gossip says so.
+        let Some(node) = nodes.iter().find(|node| node["metadata"]["name"] == **name) else {
+            return true;
         };
-        let departing = alive.iter().filter(departs).cloned().collect();
-        Self { alive, departing }
-    }
+        let announces = |key: &str| {
+            let until_ms = node["metadata"]["annotations"][key].as_str();
+            until_ms.is_some_and(|text| text.parse::<u64>().is_ok_and(|until_ms| until_ms > now_ms))
+        };
+        announces(LEAVING_UNTIL) || is_drain && (announces(DRAINING_UNTIL) || drained.contains(*name))
+    };
+    let departing = alive.iter().filter(departs).cloned().collect();
+    Holders { up: alive, departing }
 }
 
-/// Checks the removal of `node`, which has the `local` volumes.
+/// Asks the survival model about the removal of `node`, which has the `local` volumes.
 pub(crate) fn check_removal(
     volumes: &[Volume],
-    local: &[String],
+    local: &[LocalVolume],
     node: &str,
-    members: &Members,
+    holders: &Holders,
     removal: Removal<'_>,
 ) -> Result<(), String> {
-    let at_stake = |up: &Alive| match removal {
-        // A drain precedes an outage. A volume that asks for one replica accepts that.
-        Removal::Drain(_) => volumes
-            .iter()
-            .filter(|volume| volume.spec.replicas > 1 && volume.holds_last_good_copy(node, |other| up.contains(other)))
-            .map(|volume| row(volume, up).title().to_owned())
-            .collect(),
-        _ => [last_copies(volumes, node, up), local.to_vec()].concat(),
+    let checked = match removal {
+        Removal::Drain(_) => guard::check_drain(volumes, node, holders),
+        Removal::Expel(_) | Removal::Leave => guard::check_removal(volumes, local, node, holders),
     };
-    let Members { alive, departing } = members;
-    let advice = if matches!(removal, Removal::Drain(_)) {
-        "wait until `engenho volume status` shows another copy in sync, or pass --force".to_owned()
-    } else if !alive.contains(node) {
-        format!("start {node} again, or pass --force if the machine is gone for good or stolen")
-    } else if volumes.iter().any(|volume| is_diverged(volume, node)) {
-        "a diverged copy cannot move, so first choose a copy with `engenho volume recover`; \
-         --force gives up the data"
-            .to_owned()
-    } else if last_copies(volumes, node, alive).is_empty() {
-        "run `engenho volume move` to replicate the claims that you need, and delete each claim or retained \
-         PersistentVolume that you do not; --force gives up the data"
-            .to_owned()
-    } else if !volumes
-        .iter()
-        .any(|volume| volume.holds_last_good_copy(node, |other| alive.contains(other)))
-    {
-        format!("{SAVE_SNAPSHOTS}; --force gives up the data")
-    } else {
-        format!(
-            "run `engenho volume evacuate {node}` and wait for the replicas to move; replicate a single copy with \
-             `engenho volume move`, and back up and delete what else stays; --force gives up the data"
-        )
-    };
-    refuse(node, &at_stake(alive), &advice)?;
-    let shares =
-        |other: &&String| *other != node && volumes.iter().any(|one| one.concerns(node) && one.concerns(other));
-    let others = Vec::from_iter(departing.iter().filter(shares).map(String::as_str)).join(", ");
-    let advice = format!(
-        "the other copy is on {others}, which is drained or being removed; take out one machine at a time, \
-         or pass --force"
-    );
-    refuse(node, &at_stake(&(alive - departing)), &advice)
+    checked.map_err(|refusal| refusal.0)
 }
 
 /// Returns the named volume if it has data, and the former volumes of its claim that still have snapshots.
@@ -348,32 +244,6 @@ pub(crate) fn evacuate(volume: &Volume, node: &str, cancel: bool) -> Option<Valu
     applies.then(|| json!({"evict": evict}))
 }
 
-/// Fails if the evacuation of `node`, which moves `moving` replicas, leaves data there that exists nowhere else.
-pub(crate) fn check_evacuation(volumes: &[Volume], node: &str, alive: &Alive, moving: usize) -> Result<(), String> {
-    let mut titles = Vec::new();
-    let mut remedies = BTreeSet::new();
-    for volume in volumes {
-        let title = row(volume, alive).title().to_owned();
-        if !volume
-            .last_snapshot_copies(node, |other| alive.contains(other))
-            .is_empty()
-        {
-            titles.push(format!("snapshots of {title}"));
-            remedies.insert(SAVE_SNAPSHOTS);
-        }
-        if is_diverged(volume, node) && !volume.is_kept() {
-            titles.push(title);
-            remedies.insert("end a divergence with `engenho volume recover`");
-        } else if volume.spec.replicas == 1 && volume.holds_last_good_copy(node, |_| false) {
-            titles.push(title);
-            remedies.insert("replicate a single copy with `engenho volume move`");
-        }
-    }
-    let remedies = Vec::from_iter(remedies).join("; ");
-    refuse(node, &titles, &remedies)
-        .map_err(|why| format!("the evacuation is incomplete (replicas that are moving: {moving}): {why}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -398,8 +268,8 @@ mod tests {
 
     /// Checks a removal while no other is under way.
     fn check_alone(volumes: &[Volume], node: &str, alive: &Alive, removal: Removal<'_>) -> Result<(), String> {
-        let members = Members {
-            alive: alive.clone(),
+        let members = Holders {
+            up: alive.clone(),
             departing: BTreeSet::new(),
         };
         check_removal(volumes, &[], node, &members, removal)
@@ -423,7 +293,7 @@ mod tests {
         ] {
             let nodes = [named("a", json!({LEAVING_UNTIL: "11"})), other];
             for (removal, is_allowed) in [(Removal::Leave, may_leave), (Removal::Drain("a"), may_drain)] {
-                let members = Members::new(alive("ab"), &nodes, alive(drained), removal, 10);
+                let members = holders(alive("ab"), &nodes, alive(drained), removal, 10);
                 let result = check_removal(&[volume(&["InSync", "InSync"])], &[], "a", &members, removal);
                 assert_eq!(result.is_ok(), is_allowed, "{nodes:?} {removal:?}");
                 assert!(
@@ -451,41 +321,23 @@ mod tests {
             json!({"spec": {"nfs": {}}}),
         ];
         let local = local_volumes(&all, "a", None);
+        let titles = |local: &[LocalVolume]| Vec::from_iter(local.iter().map(LocalVolume::title));
         assert_eq!(
-            local,
+            titles(&local),
             ["shop/db (local-path)", "shop/kept (retained PersistentVolume pv)"]
         );
         let relabeled = json!({"metadata": {"labels": {TOPOLOGY_KEY: "b"}}});
-        assert_eq!(local_volumes(&all, "a", Some(&relabeled)), ["shop/far (local-path)"]);
-        let members = Members::new(alive("a"), &[], BTreeSet::new(), Removal::Leave, 0);
+        assert_eq!(
+            titles(&local_volumes(&all, "a", Some(&relabeled))),
+            ["shop/far (local-path)"]
+        );
+        let members = holders(alive("a"), &[], BTreeSet::new(), Removal::Leave, 0);
         let refusal = check_removal(&[], &local, "a", &members, Removal::Leave).unwrap_err();
         assert!(
             refusal.contains("shop/db") && refusal.contains("delete each claim"),
             "{refusal}"
         );
         check_removal(&[], &local, "a", &members, Removal::Drain("a")).unwrap();
-    }
-
-    #[test]
-    fn last_copy_blocks_a_removal_and_blocks_a_restart_only_if_waiting_helps() {
-        for (states, up, may_leave, may_restart) in [
-            (&["InSync", "InSync"][..], "ab", true, true),
-            (&["InSync", "InSync"], "a", false, false),
-            (&["InSync", "Syncing"], "ab", false, false),
-            (&["Away", "InSync"], "a", true, true),
-            (&["InSync", "Removing"], "ab", false, true),
-            (&["InSync"], "a", false, true),
-        ] {
-            let (mut volumes, up) = ([volume(states)], alive(up));
-            assert_eq!(check_restart(&volumes, "a", &up).is_ok(), may_restart, "{states:?}");
-            assert_eq!(
-                check_alone(&volumes, "a", &up, Removal::Drain("a")).is_ok(),
-                may_leave || states.len() == 1
-            );
-            volumes[0].metadata.annotations = Some([(ALLOW_RESTART.into(), "true".into())].into());
-            assert_eq!(check_restart(&volumes, "a", &up), Ok(()));
-            assert_eq!(check_alone(&volumes, "a", &up, Removal::Leave).is_ok(), may_leave);
-        }
     }
 
     #[test]
@@ -575,23 +427,6 @@ mod tests {
         pair.spec.evict = alive("b");
         assert_eq!(evacuate(&pair, "a", false), Some(json!({"evict": ["a", "b"]})));
         assert_eq!(evacuate(&pair, "b", true), Some(json!({"evict": []})));
-    }
-
-    #[test]
-    fn evacuation_fails_if_a_last_copy_cannot_move() {
-        let check = |volume: &Volume, up: &str| check_evacuation(std::slice::from_ref(volume), "a", &alive(up), 1);
-        assert_eq!(check(&volume(&["InSync", "Away"]), "a"), Ok(()));
-        assert!(check(&volume(&["InSync"]), "a").unwrap_err().contains("volume move"));
-        let diverged = volume(&["Diverged", "InSync"]);
-        assert!(check(&diverged, "ab").unwrap_err().contains("volume recover"));
-        let mut pair = json!(volume(&["InSync", "InSync"]));
-        pair["spec"]["snapshots"] = json!({"s": {}});
-        pair["spec"]["record"]["snapshots"] = json!({"s": {"state": "Ready", "holders": ["a", "b"]}});
-        pair["status"]["nodes"]["b"]["report"]["snapshots"] = json!([{"id": "s", "finished": true}]);
-        let pair = serde_json::from_value(pair).unwrap();
-        assert_eq!(check(&pair, "ab"), Ok(()));
-        let error = check(&pair, "a").unwrap_err();
-        assert!(error.contains("snapshots of shop/db; snapshots cannot move"), "{error}");
     }
 
     #[test]

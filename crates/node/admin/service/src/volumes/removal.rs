@@ -1,4 +1,4 @@
-//! The guard of last copies before `leave`, `expel` and `drain`.
+//! The reads for the guard of last copies before `leave`, `expel` and `drain`.
 //!
 //! A command first announces itself on its member's Node, and then reads all Nodes and volumes. Both steps are
 //! linearizable, so of two simultaneous commands at least one sees the other, and does not count on that member's copy.
@@ -12,6 +12,7 @@ use engenho_apiserver::roles;
 use engenho_client::{Client, Patch, Selector};
 use engenho_member::api::member_name;
 use engenho_store::{KeyRange, RangeRequest};
+use engenho_survival::LocalVolume;
 use revoada_core::{Class, MemberId};
 use serde_json::{Value, json};
 
@@ -85,8 +86,8 @@ impl AdminService {
         }
     }
 
-    /// Returns the claims of the local-path and other local volumes on a member. Only this one can see which are empty.
-    async fn local_volumes(&self, name: &str) -> Result<Vec<String>, Failure> {
+    /// Returns the local-path and other local volumes on a member. Only this one can see which are empty.
+    async fn local_volumes(&self, name: &str) -> Result<Vec<LocalVolume>, Failure> {
         let reader = self.reader();
         let all = call(reader.dynamic(PERSISTENT_VOLUMES).list(&Selector::all())).await?;
         let is_own = name == member_name(&self.member, &self.member.id());
@@ -98,14 +99,14 @@ impl AdminService {
         Ok(plan::local_volumes(&all, name, node.as_ref()))
     }
 
-    async fn check_copies(&self, name: &str, local: &[String], removal: Removal<'_>) -> Result<(), Failure> {
+    async fn check_copies(&self, name: &str, local: &[LocalVolume], removal: Removal<'_>) -> Result<(), Failure> {
         let nodes = call(self.reader().dynamic(NODES).list(&Selector::all())).await?;
         let volumes = self.current_volumes().await?;
         let members = self.member.status().members.into_iter();
         let drained = members.filter(|peer| peer.hold.as_deref() == Some("drained"));
         let drained = BTreeSet::from_iter(drained.map(|peer| peer.name));
         let now_ms = self.member.clock().unix_ms();
-        let members = plan::Members::new(alive(&self.member), &nodes, drained, removal, now_ms);
+        let members = plan::holders(alive(&self.member), &nodes, drained, removal, now_ms);
         plan::check_removal(&volumes, local, name, &members, removal).map_err(refused)
     }
 

@@ -1,0 +1,328 @@
+//! The survival model on a running member: its inputs, its cache, and what each caller sees of it.
+//!
+//! Each replica computes the model from its own store, so it also answers without a quorum. It does so only on demand.
+
+mod machines;
+mod reader;
+pub(crate) mod viewer;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use engenho_admin::Call;
+use engenho_admin::api::GetStatus;
+use engenho_admin::remote::PREFIX;
+use engenho_apiserver::Identity;
+use engenho_client::read_body;
+use engenho_control::{SchedulerConfig, Settings};
+use engenho_features::Features;
+use engenho_images::{ImageService, ImportedImages};
+use engenho_member::api::{ApiRouter, LocalApi, MeshApi, Stores};
+use engenho_store::Store;
+use engenho_survival::{Machine, Report, State, Workloads, guard, predict, risks, workloads};
+use foundation::finding::Finding;
+use revoada::Member;
+use revoada_core::{Class, MemberId};
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::time::timeout;
+
+use self::reader::Reader;
+
+/// Time that a request waits for the first pass over a large store.
+const READ_DEADLINE: Duration = Duration::from_secs(5);
+/// Time that a member without a replica waits for another's answer.
+const ASK_DEADLINE: Duration = Duration::from_secs(2);
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// A result is reused for this multiple of the time that it took, so that polling cannot occupy a core.
+const REST_FACTOR: u32 = 4;
+/// After a look at the registry of findings, they are refreshed this often, at this interval.
+const REFRESHES: usize = 30;
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// Numbers of workload problems in a reply, and among the findings.
+const PROBLEMS_MAX: usize = 500;
+const PROBLEM_FINDINGS_MAX: usize = 30;
+
+/// Returns the members as the guards see them.
+pub(crate) fn machines(member: &Member) -> Vec<Machine> {
+    machines::list(member).into_iter().map(|(_, machine)| machine).collect()
+}
+
+/// Returns the reason why the member `name` must not restart or reboot yet.
+pub fn restart_obstacle(member: &Member, stores: &Stores, name: &str) -> Option<String> {
+    restart_obstacle_without(member, stores, name, &[])
+}
+
+/// Like [`restart_obstacle`], for a caller that has found the replicas of some members not to answer.
+pub fn restart_obstacle_without(member: &Member, stores: &Stores, name: &str, silent: &[MemberId]) -> Option<String> {
+    let machines = machines::list(member).into_iter().map(|(id, machine)| Machine {
+        has_replica: machine.has_replica && !silent.contains(&id),
+        ..machine
+    });
+    let volumes = crate::volumes::stored(stores).unwrap_or_default();
+    let checked = guard::check_outage(&Vec::from_iter(machines), &volumes, name);
+    checked.err().map(|refusal| refusal.0)
+}
+
+/// The model's inputs besides the store.
+#[derive(Clone, PartialEq)]
+struct Members {
+    machines: Vec<(MemberId, Machine)>,
+    imported: ImportedImages,
+    has_quorum: bool,
+}
+
+/// The model's results, for a caller who may see everything.
+struct Assessment {
+    members: Members,
+    report: Report,
+    /// `None` if the cluster's objects are not known.
+    workloads: Option<Workloads>,
+}
+
+/// The results that one caller may see.
+pub(crate) struct View {
+    pub report: Report,
+    pub workloads: Option<Workloads>,
+    pub findings: Vec<Finding>,
+}
+
+impl Assessment {
+    fn without_objects(members: Members, reason: &str) -> Arc<Self> {
+        let machines = Vec::from_iter(members.machines.iter().map(|(_, machine)| machine.clone()));
+        Arc::new(Self {
+            report: predict(&machines, members.has_quorum, Err(reason)),
+            workloads: None,
+            members,
+        })
+    }
+
+    /// `visible` is `None` for all namespaces.
+    fn view(&self, visible: Option<&BTreeSet<String>>) -> View {
+        let mut report = self.report.clone();
+        let mut workloads = self.workloads.clone();
+        if let Some(visible) = visible {
+            report.restrict(|namespace| visible.contains(namespace));
+            if let Some(workloads) = &mut workloads {
+                workloads.restrict(|namespace| visible.contains(namespace));
+            }
+        }
+        let machines = Vec::from_iter(self.members.machines.iter().map(|(_, machine)| machine.clone()));
+        let mut findings = risks(&machines, self.members.has_quorum, &report);
+        if let Some((workloads, all)) = workloads.as_mut().zip(self.workloads.as_ref()) {
+            findings.extend(workloads.findings(all, PROBLEM_FINDINGS_MAX));
+            workloads.truncate(PROBLEMS_MAX);
+        }
+        View {
+            report,
+            workloads,
+            findings,
+        }
+    }
+}
+
+/// The state that was read from one store, and the last result.
+struct Cache {
+    store: Weak<Store>,
+    features: Features,
+    reader: Reader,
+    last: Option<Last>,
+}
+
+struct Last {
+    assessment: Arc<Assessment>,
+    rests_until: Instant,
+    /// The Unix time at which a grace period ends.
+    expires_ms: i64,
+}
+
+impl Cache {
+    /// Blocks while it decodes objects.
+    fn assess(&mut self, store: &Store, members: Members, now_ms: i64) -> Arc<Assessment> {
+        let started = Instant::now();
+        let last = self.last.take().filter(|last| last.assessment.members == members);
+        let is_resting = last.as_ref().is_some_and(|last| started < last.rests_until);
+        let is_changed = match is_resting {
+            true => Ok(false),
+            false => self.reader.read(store),
+        };
+        match (is_changed, last) {
+            (Err(reason), _) => return Assessment::without_objects(members, &reason),
+            (Ok(false), Some(last)) if is_resting || now_ms < last.expires_ms => {
+                return Arc::clone(&self.last.insert(last).assessment);
+            }
+            _ => {}
+        }
+        let started = Instant::now();
+        let state = &self.reader.state;
+        let machines = machines::with_images(&members.machines, &members.imported, &state.images());
+        let (workloads, expires_ms) = workloads(state, &machines, now_ms);
+        let assessment = Arc::new(Assessment {
+            report: predict(&machines, members.has_quorum, Ok(state)),
+            workloads: Some(workloads),
+            members,
+        });
+        let took = started.elapsed();
+        tracing::debug!(took_ms = took.as_millis(), "computed the survival model");
+        self.last = Some(Last {
+            assessment: Arc::clone(&assessment),
+            rests_until: Instant::now() + took * REST_FACTOR,
+            expires_ms,
+        });
+        assessment
+    }
+}
+
+/// Runs the survival model for one member.
+pub struct Observer {
+    member: Member,
+    stores: Arc<Stores>,
+    local: Arc<LocalApi>,
+    images: Arc<ImageService>,
+    scheduler: Option<Arc<SchedulerConfig>>,
+    cache: Arc<Mutex<Option<Cache>>>,
+    /// The findings for the registry, whose checks cannot wait.
+    latest: watch::Sender<Vec<Finding>>,
+    demand: Notify,
+}
+
+impl Observer {
+    /// Creates the observer. [`Observer::run`] is its task.
+    pub fn new(
+        member: &Member,
+        stores: &Arc<Stores>,
+        local: &Arc<LocalApi>,
+        images: &Arc<ImageService>,
+        control: &Settings,
+    ) -> Arc<Self> {
+        let is_built_in = !control.without_scheduler && !control.without_controllers;
+        Arc::new(Self {
+            member: member.clone(),
+            stores: Arc::clone(stores),
+            local: Arc::clone(local),
+            images: Arc::clone(images),
+            scheduler: is_built_in.then(|| Arc::clone(&control.scheduler)),
+            cache: Arc::default(),
+            latest: watch::Sender::default(),
+            demand: Notify::new(),
+        })
+    }
+
+    /// Keeps the registry's findings fresh for a minute after each look at them. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            self.demand.notified().await;
+            for _ in 0..REFRESHES {
+                let assessment = self.assess_locally(self.members()).await;
+                self.latest.send_replace(assessment.view(None).findings);
+                tokio::time::sleep(REFRESH_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns the latest findings without waiting, and has them refreshed.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        self.demand.notify_one();
+        self.latest.borrow().clone()
+    }
+
+    /// Returns what the caller of the current request may see.
+    pub(crate) async fn view(&self) -> View {
+        let assessment = self.assess().await;
+        let effects = assessment.report.machines.iter().flat_map(|loss| &loss.effects);
+        let mut namespaces = BTreeSet::from_iter(effects.map(|effect| effect.namespace.clone()));
+        let rows = assessment.workloads.iter().flat_map(|workloads| &workloads.namespaces);
+        namespaces.extend(rows.map(|row| row.name.clone()));
+        namespaces.remove("");
+        let visible = viewer::visible(namespaces).await;
+        assessment.view(visible.as_ref())
+    }
+
+    fn members(&self) -> Members {
+        Members {
+            machines: machines::list(&self.member),
+            imported: self.images.imported_images(),
+            has_quorum: self.member.status().quorum,
+        }
+    }
+
+    async fn assess(&self) -> Arc<Assessment> {
+        let members = self.members();
+        let is_worker = self.member.class() == Some(Class::Control) && self.stores.current().is_none();
+        // A request that another member has sent here must not be sent on.
+        if is_worker
+            && members.has_quorum
+            && !viewer::is_remote()
+            && let Ok(Some((report, workloads))) = timeout(ASK_DEADLINE, self.ask_replica()).await
+        {
+            return Arc::new(Assessment {
+                members,
+                report,
+                workloads,
+            });
+        }
+        self.assess_locally(members).await
+    }
+
+    /// Returns `None` if no replica answers, or if that one runs 0.4.0.
+    async fn ask_replica(&self) -> Option<(Report, Option<Workloads>)> {
+        let router = ApiRouter::new(Arc::clone(&self.local), Arc::new(MeshApi::new(self.member.clone())));
+        let client = Arc::new(router).client(Identity {
+            user: "system:engenho:status".into(),
+            groups: vec!["system:masters".into()],
+            ..Identity::default()
+        });
+        let request = http::Request::get(format!("{PREFIX}{}", GetStatus::ROUTE.path));
+        let request = request.body(Bytes::new()).ok()?;
+        let response = client.send(request).await.ok()?;
+        let body = read_body(response.into_body(), ANSWER_BYTES_MAX).await.ok()?;
+        let status = GetStatus::decode_reply(&body).ok()?;
+        Some((status.survives?, status.workloads))
+    }
+
+    async fn assess_locally(&self, members: Members) -> Arc<Assessment> {
+        let features = self.local.server().map(|server| server.options().features);
+        let Some((store, features)) = self.stores.current().zip(features) else {
+            if let Ok(mut cache) = self.cache.try_lock() {
+                *cache = None;
+            }
+            let reason = match self.member.class() {
+                Some(Class::Control) => "workloads and data are not checked, because no replica has answered",
+                _ => "workloads and data are checked only on control members",
+            };
+            return Assessment::without_objects(members, reason);
+        };
+        let now_ms = i64::try_from(self.member.clock().unix_ms()).unwrap_or(i64::MAX);
+        let scheduler = self.scheduler.clone();
+        let inputs = members.clone();
+        let assessing = async {
+            let mut slot = Arc::clone(&self.cache).lock_owned().await;
+            let assess = move || {
+                let store_ref = Arc::downgrade(&store);
+                // A panic leaves the slot empty, and not half updated.
+                let known = slot
+                    .take()
+                    .filter(|it| it.store.ptr_eq(&store_ref) && it.features == features);
+                let mut cache = known.unwrap_or_else(|| Cache {
+                    store: store_ref,
+                    features,
+                    reader: Reader::new(State::new(features, scheduler)),
+                    last: None,
+                });
+                let assessment = cache.assess(&store, inputs, now_ms);
+                *slot = Some(cache);
+                assessment
+            };
+            tokio::task::spawn_blocking(assess).await
+        };
+        match timeout(READ_DEADLINE, assessing).await {
+            Ok(Ok(assessment)) => assessment,
+            Ok(Err(error)) => {
+                tracing::error!(%error, "failed to compute the survival model");
+                Assessment::without_objects(members, "the check of workloads and data has failed")
+            }
+            Err(_) => Assessment::without_objects(members, "workloads and data are still being read"),
+        }
+    }
+}
