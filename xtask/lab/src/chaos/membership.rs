@@ -6,14 +6,15 @@ use anyhow::{Context, ensure};
 use engenho_harness::web::Browser;
 
 use super::hint;
+use super::prediction::Prediction;
 use super::workload::{self, HOST};
 use super::world::{DEADLINE, World, until};
 use crate::machine::{Machine, run};
 
-/// Waits until a member has no replica.
-async fn drained(world: &World, index: usize) -> anyhow::Result<()> {
+/// Runs a command that takes a member's replica, and waits until it is gone.
+async fn made_worker(world: &World, index: usize, command: &[&str]) -> anyhow::Result<()> {
     let (name, other) = (world.machines[index].name(), world.other_than(index)?);
-    other.engenho(&["drain", name]).await?;
+    other.engenho(&[command, &[name]].concat()).await?;
     until(&format!("{name} is a worker"), async || {
         let status = other.member.status().await?;
         ensure!(
@@ -27,7 +28,7 @@ async fn drained(world: &World, index: usize) -> anyhow::Result<()> {
 
 /// Drains a member and releases it.
 pub(crate) async fn drain(world: &mut World, index: usize) -> anyhow::Result<()> {
-    drained(world, index).await?;
+    made_worker(world, index, &["drain"]).await?;
     release(world, index).await
 }
 
@@ -43,7 +44,7 @@ async fn release(world: &mut World, index: usize) -> anyhow::Result<()> {
 
 /// Changes a member's class to node, where it must not have the site's private key, and back.
 pub(crate) async fn class(world: &mut World, index: usize) -> anyhow::Result<()> {
-    drained(world, index).await?;
+    made_worker(world, index, &["demote", "--worker"]).await?;
     let (machine, other) = (&world.machines[index], world.other_than(index)?);
     other.engenho(&["class", machine.name(), "node"]).await?;
     let key = world.site.key.lines().nth(1).context("the key is empty")?;
@@ -79,7 +80,11 @@ async fn remove(on: &Machine, args: &[&str]) -> anyhow::Result<()> {
 
 /// Expels a machine that is off. When it comes back, the operator follows its hint to join it again.
 pub(crate) async fn expel(world: &mut World, index: usize) -> anyhow::Result<()> {
+    let prediction = Prediction::of(world, index).await?;
     world.machines[index].power_off(&world.testbed).await?;
+    if let Some(prediction) = prediction {
+        prediction.compare(world, true).await?;
+    }
     let (name, other) = (world.machines[index].name(), world.other_than(index)?);
     until(&format!("{name} is reported as dead"), async || {
         let status = other.member.status().await?;

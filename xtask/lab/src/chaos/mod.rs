@@ -15,6 +15,7 @@ mod marker;
 mod membership;
 mod operator;
 mod plan;
+mod prediction;
 mod resources;
 mod step;
 mod tenant;
@@ -212,9 +213,8 @@ fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
         true => NetnsTestbed::with_uplinks(&Uplink::TWO_HOMES, root)?,
         false => NetnsTestbed::new(plan.layout.machines, root)?,
     };
-    // Before the runtime, whose threads inherit the namespace.
-    testbed.outside().enter()?;
-    tokio::runtime::Runtime::new()?.block_on(async {
+    let outside = testbed.outside().clone();
+    outside.block_on(async move || {
         let mut world = World::new(testbed, plan.layout, root, binary, args.previous.as_deref())?;
         let played = sandbox::until_orphaned(Box::pin(play(args, &mut plan, &mut world))).await;
         if played.is_err() {
@@ -257,14 +257,13 @@ async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result
             search.check(world).await?;
         }
     }
-    if world.has_backups {
-        backups::are_recent(world, false).await.context("after the last step")?;
-    }
+    backups::are_recent(world, false).await.context("after the last step")?;
     resources::return_to(world, &baseline).await?;
     if let Some(search) = search {
         search.end(world).await?;
     }
-    println!("{done} steps, {}", world.acknowledged());
+    let kills = world.compared_kills.get();
+    println!("{done} steps, {kills} kills as predicted, {}", world.acknowledged());
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use anyhow::Context;
 use engenho_harness::Uplink;
 
 use super::plan::{Action, Fault, Injection, Step};
+use super::prediction::Prediction;
 use super::tenant::Tenant;
 use super::world::{DEADLINE, World, until};
 use super::{addon, checks, membership, operator, tenant};
@@ -95,6 +96,10 @@ impl Ongoing {
             (_, Some(index)) => vec![index],
             (_, None) => vec![leader(world).await?],
         };
+        let prediction = match injection.fault {
+            Fault::Kill | Fault::PowerCut => Prediction::of(world, machines[0]).await?,
+            _ => None,
+        };
         let mut impaired = None;
         for index in &machines {
             let peer = world.other_than(*index).map(|peer| peer.name().to_owned());
@@ -107,11 +112,15 @@ impl Ongoing {
             }
             world.faulty = Some(*index);
         }
+        let ends = Instant::now() + Duration::from_millis(injection.hold_ms);
+        if let Some(prediction) = prediction {
+            prediction.compare(world, injection.fault == Fault::PowerCut).await?;
+        }
         Ok(Self {
             fault: injection.fault,
             machines,
             impaired,
-            ends: Instant::now() + Duration::from_millis(injection.hold_ms),
+            ends,
         })
     }
 

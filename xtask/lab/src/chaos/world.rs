@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use engenho_harness::images::{self, Images};
-use engenho_harness::{ApiClient, NetnsTestbed, StatusReport, eventually_every};
+use engenho_harness::{ApiClient, ClusterBuilder, NetnsTestbed, StatusReport, eventually_every};
 use serde_json::Value;
 
 use super::addon::Addon;
@@ -23,7 +23,6 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 /// The virtual IP of the API.
 pub(crate) const API_VIP: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 50);
 const POOL: &str = "192.168.77.100-192.168.77.149";
-const VOLUMES_FORMAT_LEVEL: u64 = 5;
 const POLL: Duration = Duration::from_millis(400);
 /// Absolute thresholds, a short pressure period, and no reserved memory that would depend on the host.
 const KUBELET_CONFIG: &str = "
@@ -47,10 +46,6 @@ pub(crate) struct World {
     pub root: PathBuf,
     pub binary: PathBuf,
     pub previous: Option<PathBuf>,
-    /// False if the previous release holds the cluster at a format level without replicated volumes.
-    pub has_volumes: bool,
-    /// The same for the API of volume backups.
-    pub has_backups: bool,
     pub images: Images,
     pub writer: Writer,
     pub site: Site,
@@ -62,6 +57,8 @@ pub(crate) struct World {
     pub revoked: Vec<Kubeconfig>,
     /// Indexes of the replicas that owe a scheduled snapshot, because they saw a rotation of the encryption key.
     pub rotated: Vec<usize>,
+    /// Number of kills that were compared with the survival model.
+    pub compared_kills: std::cell::Cell<u32>,
     names: std::cell::Cell<u32>,
 }
 
@@ -124,12 +121,11 @@ impl World {
             root: root.to_owned(),
             binary: binary.to_owned(),
             previous: previous.map(Path::to_owned),
-            has_volumes: level.is_none_or(|level| level >= VOLUMES_FORMAT_LEVEL),
-            has_backups: level.is_none_or(|level| level >= backups::FORMAT_LEVEL),
             faulty: None,
             snapshot: None,
             revoked: Vec::new(),
             rotated: Vec::new(),
+            compared_kills: 0.into(),
             names: 0.into(),
         })
     }
@@ -151,23 +147,15 @@ impl World {
         self.form().await?;
         self.keep_passphrase().await?;
         workload::deploy(self).await?;
-        if self.has_backups {
-            backups::schedule(self).await?;
-        }
+        backups::schedule(self).await?;
         Ok(())
     }
 
     /// Forms the cluster and imports the images.
     pub(crate) async fn form(&mut self) -> anyhow::Result<()> {
-        let (first, others) = self.machines.split_first_mut().context("no machines")?;
-        first.start().await?;
-        let ticket = first.member.ticket(u32::from(self.layout.machines)).await?;
-        for machine in others.iter_mut() {
-            machine.member.join(&ticket, false)?;
-        }
-        for machine in others {
-            machine.member.ready(DEADLINE).await?;
-        }
+        let members = self.machines.iter_mut().map(|machine| &mut machine.member);
+        let builder = ClusterBuilder::on(&self.testbed).deadline(DEADLINE);
+        builder.start(members).await?;
         self.settled().await?;
         for index in 0..self.machines.len() {
             workload::import_images(self, index).await?;

@@ -11,6 +11,7 @@ use engenho_harness::volumes::{DATA_PATH, KEEPER, VolumeState, claim, mount_clai
 use rand::prelude::*;
 
 use self::clients::{Clients, Server};
+use super::prediction::Prediction;
 use super::world::{DEADLINE, World, until};
 use super::{checks, workload};
 use crate::host_programs::Programs;
@@ -113,11 +114,15 @@ async fn fail_over(world: &mut World, programs: &Programs, seed: u64, count: u32
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..3_000))).await;
         healthy(world).await?;
         println!("failover {number}: {fault:?} on {}", world.machines[primary].name());
+        let prediction = Prediction::of(world, primary).await?;
         let (old, failed) = (primary, Instant::now());
         fault.inject(world, old).await?;
         primary = serving(world, &servers).await?;
         let served = failed.elapsed();
         failovers.add(served);
+        if let Some(prediction) = prediction {
+            prediction.compare(world, true).await?;
+        }
         // Otherwise the old primary returns while the new pod is still verifying.
         if rng.random_bool(0.5) {
             makes_progress(&servers[primary], &clients).await?;
