@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use engenho_features::{Feature, Features};
 use ipnet::IpNet;
 
-const NOT_CANONICAL: &str = "must be in canonical form";
 const NOT_AN_ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 const NOT_A_NETWORK: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
@@ -41,19 +40,29 @@ pub fn legacy_ip(text: &str) -> Vec<String> {
 
 /// Validates an IP address that must be in canonical form (upstream `IsValidIP`).
 pub fn ip(text: &str) -> Vec<String> {
+    require_canonical(text, canonical_ip(text))
+}
+
+fn require_canonical(text: &str, canonical: Result<String, &str>) -> Vec<String> {
+    match canonical {
+        Ok(canonical) if canonical == text => Vec::new(),
+        Ok(canonical) => vec![format!("must be in canonical form (\"{canonical}\")")],
+        Err(fault) => vec![fault.to_owned()],
+    }
+}
+
+/// Returns the canonical form of an IP address that all parsers read alike.
+fn canonical_ip(text: &str) -> Result<String, &'static str> {
     let Some(address) = parse_legacy_ip(text) else {
-        return vec![NOT_AN_ADDRESS.to_owned()];
+        return Err(NOT_AN_ADDRESS);
     };
     let Ok(strict) = text.parse::<IpAddr>() else {
-        return vec!["must not have leading 0s".to_owned()];
+        return Err("must not have leading 0s");
     };
     if matches!(strict, IpAddr::V6(six) if six.to_ipv4_mapped().is_some()) {
-        return vec!["must not be an IPv4-mapped IPv6 address".to_owned()];
+        return Err("must not be an IPv4-mapped IPv6 address");
     }
-    match address.to_string() {
-        canonical if canonical == text => Vec::new(),
-        canonical => vec![format!("{NOT_CANONICAL} (\"{canonical}\")")],
-    }
+    Ok(address.to_string())
 }
 
 /// Parses a CIDR with optional leading zeros. Returns the unmasked address and the prefix length.
@@ -83,37 +92,34 @@ pub fn legacy_cidr(text: &str) -> Vec<String> {
 
 /// Validates a CIDR that must be in canonical form (upstream `IsValidCIDR`).
 pub fn cidr(text: &str) -> Vec<String> {
+    require_canonical(text, canonical_cidr(text))
+}
+
+/// Returns the canonical form of a CIDR that all parsers read alike.
+fn canonical_cidr(text: &str) -> Result<String, &'static str> {
     let Some((address, length)) = parse_legacy_cidr(text) else {
-        return vec![NOT_A_NETWORK.to_owned()];
+        return Err(NOT_A_NETWORK);
     };
     let (written, digits) = text.split_once('/').unwrap_or((text, ""));
     if written.parse::<IpAddr>().is_err() || (digits.len() > 1 && digits.starts_with('0')) {
-        return vec!["must not have leading 0s in IP or prefix length".to_owned()];
+        return Err("must not have leading 0s in IP or prefix length");
     }
     if matches!(address, IpAddr::V6(six) if six.to_ipv4_mapped().is_some()) {
-        return vec!["must not have an IPv4-mapped IPv6 address".to_owned()];
+        return Err("must not have an IPv4-mapped IPv6 address");
     }
     if masked(address, length) != address {
-        return vec!["must not have bits set beyond the prefix length".to_owned()];
+        return Err("must not have bits set beyond the prefix length");
     }
-    match format!("{address}/{length}") {
-        canonical if canonical == text => Vec::new(),
-        canonical => vec![format!("{NOT_CANONICAL} (\"{canonical}\")")],
-    }
+    Ok(format!("{address}/{length}"))
 }
 
 /// Validates an IP address that all parsers must read alike, although it need not be canonical.
 pub(crate) fn strict_ip(text: &str) -> Vec<String> {
-    in_any_form(ip(text))
+    Vec::from_iter(canonical_ip(text).err().map(str::to_owned))
 }
 
 fn strict_cidr(text: &str) -> Vec<String> {
-    in_any_form(cidr(text))
-}
-
-fn in_any_form(mut messages: Vec<String>) -> Vec<String> {
-    messages.retain(|message| !message.starts_with(NOT_CANONICAL));
-    messages
+    Vec::from_iter(canonical_cidr(text).err().map(str::to_owned))
 }
 
 /// Returns the check for an IP address in a legacy field. A stored value is exempt from strict validation.
