@@ -12,6 +12,7 @@ pub mod image_reference;
 pub mod json;
 pub mod json_cursor;
 pub mod json_selector;
+pub mod maintenance;
 pub mod names;
 pub mod pod_grants;
 pub mod quantity;

@@ -70,6 +70,7 @@ pub(crate) fn list(member: &Member, unreachable: &BTreeSet<MemberId>) -> Vec<Hos
             name: name.clone(),
             health,
             is_replica: view.config().contains(id),
+            is_drained: false,
             is_control,
             addresses: extra.ips,
             networks: report

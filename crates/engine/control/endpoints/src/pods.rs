@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use engenho_apimachinery::maintenance::{RETIRING, has};
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
@@ -17,9 +18,9 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
     ready_condition(pod).is_some_and(|condition| condition.status == "True")
 }
 
-/// Returns whether the Pod has a deletion timestamp.
+/// Returns whether the Pod has a deletion timestamp, or is about to be evicted by a drain.
 pub(crate) fn is_terminating(pod: &Pod) -> bool {
-    pod.metadata.deletion_timestamp.is_some()
+    pod.metadata.deletion_timestamp.is_some() || has(&pod.metadata.annotations, RETIRING)
 }
 
 /// Returns whether the Pod's phase is `Succeeded` or `Failed`.

@@ -1,17 +1,30 @@
 //! Pod helpers shared by the lifecycle controllers: status patches, conditions and concurrent deletion.
 
 use std::future::Future;
+use std::sync::Arc;
 
-use engenho_controller_runtime::{ControlError, Delete, Key, TypedClient, times};
+use engenho_controller_runtime::{Cache, ControlError, Delete, Key, Kind, TypedClient, times};
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
 
 /// Maximum number of concurrent writes in one reconcile.
 const CONCURRENCY: usize = 16;
 /// Condition type of a Pod that is about to be deleted by a disruption.
 const DISRUPTION_TARGET: &str = "DisruptionTarget";
+/// The condition that precedes an eviction. Without it, the kubelet takes that for a user's, and deletes the emptyDirs.
+const FAILOVER: &str = "engenho.io/Failover";
+
+/// Returns the owner that a reference in `namespace` names, unless it is being deleted.
+pub(crate) fn resolve<T: Kind>(cache: &Cache, namespace: &str, owner: &OwnerReference) -> Option<Arc<T>> {
+    let is_it = |found: &Arc<T>| {
+        let metadata = found.metadata();
+        metadata.uid.as_ref() == Some(&owner.uid) && metadata.deletion_timestamp.is_none()
+    };
+    cache.get::<T>(&Key::new(namespace, &owner.name)).filter(is_it)
+}
 
 /// Returns the Pod's node name, or "" if it is unscheduled.
 pub(crate) fn node_of(pod: &Pod) -> &str {
@@ -104,6 +117,43 @@ pub(crate) async fn delete(objects: &TypedClient, pod: &Pod, grace_s: Option<i64
         ..Delete::default()
     };
     objects.delete::<Pod>(&Key::of(pod), &how).await
+}
+
+/// Sets one condition of a Pod. NotFound is not an error.
+pub(crate) async fn patch_condition(objects: &TypedClient, pod: &Pod, condition: &Value) -> Result<(), ControlError> {
+    let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
+    match objects.strategic::<Pod>(&Key::of(pod), "status", &patch).await {
+        Err(error) if !error.is_not_found() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Makes the kubelet keep a Pod's emptyDirs for a day after its eviction.
+pub(crate) async fn keep_empty_dirs(objects: &TypedClient, pod: &Pod, reason: &str) -> Result<(), ControlError> {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    if conditions.any(|condition| condition.type_ == FAILOVER) {
+        return Ok(());
+    }
+    let condition = json!({"type": FAILOVER, "status": "True", "reason": reason});
+    patch_condition(objects, pod, &condition).await
+}
+
+/// Evicts a Pod. Returns false if its budget, or the last good copy of its volume, does not allow that.
+pub(crate) async fn evict(objects: &TypedClient, pod: &Pod, is_dry_run: bool) -> Result<bool, ControlError> {
+    let dry_run = Vec::from_iter(is_dry_run.then_some("All"));
+    let eviction = json!({
+        "apiVersion": "policy/v1",
+        "kind": "Eviction",
+        "metadata": {"name": pod.metadata.name, "namespace": pod.metadata.namespace},
+        "deleteOptions": {"preconditions": {"uid": pod.metadata.uid}, "dryRun": dry_run},
+    });
+    match objects.post_to::<Pod>(&Key::of(pod), "eviction", &eviction).await {
+        Ok(_) => Ok(true),
+        Err(ControlError::Api { code, message, .. }) if code == 429 || message.contains("PodDisruptionBudget") => {
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Runs `act` on all items concurrently, and combines the errors into one.

@@ -25,6 +25,8 @@ pub struct Host {
     pub health: Health,
     /// True if it holds a replica. The failure of a replica is noticed soonest.
     pub is_replica: bool,
+    /// True if its Node is drained. The allocator of virtual IPs sets it.
+    pub is_drained: bool,
     /// True if it may decide the cluster's settings.
     pub is_control: bool,
     /// The Node's addresses.

@@ -46,9 +46,9 @@ mod trigger;
 
 pub use engenho_endpoints::{ADDRESS_SETTINGS, POOL_KEY};
 
-pub use self::addresses::API_VIP_KEY;
 pub use self::addresses::admission::ServiceAddresses;
 pub use self::addresses::pool::{Pool, PoolError};
+pub use self::addresses::{ADDRESS_ANNOTATION, API_VIP_KEY};
 pub use self::controllers::{Options, add};
 pub use self::feed::{Feed, Poll, Reply};
 pub use self::host::{Health, Host};

@@ -79,6 +79,17 @@ impl Batch {
         });
     }
 
+    /// Creates a table that the kernel deletes when the socket that commits this batch closes.
+    pub fn add_owned_table(&mut self) {
+        // NFTA_TABLE_FLAGS and NFT_TABLE_F_OWNER
+        const FLAGS: u16 = 2;
+        const OWNER: u32 = 2;
+        self.message(message::TABLE_NEW, flag::CREATE, |out, table| {
+            out.put_text(wire::table::NAME, table);
+            out.put_u32(FLAGS, OWNER);
+        });
+    }
+
     /// Deletes the table and its content. The table must exist.
     pub fn delete_table(&mut self) {
         self.message(message::TABLE_DELETE, 0, |out, table| {

@@ -21,6 +21,7 @@ pub mod hostports;
 mod list;
 mod netlink;
 mod object;
+pub mod pause;
 mod replace;
 pub mod reserved;
 pub mod steps;

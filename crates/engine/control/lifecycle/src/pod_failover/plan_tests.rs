@@ -43,7 +43,8 @@ fn decide(fault: Fault, change: impl FnOnce(&mut Case)) -> Result<Move, Stay> {
         },
     };
     change(&mut case);
-    let spec = json!({"selector": {"matchLabels": {TEMPLATE_HASH: "h"}}, "template": {"spec": case.template}});
+    let spec =
+        json!({"selector": {"matchLabels": {replacement::TEMPLATE_HASH: "h"}}, "template": {"spec": case.template}});
     let owner = if case.job.is_null() {
         let mut deployment = json!({"metadata": {}, "spec": spec});
         deployment["spec"]["strategy"] = case.strategy;

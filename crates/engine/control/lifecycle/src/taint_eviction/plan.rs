@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::maintenance::{SHUT_DOWN, has};
 use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
@@ -29,7 +30,9 @@ impl NoExecuteTaint {
 /// records.
 pub(super) fn evicting(node: &Node, known: &[NoExecuteTaint], now_unix_ms: u64) -> Arc<[NoExecuteTaint]> {
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    let taints = taints.filter(|taint| taint.effect == NO_EXECUTE);
+    let is_awaited = has(&node.metadata.labels, SHUT_DOWN);
+    let is_expected = |taint: &Taint| is_awaited && CONDITION_TAINTS.contains(&taint.key.as_str());
+    let taints = taints.filter(|taint| taint.effect == NO_EXECUTE && !is_expected(taint));
     let since = |taint: &Taint| match &taint.time_added {
         Some(added) => times::unix_ms(added),
         None => known

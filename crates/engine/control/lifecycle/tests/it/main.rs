@@ -4,6 +4,7 @@ mod csr;
 mod garbage;
 mod leases;
 mod pods;
+mod replacement;
 mod tokens;
 
 use std::time::Duration;

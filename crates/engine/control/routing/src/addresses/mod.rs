@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use engenho_apimachinery::maintenance::{DRAINED, has};
 use engenho_controller_runtime::{
     Cache, ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
     times,
@@ -38,7 +39,8 @@ use crate::trigger::{Trigger, publish};
 /// The key of the API's address in the ConfigMap [`ADDRESS_SETTINGS`].
 pub const API_VIP_KEY: &str = "api-vip";
 const LEASE_PREFIX: &str = "engenho-address-";
-const ADDRESS_ANNOTATION: &str = "engenho.io/address";
+/// The annotation of a Lease with its virtual IP.
+pub const ADDRESS_ANNOTATION: &str = "engenho.io/address";
 const OWNER_ANNOTATION: &str = "engenho.io/owner";
 /// The other users of the address, comma-separated. A release without sharing leaves the address to the owner.
 const SHARERS_ANNOTATION: &str = "engenho.io/sharers";
@@ -66,6 +68,11 @@ fn lease_key(address: IpAddr) -> Key {
     Key::new(SYSTEM, &format!("{LEASE_PREFIX}{name}"))
 }
 
+/// Returns whether engenho has drained a Node, and nobody has uncordoned it since.
+fn is_drained(node: &Node) -> bool {
+    has(&node.metadata.annotations, DRAINED) && node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+}
+
 impl Allocator {
     pub(crate) fn new(
         context: &ControllerContext,
@@ -90,7 +97,8 @@ impl Allocator {
         // A change of a member's addresses also changes `hosts`.
         let on_node = trigger.clone();
         cache.subscribe::<Node>(move |change, _| {
-            if services::fitness(change.before.as_deref()) != services::fitness(change.after.as_deref()) {
+            let state = |node: Option<&Node>| (services::fitness(node), node.is_some_and(is_drained));
+            if state(change.before.as_deref()) != state(change.after.as_deref()) {
                 on_node.fire();
             }
         });
@@ -341,7 +349,11 @@ impl Reconciler for Allocator {
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
         let cache = Arc::clone(&self.context.cache);
         cache.wait_for_sync().await?;
-        let (hosts, requests) = (self.hosts.borrow().clone(), self.requests.borrow().clone());
+        let (mut hosts, requests) = (self.hosts.borrow().clone(), self.requests.borrow().clone());
+        for host in &mut hosts {
+            let node = cache.get::<Node>(&Key::new("", &host.name));
+            host.is_drained = node.as_deref().is_some_and(is_drained);
+        }
         let Some(mut requests) = requests.filter(|_| cache.get::<Namespace>(&Key::new("", SYSTEM)).is_some()) else {
             return Ok(Requeue::OnChange);
         };

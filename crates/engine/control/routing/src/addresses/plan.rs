@@ -265,11 +265,16 @@ fn holders(owners: &Users<'_>, view: &View<'_>) -> BTreeMap<IpAddr, Assignment> 
         let serves_sharers = |host: &Host| sharers.iter().all(|sharer| serves(host, &sharer.need, *address));
         let can_serve_all = view.hosts.iter().filter(is_able).any(serves_sharers);
         let is_able = |host: &&Host| is_able(host) && (!can_serve_all || serves_sharers(host));
+        let can_avoid_drained = view.hosts.iter().filter(is_able).any(|host| !host.is_drained);
+        let is_avoided = |host: &Host| host.is_drained && can_avoid_drained;
+        let is_able = |host: &&Host| is_able(host) && !is_avoided(host);
         let current = view
             .hosts
             .iter()
             .find(|host| Some(host.name.as_str()) == stored(address));
-        let stays = |host: &&Host| is_able(host) || host.health == Health::Restarting && request.need != Need::Api;
+        let stays = |host: &&Host| {
+            is_able(host) || host.health == Health::Restarting && request.need != Need::Api && !is_avoided(host)
+        };
         let best = || {
             view.hosts
                 .iter()
@@ -326,6 +331,34 @@ mod tests {
             addresses: addresses.to_vec(),
             need: Need::Gateway,
         }
+    }
+
+    #[test]
+    fn address_leaves_a_drained_host_unless_no_other_can_hold_it() {
+        let holder = |drained: &[&str]| {
+            let mut hosts = hosts();
+            for host in &mut hosts {
+                host.is_drained = drained.contains(&host.name.as_str());
+            }
+            let assignment = Assignment {
+                owner: "a".to_owned(),
+                sharers: Vec::new(),
+                holder: Some("n2".to_owned()),
+            };
+            let (_, assignments) = plan(&View {
+                pool: Some(&"192.0.2.10-192.0.2.11".parse().unwrap()),
+                api_vip: None,
+                requests: &[gateway("a", 1, &[])],
+                stored: &[(ip(10), assignment)].into(),
+                hosts: &hosts,
+                taken: &BTreeSet::new(),
+                external: &BTreeMap::new(),
+            });
+            assignments[&ip(10)].holder.clone().unwrap()
+        };
+        assert_eq!(holder(&["n1"]), "n2");
+        assert_eq!(holder(&["n1", "n2"]), "n3");
+        assert_eq!(holder(&["n1", "n2", "n3"]), "n2");
     }
 
     #[test]

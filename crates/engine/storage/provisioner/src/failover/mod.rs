@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::maintenance::SHUT_DOWN;
 use engenho_controller_runtime::EventKind::Warning;
 use engenho_controller_runtime::{ControlError, Delete, Key, Kind, Reconciler, Requeue, Watches, times};
 use engenho_scheduler::{Decision, Nominated, Profile, schedule};
@@ -207,6 +208,7 @@ impl Reconciler for Failover {
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let (node, before) = (&*key.name, self.reported.lock().remove(key).unwrap_or_default());
         let fault = match self.cluster.liveness.of(node) {
+            _ if self.cluster.is_labelled(node, SHUT_DOWN) => return Ok(Requeue::OnChange),
             Presence::Down(_) => "is down",
             Presence::DiskFaulty(_) => "has a faulty disk",
             // The pod garbage collector deletes the pods of a node that is gone.
