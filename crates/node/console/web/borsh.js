@@ -58,6 +58,7 @@ const access = tagged({
   hold: { member: id, hold: option(keyed({ drained: unit, pinned: role })) },
   keyRotation: { step: keyed({ request: struct({ keys: keyKinds, graceS: u32 }), finish: unit, add: id, switch: id, drop: id }) },
   receipts: { root: id, count: u32 },
+  command: { command: text },
 });
 
 const upgrade = tagged({

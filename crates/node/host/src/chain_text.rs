@@ -57,6 +57,7 @@ fn describe_access(change: &AccessChange, names: &ChainNames) -> String {
         AccessChange::CertificateIssued { serial, user, .. } => format!("kubeconfig {serial:.10} issued to {user}"),
         AccessChange::CertificateRevoked { serial } => format!("kubeconfig {serial:.10} revoked"),
         AccessChange::Receipts { root, count } => format!("receipts: {count} with root {}", root.short()),
+        AccessChange::Command { command } => format!("command for the hosts: {command:?}"),
         AccessChange::KeyRotation { step } => match step {
             Step::Request { keys, .. } => format!("key rotation requested ({keys})"),
             Step::Finish => "key rotation told to finish".to_owned(),

@@ -68,7 +68,7 @@ use self::external::ExternalComponents;
 pub use self::local_volumes::{guard_uninstallers, protected_paths, volume_inventory};
 pub use self::no_quorum::{observe_readiness, register_calls};
 pub use self::node_settings::huge_pages;
-pub use self::node_shutdown::{container_shutdown, graceful_node_shutdown};
+pub use self::node_shutdown::{announce_shutdown, container_shutdown, graceful_node_shutdown};
 pub use self::paths::probe_paths;
 pub use self::ports::{OpenPorts, PortDeps, open_ports, reserve_ports};
 pub use self::reset::reset;

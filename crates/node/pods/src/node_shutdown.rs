@@ -41,6 +41,16 @@ pub fn graceful_node_shutdown(slot: &KubeletSlot) -> LocalBoxFuture<'_, ()> {
     })
 }
 
+/// Tells the other members that this node shuts down. The kubelet's own report may wait for the API, and the nodes with
+/// this one's replicas must know at once.
+pub fn announce_shutdown(announcer: &Announcer) {
+    announcer.update(|_, extra| {
+        if let Some(kubelet) = &mut extra.agent {
+            (kubelet.not_ready, kubelet.starting) = (Some(SHUTTING_DOWN.to_owned()), false);
+        }
+    });
+}
+
 /// Stops the pods and releases the volumes of a member whose exit ends its container. The container is killed after
 /// `timeout`.
 pub fn container_shutdown<'a>(
@@ -50,12 +60,7 @@ pub fn container_shutdown<'a>(
 ) -> LocalBoxFuture<'a, ()> {
     Box::pin(async move {
         let (began, handles, volumes) = (Instant::now(), slot.get(), slot.volume_agent());
-        // The kubelet's own report may wait for the API, and the nodes with this one's replicas must know at once.
-        announcer.update(|_, extra| {
-            if let Some(kubelet) = &mut extra.agent {
-                (kubelet.not_ready, kubelet.starting) = (Some(SHUTTING_DOWN.to_owned()), false);
-            }
-        });
+        announce_shutdown(announcer);
         let pods_stopped = CancellationToken::new();
         let pods = async {
             if let Some(handles) = &handles {

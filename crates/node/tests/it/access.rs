@@ -103,6 +103,9 @@ fn node_class_serves_kubectl_but_rejects_admin_commands_until_changed() {
             &["kubeconfig"],
             &["release", "n2"],
             &["expel", "n1"],
+            &["drain", "n1"],
+            &["reboot", "n2", "--yes"],
+            &["shutdown", "--all", "--yes"],
             &["class", "n2", "control"],
             &["formation", "set", "--voters", "3"],
             &["upgrade", "abort"],
@@ -137,11 +140,11 @@ fn node_class_serves_kubectl_but_rejects_admin_commands_until_changed() {
                 .cli(&["class", "n2", "node"])
                 .await?
                 .refused(4)?
-                .contains("engenho drain n2")
+                .contains("engenho demote n2 --worker")
         );
-        let mut drain = control.command(&["drain", "n2"]);
-        drain.env("SUDO_USER", "alice");
-        engenho_harness::run(drain, 2 * SOON).await?.ok()?;
+        let mut demote = control.command(&["demote", "n2", "--worker"]);
+        demote.env("SUDO_USER", "alice");
+        engenho_harness::run(demote, 2 * SOON).await?.ok()?;
         let said = control.cli(&["class", "n2", "node"]).await?.ok()?;
         assert!(said.contains("had the cluster's keys"), "{said}");
         until_secrets_answer(&its_own, 401).await?;
@@ -159,8 +162,9 @@ fn node_class_serves_kubectl_but_rejects_admin_commands_until_changed() {
             log.contains("n2 admitted as a node") && log.contains("n2: class control, by n1"),
             "{log}"
         );
-        let is_drain = |line: &str| line.contains("n2 drained, by n1") && line.contains("asked for by alice (sudo as ");
-        assert!(log.lines().any(is_drain), "{log}");
+        let is_demotion =
+            |line: &str| line.contains("n2 pinned as a worker, by n1") && line.contains("asked for by alice (sudo as ");
+        assert!(log.lines().any(is_demotion), "{log}");
         control.cli(&["chain", "verify"]).await?.ok()?;
         cluster.finish().await
     });

@@ -28,9 +28,9 @@ fn forwarded_writes_have_a_definite_outcome_across_failures() {
         let workers: Vec<String> = status.names_of("worker").into_iter().map(str::to_owned).collect();
         let voters: Vec<String> = status.names_of("voter").into_iter().map(str::to_owned).collect();
         ensure!((workers.len(), voters.len()) == (2, 3), "{status:?}");
-        // Draining keeps the workers from being promoted when a voter dies.
+        // This keeps the workers from being promoted when a voter dies.
         for worker in &workers {
-            cluster.running()?.cli(&["drain", worker]).await?.ok()?;
+            cluster.running()?.cli(&["demote", worker, "--worker"]).await?.ok()?;
         }
         prepare(&cluster.running()?.api()?, LOADS).await?;
         let clients = workers

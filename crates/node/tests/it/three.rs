@@ -1,5 +1,5 @@
-//! Three voters: linearizable reads on every member, leader failover without data loss, and a restart of the whole
-//! cluster.
+//! Three voters: linearizable reads on every member, leader failover without data loss, and a restart, a rolling
+//! reboot and a shutdown of the whole cluster.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
@@ -27,6 +27,8 @@ fn three_voters_survive_failover_power_loss_and_address_changes() {
         written.extend(leader_stopped(&mut cluster).await?);
         written.extend(everyone_killed(&mut cluster).await?);
         require_all(&cluster.running()?.api()?, LOADS, &written).await?;
+        rebooted(&cluster).await?;
+        shut_down(&mut cluster).await?;
         every_address_changed(&mut cluster).await?;
         require_all(&cluster.running()?.api()?, LOADS, &written).await?;
         chain_is_verified_offline(&cluster).await?;
@@ -92,6 +94,66 @@ async fn nothing_is_written_while_idle(cluster: &Cluster) -> anyhow::Result<()> 
         after.applied().saturating_sub(before.applied())
     );
     Ok(())
+}
+
+/// A reboot stops at a failed command. Another restarts every member, the leader too, and never this host.
+async fn rebooted(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.settled(SETTLED).await?;
+    let member = cluster.running()?;
+    let runs = cluster.root().join("runs");
+    let reboot = |then: &str| {
+        let command = format!("echo $MEMBER >> '{}'; {then}", runs.display());
+        let command = member.command(&["reboot", "--all", "--yes", "--exec", &command]);
+        engenho_harness::run(command, 4 * SETTLED)
+    };
+    let failure = reboot("exit 7").await?.refused(1)?;
+    let stopped_at = std::fs::read_to_string(&runs)?.trim().to_owned();
+    ensure!(
+        failure.contains(&format!("{stopped_at}: the command exited with 7")),
+        "{failure}"
+    );
+    let is_cordoned = async || {
+        let node = member.api()?.get(&format!("/api/v1/nodes/{stopped_at}")).await?;
+        anyhow::Ok(node.want(200)?.json()?["spec"]["unschedulable"] == true)
+    };
+    ensure!(is_cordoned().await?);
+    member.cli(&["release", &stopped_at]).await?.ok()?;
+
+    std::fs::remove_file(&runs)?;
+    reboot("true").await?.ok()?;
+    let ran = std::fs::read_to_string(&runs)?;
+    let mut ran = Vec::from_iter(ran.lines());
+    ran.sort_unstable();
+    ensure!(ran == ["n1", "n2", "n3"], "{ran:?}");
+    ensure!(!is_cordoned().await?);
+    for member in &cluster.members {
+        let log = std::fs::read_to_string(member.log())?;
+        ensure!(
+            log.matches("restarting only this member").count() == 1,
+            "{}",
+            member.name
+        );
+    }
+    let chain = member.cli(&["chain", "log"]).await?.ok()?;
+    ensure!(chain.contains("exit 7"), "{chain}");
+    Ok(())
+}
+
+/// A shutdown ends every member, and the cluster stops waiting for them once they are back.
+async fn shut_down(cluster: &mut Cluster) -> anyhow::Result<()> {
+    cluster.running()?.cli(&["shutdown", "--all", "--yes"]).await?.ok()?;
+    for member in &mut cluster.members {
+        ensure!(member.exit(SETTLED).await?.success(), "{}", member.log_tail(20));
+    }
+    cluster.restart_all().await?;
+    let api = cluster.running()?.api()?;
+    engenho_harness::eventually("no Node is awaited", SETTLED, async || {
+        let path = "/api/v1/nodes?labelSelector=node-restriction.kubernetes.io/engenho-shut-down";
+        let awaited = api.get(path).await?.want(200)?.json()?;
+        ensure!(awaited["items"] == serde_json::json!([]), "{awaited}");
+        Ok(())
+    })
+    .await
 }
 
 /// Kills the leader with SIGKILL under write load.

@@ -9,6 +9,7 @@ mod binary;
 mod downgrade;
 mod impact;
 pub mod kubernetes;
+pub mod members;
 mod plan;
 mod release_keys;
 mod rollout;

@@ -1,20 +1,10 @@
 //! The leader's next step in a rollout, as a pure function.
 
+use revoada_core::MemberId;
 use revoada_core::chain::UpgradeStep;
 use revoada_core::state::Rollout;
-use revoada_core::{MemberId, Role};
 
-/// One member as the leader sees it.
-#[derive(Debug, Clone)]
-pub(super) struct Candidate {
-    pub id: MemberId,
-    pub name: String,
-    pub role: Role,
-    /// True if the member is alive, serves the API, and has a replica if its role requires one.
-    pub is_healthy: bool,
-    /// CPU architecture: `None` if the member opted out of upgrades, empty if unknown.
-    pub architecture: Option<String>,
-}
+use crate::members::{self, Candidate};
 
 /// The leader's next step.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,20 +26,11 @@ pub(super) fn next(rollout: &Rollout, members: &[Candidate], leader: MemberId, i
     }
     let pending = members.iter().filter(|member| !rollout.done.contains(&member.id));
     let pending = pending.filter_map(|member| Some((member, member.architecture.as_ref()?)));
-    let order = |member: &Candidate| {
-        (
-            member.id == leader,
-            member.role.votes(),
-            member.role.is_replica(),
-            member.id,
-        )
-    };
-    let Some((member, architecture)) = pending.min_by_key(|(member, _)| order(member)) else {
+    let Some((member, architecture)) = pending.min_by_key(|(member, _)| member.order(leader)) else {
         let reason = format!("{} of {} members upgraded", rollout.done.len(), members.len());
         return Next::Record(UpgradeStep::End { completed: true }, reason);
     };
-    let matters = |other: &&Candidate| other.id == member.id || other.role.votes() || rollout.done.contains(&other.id);
-    if let Some(unhealthy) = members.iter().filter(matters).find(|other| !other.is_healthy) {
+    if let Some(unhealthy) = members::unhealthy(members, member.id, &rollout.done) {
         return Next::Wait(format!("{} is not healthy", unhealthy.name));
     }
     if in_transition {
@@ -59,11 +40,7 @@ pub(super) fn next(rollout: &Rollout, members: &[Candidate], leader: MemberId, i
         let reason = format!("there is no binary for {}, which is {architecture}", member.name);
         return Next::Record(UpgradeStep::End { completed: false }, reason);
     };
-    if member.id == leader
-        && members
-            .iter()
-            .any(|other| other.id != leader && other.role == Role::Voter)
-    {
+    if members::must_hand_over(members, member.id, leader) {
         return Next::HandOver;
     }
     let (reason, member, hash) = (format!("next {}", member.role), member.id, build.hash);
@@ -72,8 +49,8 @@ pub(super) fn next(rollout: &Rollout, members: &[Candidate], leader: MemberId, i
 
 #[cfg(test)]
 mod tests {
-    use revoada_core::Hash32;
     use revoada_core::chain::Build;
+    use revoada_core::{Hash32, Role};
 
     use super::*;
 

@@ -9,7 +9,6 @@ use engenho_admin::api::UpgradeStatus;
 use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
 use engenho_admin::snapshot::SnapshotSaver;
 use engenho_host::machine_info::architecture;
-use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
 use engenho_member::settings::minor_version;
 use foundation::failure::refused;
@@ -18,12 +17,13 @@ use revoada::Member;
 use revoada_core::chain::{Build, UpgradeStep};
 use revoada_core::release::{Approval, ReleaseRecord, verified_reason};
 use revoada_core::state::{Restart, Rollout};
-use revoada_core::{Hash32, MemberId, format};
+use revoada_core::{Hash32, MemberId};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::binary::{self, Release};
-use super::plan::{self, Candidate, Next};
+use super::members::{self, Candidate};
+use super::plan::{self, Next};
 use super::trial::{self, Attempt};
 use super::{release_keys, staging, verify};
 
@@ -151,30 +151,7 @@ impl Upgrades {
     }
 
     fn candidates(&self) -> Vec<Candidate> {
-        let (view, peer_states) = (
-            self.member.membership_view(),
-            self.member.watch_peer_states().borrow().clone(),
-        );
-        let health = self.member.health();
-        let candidate = |(id, admitted): (&MemberId, &revoada_core::chain::AdmittedMember)| {
-            let (peer_state, role) = (peer_states.get(id), view.role(id).unwrap_or(admitted.role));
-            let extra = peer_state
-                .map(|peer_state| NodeAnnouncement::of(&peer_state.announcement))
-                .unwrap_or_default();
-            Candidate {
-                id: *id,
-                name: admitted.name.clone(),
-                role,
-                is_healthy: peer_state.is_some_and(|peer_state| {
-                    let heartbeat = &peer_state.heartbeat;
-                    let has_replica =
-                        !role.is_replica() || (heartbeat.replica && !heartbeat.rebuilding && health.can_serve(id));
-                    peer_state.liveness.is_alive() && (heartbeat.api_ready || admitted.witness) && has_replica
-                }),
-                architecture: (!extra.no_self_upgrade).then_some(extra.architecture),
-            }
-        };
-        view.chain().admitted().iter().map(candidate).collect()
+        members::candidates(&self.member)
     }
 
     /// Checks and stages one binary for each architecture, and begins the rollout.
@@ -190,14 +167,12 @@ impl Upgrades {
                     "an upgrade is already in progress: see `engenho upgrade status`, or run `engenho upgrade abort`",
                 ));
             }
+            self.member.require_base_level().await?;
             let staged = self.stage(paths, grounds).await;
             let (version, builds, approval) = staged.map_err(|error| {
                 self.clean_up();
                 refused(format!("{error:#}"))
             })?;
-            if self.member.membership_view().state().level() < format::UPGRADE_BLOCKS {
-                self.member.raise_level().await?;
-            }
             if let Some(approval) = approval {
                 let builds = builds.iter().map(|build| build.hash).collect();
                 release_keys::record(&self.member, ReleaseRecord::Upgrade { builds, approval }).await?;
@@ -285,10 +260,7 @@ impl Upgrades {
         if let Some(missing) = needed.iter().find(|architecture| !given.contains(*architecture)) {
             bail!("no binary was given for the {missing} members: give one binary for each architecture");
         }
-        // Below the first level with upgrade blocks, starting an upgrade raises the level.
-        let level =
-            Some(self.member.membership_view().state().level()).filter(|level| *level >= format::UPGRADE_BLOCKS);
-        let level = level.unwrap_or(format::IMPLICIT_MAX);
+        let level = self.member.level();
         let signed = approval.as_ref().and_then(Approval::signed);
         let mut version = signed
             .map_or("unknown", |signed| signed.manifest().version())
@@ -308,12 +280,6 @@ impl Upgrades {
                 if let Some(signed) = signed {
                     signed.manifest().check_version(&release.version)?;
                 }
-                let relay = self
-                    .member
-                    .sole_relays()
-                    .first()
-                    .map(|sole| member_name(&self.member, &sole.relay));
-                release.check_relay(relay.as_deref())?;
                 version = release.version;
             }
             let architecture = built_for.to_owned();

@@ -153,11 +153,12 @@ impl Member {
 
     /// Demotes a member to worker, and waits for the demotion.
     pub async fn drain(&self, member: MemberId, reason: &str) -> Result<(), AdminError> {
-        self.hold(member, Some(Hold::Drained), reason).await?;
-        self.wait_for_worker(member).await
+        self.make_worker(member, Hold::Drained, reason).await
     }
 
-    async fn wait_for_worker(&self, member: MemberId) -> Result<(), AdminError> {
+    /// Sets a hold that allows only the role of a worker, and waits for that role.
+    pub async fn make_worker(&self, member: MemberId, hold: Hold, reason: &str) -> Result<(), AdminError> {
+        self.hold(member, Some(hold), reason).await?;
         let mut membership = self.watch_membership_view();
         let moved =
             membership.wait_for(|membership| membership.state().role(&member).is_none_or(|role| role == Role::Worker));

@@ -14,11 +14,13 @@ use super::Context;
 pub(crate) struct Maintenance {
     pub snapshots: Arc<Snapshots>,
     pub upgrades: Arc<Upgrades>,
+    /// Drains, reboots and shutdowns.
+    pub machines: Arc<engenho_maintenance::Maintenance>,
 }
 
 impl Maintenance {
     /// Starts the snapshot schedule, and the task that drives a rollout while this member leads.
-    pub(crate) fn start(cx: &Context<'_>) -> Self {
+    pub(crate) fn start(cx: &Context<'_>, machines: Arc<engenho_maintenance::Maintenance>) -> Self {
         let snapshots = Arc::new(Snapshots::new(
             cx.member.clone(),
             Arc::clone(&cx.stores),
@@ -27,14 +29,25 @@ impl Maintenance {
             cx.config.snapshots.clone(),
         ));
         let (member, stores) = (cx.member.clone(), Arc::clone(&cx.stores));
-        let obstacle = move |name: &str| engenho_admin_service::restart_obstacle(&member, &stores, name);
+        let operations = Arc::clone(&machines);
+        let obstacle = move |name: &str| match operations.running() {
+            Some(operation) => Some(format!(
+                "a {0} is in progress: see `engenho {0} --watch`",
+                operation.kind
+            )),
+            None => engenho_admin_service::restart_obstacle(&member, &stores, name),
+        };
         let upgrades = Upgrades::new(cx.member.clone(), Arc::clone(&snapshots), cx.data_dir.path());
         let upgrades = Arc::new(upgrades.with_restart_obstacle(obstacle));
         let both = join(Arc::clone(&snapshots).run(), Arc::clone(&upgrades).lead());
         cx.supervise("snapshots and upgrades", both.map(drop).boxed());
         cx.supervise("undone revocations", cx.member.clone().follow_superseded());
         cx.supervise("exposed credentials", cx.member.clone().follow_expulsions());
-        Self { snapshots, upgrades }
+        Self {
+            snapshots,
+            upgrades,
+            machines,
+        }
     }
 
     /// Takes part in rollouts while it is polled, and completes with the binary that this member must restart into.

@@ -114,6 +114,8 @@ fn commands_work_through_a_kubeconfig_under_rbac() {
         ] {
             assert_contains(&ana(line).await?.refused(2)?, "without --kubeconfig");
         }
+        let refusal = ana("reboot --all --exec true --yes").await?.refused(4)?;
+        assert_contains(&refusal, "cluster-admin");
         as_ana.post("/engenho/v1/leave", &json!(null)).await?.want(400)?;
         // The member that serves the request loses its replica.
         ana("drain n1").await?.ok()?;

@@ -236,7 +236,7 @@ async fn start() -> anyhow::Result<(Cluster, Option<NetnsTestbed>)> {
             (cluster, Some(ground))
         }
     };
-    cluster.running()?.cli(&["drain", "n4"]).await?.ok()?;
+    cluster.running()?.cli(&["demote", "n4", "--worker"]).await?.ok()?;
     let has_shape = |status: &engenho_harness::StatusReport| {
         (status.names_of("voter").len() == 3 && status.transitions.is_empty())
             .then_some(())

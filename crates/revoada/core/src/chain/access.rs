@@ -77,6 +77,11 @@ pub enum AccessChange {
         /// Number of receipts.
         count: u32,
     },
+    /// An operator asked for a shell command to run on the members' hosts. Requires format level 7.
+    Command {
+        /// The command, of at most [`AccessChange::COMMAND_BYTES_MAX`].
+        command: String,
+    },
 }
 
 /// Returns whether `text` is a complete serial number as stored in blocks: 16 to 20 bytes in lower-case hexadecimal.
@@ -85,10 +90,14 @@ pub fn is_serial(text: &str) -> bool {
 }
 
 impl AccessChange {
+    /// Maximum size of a recorded command, in bytes.
+    pub const COMMAND_BYTES_MAX: usize = 4096;
+
     /// Returns the lowest format level at which this change may be recorded.
     pub fn level(&self) -> u32 {
         match self {
             Self::Receipts { .. } => crate::format::RECEIPTS,
+            Self::Command { .. } => crate::format::CUSTODY,
             _ => crate::format::CLASSES,
         }
     }
@@ -103,6 +112,7 @@ impl AccessChange {
                 is_serial(serial) && bytes <= SUBJECT_BYTES_MAX
             }
             Self::CertificateRevoked { serial } => is_serial(serial),
+            Self::Command { command } => command.len() <= Self::COMMAND_BYTES_MAX,
             Self::Class { .. }
             | Self::TicketIssued { .. }
             | Self::TicketRevoked { .. }

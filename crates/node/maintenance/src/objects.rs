@@ -1,0 +1,138 @@
+//! The API requests of maintenance.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_apimachinery::maintenance::DRAINED;
+use engenho_client::{Client, Kind, Patch, Selector};
+use engenho_lifecycle::replacement::REPLACE;
+use engenho_member::settings::ClusterSettings;
+use engenho_volume_api::Volume;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use revoada::Member;
+use serde_json::{Value, json};
+
+use crate::pods::{Snapshot, is_cordoned, is_drained};
+
+const DEADLINE: Duration = Duration::from_secs(10);
+/// The value of [`DRAINED`] on a Node that somebody else had cordoned. A release leaves that cordon.
+const WAS_CORDONED: &str = "was-cordoned";
+
+pub(crate) struct Objects {
+    member: Member,
+    client: Client,
+}
+
+async fn bounded<T>(request: impl Future<Output = engenho_client::Result<T>>) -> Result<T> {
+    let response = tokio::time::timeout(DEADLINE, request).await;
+    Ok(response.context("the API server did not answer")??)
+}
+
+impl Objects {
+    pub(crate) fn new(member: Member, client: Client) -> Self {
+        Self { member, client }
+    }
+
+    async fn list<T: Kind>(&self) -> Result<Vec<T>> {
+        bounded(self.client.all::<T>().list(&Selector::all())).await
+    }
+
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot> {
+        let leases = self.client.namespaced::<Lease>("kube-system");
+        let leases = bounded(leases.list(&Selector::all())).await?;
+        let claims = self.list().await?;
+        let volumes = match claims.is_empty() {
+            true => Vec::new(),
+            false => bounded(self.client.custom::<Volume>("").list(&Selector::all())).await?,
+        };
+        Ok(Snapshot {
+            features: ClusterSettings::of(&self.member.membership_view())?.features,
+            nodes: self.list().await?,
+            pods: self.list().await?,
+            sets: self.list().await?,
+            deployments: self.list().await?,
+            budgets: self.list().await?,
+            persistent_volumes: self.list().await?,
+            addresses: leases.iter().filter_map(holder).collect(),
+            claims,
+            volumes,
+        })
+    }
+
+    /// Returns the names of the Nodes with a label.
+    pub(crate) async fn labelled(&self, label: &str) -> Result<Vec<String>> {
+        let found = bounded(self.client.all::<Node>().list_metadata(&Selector::labels(label))).await?;
+        Ok(found.into_iter().filter_map(|metadata| metadata.name).collect())
+    }
+
+    /// Patches an object, unless it is gone.
+    async fn patch<T: Kind>(&self, namespace: &str, name: &str, patch: &Value) -> Result<()> {
+        let api = self.client.namespaced::<T>(namespace);
+        let patched = bounded(async {
+            match api.patch(name, Patch::Merge(patch)).await {
+                Err(error) if !error.is_not_found() => Err(error),
+                _ => Ok(()),
+            }
+        });
+        let patched = patched.await;
+        patched.with_context(|| format!("failed to update the {} {name}", T::KIND))
+    }
+
+    pub(crate) async fn set_label(&self, node: &str, label: &str, is_set: bool) -> Result<()> {
+        let patch = json!({"metadata": {"labels": {label: is_set.then_some("true")}}});
+        self.patch::<Node>("", node, &patch).await
+    }
+
+    /// Cordons a Node, and marks it as drained.
+    pub(crate) async fn cordon(&self, node: &Node) -> Result<()> {
+        if is_drained(node) {
+            return Ok(());
+        }
+        let value = if is_cordoned(node) { WAS_CORDONED } else { "true" };
+        let patch = json!({"metadata": {"annotations": {DRAINED: value}}, "spec": {"unschedulable": true}});
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        self.patch::<Node>("", name, &patch).await
+    }
+
+    /// Undoes [`Self::cordon`]. Returns whether there was anything to undo.
+    pub(crate) async fn uncordon(&self, name: &str) -> Result<bool> {
+        let node = bounded(self.client.all::<Node>().get_opt(name)).await?;
+        let Some(value) = node.and_then(|node| node.metadata.annotations?.remove(DRAINED)) else {
+            return Ok(false);
+        };
+        let mut patch = json!({"metadata": {"annotations": {DRAINED: null}}});
+        if value != WAS_CORDONED {
+            patch["spec"] = json!({"unschedulable": null});
+        }
+        self.patch::<Node>("", name, &patch).await.map(|()| true)
+    }
+
+    /// Asks for a pod's replacement, or withdraws the request.
+    pub(crate) async fn replace(&self, pod: &Pod, mode: Option<&str>) -> Result<()> {
+        let metadata = &pod.metadata;
+        let patch = json!({"metadata": {"uid": metadata.uid, "annotations": {REPLACE: mode}}});
+        let namespace = metadata.namespace.as_deref().unwrap_or_default();
+        self.patch::<Pod>(namespace, metadata.name.as_deref().unwrap_or_default(), &patch)
+            .await
+    }
+
+    /// Withdraws the requests for the replacement of a Node's pods.
+    pub(crate) async fn keep_pods(&self, node: &str) -> Result<()> {
+        let selector = Selector::fields(&format!("spec.nodeName={node}"));
+        for pod in bounded(self.client.all::<Pod>().list(&selector)).await? {
+            if engenho_apimachinery::maintenance::has(&pod.metadata.annotations, REPLACE) {
+                self.replace(&pod, None).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the virtual IP of a Lease, and its holder.
+fn holder(lease: &Lease) -> Option<(IpAddr, String)> {
+    let annotations = lease.metadata.annotations.as_ref()?;
+    let address = annotations.get(engenho_routing::ADDRESS_ANNOTATION)?.parse().ok()?;
+    Some((address, lease.spec.as_ref()?.holder_identity.clone()?))
+}
