@@ -24,6 +24,7 @@ mod kubectl;
 mod lifecycle;
 mod moving_in;
 mod nine;
+mod notify;
 mod one;
 mod otlp;
 mod pods;
