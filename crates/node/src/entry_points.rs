@@ -5,12 +5,13 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use engenho_cni as network;
+use engenho_dev::demo;
 use engenho_pods::{cri_socket, dns, kubelet_marker};
 use engenho_runtime as runtime;
 use engenho_upgrade::trial;
 use engenho_volume_agent::datapath;
 
-use crate::commands::dev::{self, demo};
+use crate::commands::dev::ThisBinary;
 
 /// Runs an entry point with the whole command line.
 type Main = fn(&[OsString]) -> ExitCode;
@@ -100,9 +101,9 @@ static ENTRY_POINTS: &[EntryPoint] = &[
         main: |_| kubelet_marker::main(),
     },
     EntryPoint {
-        subcommand: dev::helper::COMMAND,
+        subcommand: engenho_dev::helper::COMMAND,
         accepts_arguments: true,
-        main: dev::helper::main,
+        main: |arguments| engenho_dev::helper::main(arguments, &ThisBinary),
     },
     EntryPoint {
         subcommand: demo::server::COMMAND,

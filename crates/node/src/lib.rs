@@ -6,12 +6,9 @@ pub mod cli;
 pub mod commands;
 mod container;
 mod entry_points;
-mod envtest;
 mod init;
-mod logging;
 pub mod output;
 pub mod run;
-mod settings;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -22,7 +19,7 @@ pub use self::allocator::Allocator;
 pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     // Hidden subcommands come first, because they manage their own children and signals.
-    if let Some(code) = envtest::run(&arguments) {
+    if let Some(code) = engenho_envtest::run(&arguments, run::components::version_info) {
         return code;
     }
     if let Some(code) = entry_points::run(&arguments).or_else(|| init::run(&arguments)) {

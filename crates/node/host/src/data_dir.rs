@@ -24,6 +24,9 @@ const START_BYTES: u64 = 256 << 10;
 /// Interval between attempts to refill the reserve.
 const REFILL_INTERVAL: Duration = Duration::from_secs(10);
 
+/// File that exists from the creation of a cluster until its format level and settings are recorded.
+pub const FOUNDING_FILE: &str = "founding";
+
 /// An open data directory. The lock is held until this is dropped.
 pub struct DataDir {
     path: PathBuf,

@@ -2,7 +2,8 @@
 
 use clap::Parser;
 
-use super::{Command, Common, EffectiveConfig};
+use super::{Common, EffectiveConfig};
+use crate::commands::Command;
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -37,5 +38,68 @@ impl Cli {
     /// Returns the invoked command with its subcommands, such as `engenho chain show`.
     pub(crate) fn invoked(&self) -> String {
         format!("engenho {}", self.effective.command())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+    use std::path::Path;
+
+    use engenho_settings::config::Mode;
+
+    use super::*;
+    use crate::cli::ParseError;
+
+    fn parse(flags: &str, file: &str) -> Result<Cli, ParseError> {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&config, file).unwrap();
+        let line = format!("engenho up --config {} {flags}", config.path().display());
+        crate::cli::parse(&Vec::from_iter(line.split_whitespace().map(OsString::from)))
+    }
+
+    #[test]
+    fn helm_is_configured_by_flags_and_by_keys() {
+        let options = |flags, file| {
+            let node = parse(flags, file).unwrap().command.node_flags().unwrap().clone();
+            let config = node.into_config(Mode::Up, Path::new("/d")).unwrap();
+            assert!(!config.control.without_controllers);
+            config.helm
+        };
+        assert_eq!(options("--disable dns", ""), engenho_helm::Options::default());
+        for given in [
+            options("--disable dns,helm --helm-job-image helm:4", "helm-job-image = 'other'"),
+            options("", "disable = ['helm']\nhelm-job-image = 'helm:4'"),
+        ] {
+            assert_eq!((given.is_disabled, given.job_image.as_deref()), (true, Some("helm:4")));
+        }
+    }
+
+    #[test]
+    fn malformed_job_image_is_a_usage_error() {
+        for image in [
+            "",
+            "Helm",
+            "helm:",
+            "helm 4",
+            "https://example.org/helm",
+            "helm@sha256:0",
+        ] {
+            let Err(ParseError::Usage(error)) = parse("", &format!("helm-job-image = '{image}'")) else {
+                panic!("{image}");
+            };
+            for part in ["invalid image reference", "from `helm-job-image` in"] {
+                assert!(error.message.contains(part), "{}", error.message);
+            }
+        }
+    }
+
+    #[test]
+    fn hint_for_helm_controller_names_helm() {
+        let Err(ParseError::Usage(error)) = parse("--disable helm-controller", "") else {
+            panic!("expected a usage error");
+        };
+        let error = format!("{error:?}");
+        assert!(error.contains("is from k3s; use --disable helm\""), "{error}");
     }
 }

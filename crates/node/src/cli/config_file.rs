@@ -203,7 +203,7 @@ mod tests {
         std::fs::write(file.path(), r"group = ['a,b', 'cn=c\,dc=d']").unwrap();
         let path = file.path().to_str().unwrap();
         let arguments = ["engenho", "kubeconfig", "--user", "ana", "--config", path].map(OsString::from);
-        let crate::cli::Command::Kubeconfig(args) = crate::cli::parse(&arguments).unwrap().command else {
+        let crate::commands::Command::Kubeconfig(args) = crate::cli::parse(&arguments).unwrap().command else {
             panic!("another command was parsed");
         };
         assert_eq!(crate::cli::values::join_escaped(&args.group), ["a", "b", "cn=c,dc=d"]);

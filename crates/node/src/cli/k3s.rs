@@ -62,7 +62,7 @@ const FLAGS: Table = &[
     ("disable-kube-proxy", "use --disable proxy"),
     ("disable-network-policy", "use --disable network-policy"),
     ("disable-agent", "use --runtime none"),
-    ("disable-apiserver disable-etcd", "omit it: the cluster assigns roles, and `engenho drain` keeps the store off a member"),
+    ("disable-apiserver disable-etcd", "omit it: the cluster assigns roles, and `engenho demote --worker` keeps the store off a member"),
     ("disable-helm-controller", "use --disable helm"),
     ("embedded-registry", "omit it: members share images by default"),
     ("node-name with-node-id", "use --name"),

@@ -12,13 +12,10 @@ use foundation::finding::Finding;
 
 use super::config_file::{ConfigFile, config_path};
 use super::precedence::Corrections;
-use super::{Cli, EffectiveConfig, Origin};
+use super::{CONFIG_FILE, Cli, EffectiveConfig, Origin, variable};
 use crate::commands::Command as Parsed;
 use crate::commands::config::ConfigCommand;
 use crate::output::CommandError;
-
-/// The configuration file that `install` writes.
-pub const CONFIG_FILE: &str = "/etc/engenho/config.toml";
 
 /// The reason that parsing produced no command to run.
 #[derive(Debug)]
@@ -48,11 +45,6 @@ pub fn command() -> Command {
             None => arg,
         }
     })
-}
-
-/// Returns the name of the environment variable for a long flag.
-pub fn variable(long: &str) -> String {
-    format!("ENGENHO_{}", long.replace('-', "_").to_uppercase())
 }
 
 fn adjust(command: Command, change: &mut dyn FnMut(Arg) -> Arg) -> Command {
@@ -184,7 +176,8 @@ fn parse_once(arguments: &[OsString], settings: &ConfigFile) -> Result<(Cli, Com
                 false => ParseError::Help(error),
             }
         })?;
-    cli.effective = EffectiveConfig::new(&command, &matches, settings);
+    let file_keys = settings.values.keys().cloned().collect();
+    cli.effective = EffectiveConfig::new(&command, &matches, &settings.path, file_keys);
     Ok((cli, command, matches))
 }
 

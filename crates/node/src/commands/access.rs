@@ -39,7 +39,7 @@ pub enum CredentialCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     engenho class n2 control                   # allow n2 to hold a replica\n  \
-    engenho drain n3 && engenho class n3 node  # restrict n3 to running pods")]
+    engenho demote n3 --worker && engenho class n3 node  # restrict n3 to running pods")]
 pub struct ClassArgs {
     /// Member name, ID or ID prefix
     #[arg(value_name = "MEMBER")]

@@ -4,18 +4,53 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
+use clap::{Args, Subcommand};
 use engenho_apiserver::audit_chain::Verifier;
 use serde_json::{Value, json};
 
-use super::print_json;
-use crate::cli::{AuditCommand, AuditVerifyArgs, Output};
+use super::{Invocation, Profile, Run, Scope, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, print};
 
 /// Maximum length of a line to read, far above that of any line that the API server writes.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
+/// Verify API server audit logs
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+    engenho audit verify /var/lib/engenho/audit/*.log")]
+pub enum AuditCommand {
+    /// Verify the hash chain of audit log files, and report the first modified or missing line
+    #[command(after_help = "Examples:\n  \
+        engenho audit verify /var/lib/engenho/audit/*.log\n  \
+        engenho audit verify -o json copy/audit-000000000001.log\n\n\
+        No running member is needed. The exit code is 1 if the log was modified. To detect truncation at the end of\n\
+        the log, store the printed head hash elsewhere and compare it later.")]
+    Verify(AuditVerifyArgs),
+}
+
+impl Run for AuditCommand {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Offline)
+    }
+
+    fn run(self, _: &Invocation) -> Result<(), CommandError> {
+        audit(self)
+    }
+}
+
+/// Arguments of `audit verify`.
+#[derive(Debug, Args)]
+pub struct AuditVerifyArgs {
+    /// Files from DATA_DIR/audit: all of them, or a consecutive range
+    #[arg(value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
 /// Runs a subcommand of `audit`.
-pub(crate) fn audit(command: AuditCommand) -> Result<(), CommandError> {
+fn audit(command: AuditCommand) -> Result<(), CommandError> {
     match command {
         AuditCommand::Verify(args) => verify(&args),
     }

@@ -2,20 +2,57 @@
 
 use std::path::Path;
 
+use clap::Subcommand;
 use engenho_admin::api::{BinaryRow, GetStatus, ImageRequest};
 use engenho_admin::images::ListBinaries;
 use engenho_admin::{Client, Target};
+use engenho_cli::output::note;
 use serde_json::{Value, json};
 
 use super::image::with_progress;
-use super::print_json;
 use super::release_keys::signer_cell;
-use super::snapshot::note;
-use crate::cli::{BinaryCommand, Output};
+use super::{Invocation, Profile, Run, Scope, block_on, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, print, table};
 
+/// List or download the engenho binaries that members run
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  engenho binary list")]
+pub enum BinaryCommand {
+    /// List the version, platform and BLAKE3 hash of each member's binary
+    #[command(
+        alias = "ls",
+        after_help = "Examples:\n  engenho binary list\n  engenho binary list -o json"
+    )]
+    List(OutputFlag),
+    /// Download another member's binary into the data directory and print its path, without installing or running it
+    #[command(
+        after_help = "Examples:\n  engenho binary fetch 99d93d1924dd9c388d2ea629404bae4c1a36ef1b7da47dd2560a6c38c6694ed4"
+    )]
+    Fetch {
+        /// Full BLAKE3 hash of the binary, as printed by `engenho binary list` or b3sum
+        hash: revoada_core::Hash32,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+}
+
+impl Run for BinaryCommand {
+    fn profile(&self) -> Profile {
+        let profile = match self {
+            Self::List(_) => Profile::new(Scope::Cluster),
+            Self::Fetch { .. } => Profile::new(Scope::Member).reaches_dev(),
+        };
+        profile.hint("run `engenho binary list` to see which members have which binary")
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(binary(self, &cx.target))
+    }
+}
+
 /// Runs a subcommand of `binary`.
-pub(crate) async fn binary(command: BinaryCommand, target: &Target) -> Result<(), CommandError> {
+async fn binary(command: BinaryCommand, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     match command {
         BinaryCommand::List(output) => {

@@ -1,20 +1,132 @@
 //! `engenho chain`: display, verification and export of the signed history of membership and roles.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::{Args, Subcommand};
 use engenho_admin::chain::{GetAttachments, GetChain, IssueReceipts};
 use engenho_admin::{Client, Target};
 use engenho_tameshi::Export;
+use revoada_core::chain::note::NoteKey;
 use revoada_core::chain::{BUNDLE_BYTES_MAX, Bundle, BundleError, ChainState, Event, verify_bundle};
 use serde_json::{Value, json};
 
 use super::chain_evidence::Verification;
-use super::print_json;
-use crate::cli::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs, Output};
+use super::{Invocation, LOG_HINT, Profile, Run, Scope, block_on, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{ChainNames, CommandError, block_view, clean, log_table, print, show_block, show_genesis};
 
+/// Inspect, verify or export the chain, the signed history of membership and role changes
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+    engenho chain log\n  \
+    engenho chain show 7\n  \
+    engenho chain export --out chain.json\n  \
+    engenho chain verify --bundle chain.json --cluster 3f2a...")]
+pub enum ChainCommand {
+    /// List all entries (blocks) of the membership history
+    #[command(after_help = "Examples:\n  engenho chain log\n  engenho chain log --bundle chain.json")]
+    Log(ChainLogArgs),
+    /// Show one entry (block) of the membership history with its signatures
+    #[command(after_help = "Examples:\n  engenho chain show 3\n  engenho chain show 3 -o json")]
+    Show(ChainShowArgs),
+    /// Verify the chain's hash links, membership rules and signatures
+    #[command(after_help = "Examples:\n  \
+        engenho chain verify\n  \
+        engenho chain verify --bundle chain.json --cluster 3f2a...\n  \
+        engenho chain verify --bundle chain.json --at 2026-03-01T14:30:00Z\n\n\
+        With --bundle, neither a running member nor a data directory is needed. Without --cluster, the command proves\n\
+        only that the chain is internally consistent.")]
+    Verify(ChainVerifyArgs),
+    /// Export the chain to a bundle file for offline verification
+    #[command(
+        after_help = "Examples:\n  engenho chain export --out chain.json\n  engenho chain export --out - | gzip > chain.json.gz"
+    )]
+    Export(ChainExportArgs),
+}
+
+impl Run for ChainCommand {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(LOG_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(chain(self, &cx.target))
+    }
+}
+
+/// The `--bundle` flag.
+#[derive(Debug, Args)]
+pub struct BundleFlag {
+    /// Read the chain from this exported bundle instead of the running member
+    #[arg(long, value_name = "FILE")]
+    pub bundle: Option<PathBuf>,
+}
+
+/// Arguments of `chain log`.
+#[derive(Debug, Args)]
+pub struct ChainLogArgs {
+    #[command(flatten)]
+    pub bundle: BundleFlag,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `chain show`.
+#[derive(Debug, Args)]
+pub struct ChainShowArgs {
+    /// Block index; 0 is the genesis block
+    #[arg(value_name = "N")]
+    pub index: u64,
+    #[command(flatten)]
+    pub bundle: BundleFlag,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `chain verify`.
+#[derive(Debug, Args)]
+pub struct ChainVerifyArgs {
+    #[command(flatten)]
+    pub bundle: BundleFlag,
+    /// Expected cluster ID
+    #[arg(long, value_name = "ID")]
+    pub cluster: Option<revoada_core::ClusterId>,
+
+    /// Verifier key (NAME+ID+BASE64) of an outside witness that must have cosigned the chain; repeatable
+    #[arg(long, value_name = "KEY", value_parser = engenho_tameshi::cosigning::witness_key)]
+    pub cosigner: Vec<NoteKey>,
+
+    /// Number of those witnesses that suffices [default: all]
+    #[arg(long, value_name = "N", requires = "cosigner")]
+    pub min_cosigners: Option<std::num::NonZeroUsize>,
+
+    /// Also list who held which role at this time (RFC 3339)
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub at: Option<u64>,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `chain export`.
+#[derive(Debug, Args)]
+pub struct ChainExportArgs {
+    /// File to write, or `-` for standard output
+    #[arg(long, value_name = "FILE", required = true)]
+    pub out: PathBuf,
+
+    /// Attach the proofs of admission for an image digest, NAMESPACE/WORKLOAD, a Receipt's name, or `all`
+    #[arg(long, value_name = "SELECTOR")]
+    pub receipts: Option<String>,
+}
+
+/// Parses a time. The result is the end of its second, because `chain log` prints whole seconds.
+fn time(text: &str) -> Result<u64, &'static str> {
+    let unix_ms = engenho_apimachinery::time::parse(text).ok_or("expected a time such as 2026-03-01T14:30:00Z")?;
+    Ok(unix_ms / 1000 * 1000 + 999)
+}
+
 /// Runs a subcommand of `chain`.
-pub(crate) async fn chain(command: ChainCommand, target: &Target) -> Result<(), CommandError> {
+async fn chain(command: ChainCommand, target: &Target) -> Result<(), CommandError> {
     match command {
         ChainCommand::Log(args) => log(args, target).await,
         ChainCommand::Show(args) => show(args, target).await,
@@ -35,11 +147,7 @@ async fn fetch(target: &Target, receipts: Option<String>) -> Result<Export, Comm
     let client = Client::open(target).await?;
     let attachments = match receipts {
         Some(selector) => client.call(&IssueReceipts(selector)).await?,
-        None => match client.call(&GetAttachments).await {
-            // An older member has no such route, and no attachments.
-            Err(error) if error.is_usage() => Default::default(),
-            attachments => attachments?,
-        },
+        None => client.call(&GetAttachments).await?,
     };
     Ok(Export {
         bundle: client.call(&GetChain).await?,
@@ -189,7 +297,9 @@ async fn export(args: ChainExportArgs, target: &Target) -> Result<(), CommandErr
         std::fs::create_dir_all(path.with_file_name(""))?;
         Ok(foundation::file::replace(path, &text, foundation::file::PRIVATE)?)
     };
-    let written = super::sudo::write(super::sudo::SudoUser::current(), &args.out, as_caller, |_| Ok(json));
+    let written = engenho_cli::sudo::write(engenho_cli::sudo::SudoUser::current(), &args.out, as_caller, |_| {
+        Ok(json)
+    });
     written.map_err(|error| {
         CommandError::failed(
             format!("failed to write {}: {error}", args.out.display()),

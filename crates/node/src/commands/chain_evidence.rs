@@ -7,7 +7,7 @@ use revoada_core::chain::ChainState;
 use revoada_core::release::ReleaseHistory;
 use serde_json::{Value, json};
 
-use crate::cli::ChainVerifyArgs;
+use super::chain::ChainVerifyArgs;
 use crate::output::{ChainNames, CommandError, clean, rfc3339, table};
 
 /// The output of a successful verification.

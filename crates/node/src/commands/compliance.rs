@@ -1,16 +1,60 @@
 //! `engenho compliance scan`.
 
+use clap::{Subcommand, ValueEnum};
 use engenho_admin::chain::ScanCompliance;
 use engenho_admin::{Client, Target};
 use engenho_kensa::{Outcome, Report};
 use serde_json::json;
 
-use super::print_json;
-use crate::cli::{ComplianceCommand, ReportFormat};
+use super::{Invocation, LOG_HINT, Profile, Run, Scope, block_on, print_json};
 use crate::output::{CommandError, clean, plural, print};
 
+/// Check the cluster against the CIS Kubernetes Benchmark and the Pod Security Standards
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  engenho compliance scan")]
+pub enum ComplianceCommand {
+    /// Assess every control on all members, and print the results with evidence and remedies
+    #[command(after_help = "Examples:\n  \
+        engenho compliance scan\n  \
+        engenho compliance scan -o oscal > assessment-results.json\n  \
+        engenho compliance scan --strict --kubeconfig auditor.kubeconfig")]
+    Scan {
+        /// Output format
+        #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
+        output: ReportFormat,
+
+        /// Exit with code 1 if a control fails
+        #[arg(long)]
+        strict: bool,
+    },
+}
+
+impl Run for ComplianceCommand {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(LOG_HINT).wide()
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(compliance(self, &cx.target))
+    }
+}
+
+/// Format of a compliance report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ReportFormat {
+    /// One line for each control, and the details of failures
+    #[value(alias = "text")]
+    Table,
+    /// The details of every control
+    Wide,
+    /// JSON
+    Json,
+    /// OSCAL assessment results in JSON
+    Oscal,
+}
+
 /// Runs a scan and prints its report.
-pub(crate) async fn compliance(
+async fn compliance(
     ComplianceCommand::Scan { output, strict }: ComplianceCommand,
     target: &Target,
 ) -> Result<(), CommandError> {

@@ -3,21 +3,69 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use clap::Subcommand;
 use engenho_admin::Target;
+use engenho_cli::output::note;
+use engenho_settings::config::Mode;
+use engenho_settings::flags::UpArgs;
 use foundation::failure::FailureKind;
 use serde_json::{Map, Value, json};
 
-use super::snapshot::note;
-use super::{block_on, cluster_settings, print_json};
-use crate::cli::{
-    self, CONFIG_FILE, Cli, Command, ConfigCommand, ConfigKey, EffectiveConfig, Origin, Output, ParseError,
-};
+use super::cluster_settings::{self, SettingsCommand};
+use super::{Command, Invocation, Profile, Run, Scope, block_on, print_json};
+use crate::cli::{self, CONFIG_FILE, Cli, ConfigKey, EffectiveConfig, Origin, Output, OutputFlag, ParseError};
 use crate::output::{CommandError, clean, print, table};
-use crate::run::config::Mode;
 use crate::run::reload;
 
+/// Show or change the cluster's settings, and show or validate this machine's configuration
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+    engenho config get\n  \
+    engenho config set audit-policy ./audit.yaml\n  \
+    engenho config show\n  \
+    engenho config check /etc/engenho/config.toml")]
+pub enum ConfigCommand {
+    /// Show this machine's value of each setting, its origin, its class, and whether a change needs a restart
+    #[command(after_help = "Examples:\n  engenho config show\n  engenho config show --config ./config.toml -o json")]
+    Show {
+        #[command(flatten)]
+        output: OutputFlag,
+        #[command(flatten)]
+        up: Box<UpArgs>,
+    },
+    /// Validate a configuration file and the files that it refers to
+    #[command(after_help = "Examples:\n  engenho config check\n  engenho config check ./config.toml")]
+    Check {
+        /// File to validate [default: the --config file, or /etc/engenho/config.toml]
+        #[arg(value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
+    /// Print the JSON Schema of the configuration file
+    #[command(after_help = "Examples:\n  engenho config schema > engenho.schema.json")]
+    Schema,
+    #[command(flatten)]
+    Settings(SettingsCommand),
+}
+
+impl Run for ConfigCommand {
+    fn profile(&self) -> Profile {
+        Profile::new(match self {
+            Self::Show { .. } | Self::Check { .. } => Scope::Host,
+            Self::Schema => Scope::Offline,
+            Self::Settings(SettingsCommand::Adopt { .. }) => Scope::Member,
+            Self::Settings(
+                SettingsCommand::Get { .. } | SettingsCommand::Set { .. } | SettingsCommand::Unset { .. },
+            ) => Scope::Cluster,
+        })
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        config(self, &cx.flags, cx.data_dir(), &cx.target)
+    }
+}
+
 /// Runs the command.
-pub(crate) fn config(
+fn config(
     command: ConfigCommand,
     effective: &EffectiveConfig,
     data_dir: &Path,
@@ -35,7 +83,7 @@ pub(crate) fn config(
             };
             check(cli)?;
             block_on(async {
-                if let Some(warning) = crate::settings::check_flags(&data_dir, &flags).await? {
+                if let Some(warning) = engenho_settings::check_flags(&data_dir, &flags).await? {
                     note(&clean(&format!("warning: {warning}")));
                 }
                 Ok(())
@@ -78,9 +126,10 @@ fn typed(key: &ConfigKey, values: &[String]) -> Value {
 
 fn show(effective: &EffectiveConfig, output: Output) -> Result<(), CommandError> {
     let keys = cli::member_keys();
+    let shown = |key: &ConfigKey| engenho_settings::keys::shown(&key.name, effective.values(&key.name));
     if output == Output::Json {
         let entry = |key: &ConfigKey| {
-            let value = typed(key, effective.values(&key.name));
+            let value = typed(key, &shown(key));
             let origin = effective.describe_origin(&key.name);
             (
                 key.name.clone(),
@@ -93,7 +142,7 @@ fn show(effective: &EffectiveConfig, output: Output) -> Result<(), CommandError>
     let row = |key: &ConfigKey| {
         let cells = [
             &key.name,
-            &effective.values(&key.name).join(","),
+            &shown(key).join(","),
             &effective.describe_origin(&key.name),
             takes_effect(key),
             key.class().name(),

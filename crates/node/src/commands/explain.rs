@@ -1,15 +1,52 @@
 //! `engenho explain pod`: the scheduler's filter and score results for each node.
 
+use clap::{Args, Subcommand};
 use engenho_admin::{Client, Target};
 use engenho_admin_service::controllers::ExplainPod;
 use serde_json::Value;
 
-use super::print_json;
-use crate::cli::{ExplainCommand, ExplainPodArgs, Output};
+use super::{Invocation, Profile, Run, Scope, block_on, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print, table};
 
+/// Explain the scheduler's decision for a pod
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+    engenho explain pod web-0\n  \
+    engenho explain pod shop/web-0 -o json\n\n\
+    A pod that is already bound to a node is evaluated as if it were unscheduled.")]
+pub enum ExplainCommand {
+    /// Show each node's score for a pod, or the scheduler plugin that rejects the node
+    #[command(after_help = "Examples:\n  \
+        engenho explain pod web-0\n  \
+        engenho explain pod shop/web-0 -o wide")]
+    Pod(ExplainPodArgs),
+}
+
+impl Run for ExplainCommand {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster)
+            .hint("check the pod with `kubectl get pods -A`, and the leader with `engenho status`")
+            .wide()
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(explain(self, &cx.target))
+    }
+}
+
+/// Arguments of `explain pod`.
+#[derive(Debug, Args)]
+pub struct ExplainPodArgs {
+    /// Pod to explain; the namespace defaults to `default`
+    #[arg(value_name = "NAMESPACE/NAME")]
+    pub pod: String,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
 /// Prints each node's score for a pod, or the plugin that rejects the node.
-pub(crate) async fn explain(command: ExplainCommand, target: &Target) -> Result<(), CommandError> {
+async fn explain(command: ExplainCommand, target: &Target) -> Result<(), CommandError> {
     let ExplainCommand::Pod(ExplainPodArgs { pod, output }) = command;
     let pod = if pod.contains('/') {
         pod

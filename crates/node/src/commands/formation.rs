@@ -1,16 +1,69 @@
 //! `engenho formation`: the desired number of voters and standbys.
 
+use clap::{Args, Subcommand, ValueEnum};
 use engenho_admin::api::{GetFormation, GetStatus, SetFormation};
 use engenho_admin::{Client, Target};
 use revoada_core::formation::{Formation, Spread};
 use serde_json::json;
 
-use super::print_json;
-use crate::cli::{FormationCommand, FormationSetArgs, Output, SpreadValue};
+use super::{Invocation, Profile, ROLES_HINT, Run, Scope, block_on, print_json};
+use crate::cli::values::{self, ReplicaCount};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, formation_words, plural, print};
 
+/// Show or set the desired number of voters and standbys
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+    engenho formation get\n  \
+    engenho formation set --voters 3 --standbys 2 --spread zone")]
+pub enum FormationCommand {
+    /// Show the desired number of voters and standbys
+    #[command(after_help = "Examples:\n  engenho formation get -o json")]
+    Get(OutputFlag),
+    /// Change the formation; omitted settings keep their values
+    #[command(after_help = "Examples:\n  \
+        engenho formation set --voters 3 --standbys 2\n  \
+        engenho formation set --voters auto --standbys auto")]
+    Set(FormationSetArgs),
+}
+
+impl Run for FormationCommand {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(ROLES_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(formation(self, &cx.target))
+    }
+}
+
+/// Arguments of `formation set`.
+#[derive(Debug, Args)]
+pub struct FormationSetArgs {
+    /// Desired number of voters: 1, 3, 5, 7, or `auto` for 1, then 3 from three members and 5 from five
+    #[arg(long, value_name = "N", value_parser = values::voters)]
+    pub voters: Option<ReplicaCount>,
+    /// Desired number of standbys: 0 to 7, or `auto`
+    #[arg(long, value_name = "N", value_parser = values::standbys)]
+    pub standbys: Option<ReplicaCount>,
+    /// Failure domain to spread replicas over
+    #[arg(long, value_enum)]
+    pub spread: Option<SpreadValue>,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Values of `--spread`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum SpreadValue {
+    /// Spread replicas as evenly as possible over the members' --zone values
+    Zone,
+    /// Ignore zones
+    None,
+}
+
 /// Prints the formation, after changing it for `set`.
-pub(crate) async fn formation(command: FormationCommand, target: &Target) -> Result<(), CommandError> {
+async fn formation(command: FormationCommand, target: &Target) -> Result<(), CommandError> {
     match command {
         FormationCommand::Get(flag) => {
             let client = Client::open(target).await?;

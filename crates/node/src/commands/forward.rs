@@ -5,10 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::Args;
 use engenho_admin::Target;
+use engenho_cli::kubeconfig::client;
+use engenho_cli::kubeconfig_file::Document;
 use engenho_client::KubeContext;
-use engenho_http::{Client, Identity, Options, Proxies, Trust, pem};
-use engenho_pki::Kubeconfig;
+use engenho_http::Client;
 use foundation::task;
 use futures_util::future::select_ok;
 use serde_json::Value;
@@ -16,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::kubeconfig_file::Document;
+use super::{Invocation, Profile, Run, Scope, block_on};
 use crate::output::{CommandError, print};
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -28,6 +30,24 @@ const CHECKS_PER_UPDATE: u32 = 30;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// The replicas' addresses.
 const ENDPOINTS: &str = "apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
+
+/// Forward local connections to a healthy member, so that kubectl survives the loss of any one
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho kubeconfig --forwarded --out admin.kubeconfig    (on a member)\n  \
+    engenho forward --kubeconfig admin.kubeconfig            (where kubectl runs)\n\n\
+    Use it on networks where --api-vip cannot work. It needs no root, and runs until it is stopped.")]
+pub struct ForwardArgs {}
+
+impl Run for ForwardArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Kubeconfig)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(forward(&cx.target))
+    }
+}
 
 fn address(server: &str) -> Option<SocketAddr> {
     server.strip_prefix("https://")?.trim_end_matches('/').parse().ok()
@@ -50,21 +70,11 @@ fn read(path: &Path, context: Option<&str>) -> Result<(SocketAddr, Vec<SocketAdd
     Ok((local, members, client(&access)?))
 }
 
-pub(super) fn client(access: &Kubeconfig) -> Result<Client> {
-    let mut options = Options::new(Trust::Only(pem::certificates(access.authority_pem.as_bytes())));
-    let chain = access.client.certificate_pem();
-    let key = access.client.key_pem();
-    options.identity = Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?);
-    options.proxies = Proxies::default();
-    options.timeout = Some(CHECK);
-    Ok(options.client()?)
-}
-
 /// Runs the command until the process is stopped.
-pub(crate) async fn forward(target: &Target) -> Result<(), CommandError> {
+async fn forward(target: &Target) -> Result<(), CommandError> {
     let KubeContext { path, name } = match target {
         Target::Cluster(context) => context.clone(),
-        Target::Member(_) => super::target::default_context(None)?,
+        Target::Member(_) => engenho_cli::kubeconfig::default_context(None)?,
     };
     let (local, members, client) = read(&path, name.as_deref()).map_err(|error| {
         let message = format!("failed to use {}: {error:#}", path.display());

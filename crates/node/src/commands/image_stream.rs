@@ -10,15 +10,12 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use engenho_cli::stream::{self, Stream};
 use foundation::input::MIB;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::TempDir;
 
-use super::stream::{self, Stream};
 use crate::output::{CommandError, bytes};
-
-/// Prefix of the temporary directories.
-pub(super) const PREFIX: &str = ".stream-";
 
 /// The image store's own limits: the size of an archive, and the space that stays free.
 const BYTES_MAX: u64 = 100 << 30;
@@ -125,7 +122,7 @@ impl Spool {
 
     fn create(data_dir: &Path, name: &str) -> Result<Self> {
         let dir = tempfile::Builder::new()
-            .prefix(PREFIX)
+            .prefix(stream::SPOOL_PREFIX)
             .tempdir_in(data_dir.canonicalize()?)?;
         let lock = File::open(dir.path())?;
         lock.lock()?;
@@ -206,7 +203,7 @@ fn remove_leftovers(data_dir: &Path) {
         let path = entry.path();
         // An empty directory may be one that another command has not locked yet.
         let has_file = || fs::read_dir(&path).is_ok_and(|mut files| files.next().is_some());
-        if entry.file_name().to_string_lossy().starts_with(PREFIX)
+        if entry.file_name().to_string_lossy().starts_with(stream::SPOOL_PREFIX)
             && has_file()
             && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok())
         {

@@ -1,30 +1,230 @@
 //! `engenho import` and `engenho export`: confirmations and output.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::{Args, Subcommand};
 use engenho_admin::api::GetStatus;
 use engenho_admin::{Client, Target};
 use engenho_client::KubeContext;
 use engenho_import::{
-    CarriedImages, Destination, Finding, Finish, ImageOptions, Import, LocalMember, Outcome, Pass, RecordOptions,
-    Report, Stage, Verdict, Verification, VerifyOptions,
+    CarriedImages, Destination, Finding, Finish, ImageOptions, Import, LocalMember, Outcome, Pass, PlacementFlags,
+    RecordOptions, Report, Stage, TransferFlags, Verdict, Verification, VerifyOptions,
 };
 use foundation::paths::Paths;
 use serde_json::{Value, json};
 
-use super::{confirm, print_json};
-use crate::cli::{
-    ExportArgs, ImportArgs, ImportCommand, ImportFinishArgs, ImportImagesArgs, ImportVerifyArgs, ImportVolumesArgs,
-    Output,
-};
+use super::{Invocation, Profile, Run, Scope, block_on, confirm, print_json};
+use crate::cli::values::Seconds;
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print};
 
 const LAST_STEP: &str = "to remove the source from a member's machine, run `engenho import uninstall-source` there: the \
     source's own uninstaller can delete volumes, even moved ones, through their mounts in /var/lib/kubelet";
 
+/// Copy a k3s, kubeadm, k0s, MicroK8s or Talos cluster into this new cluster
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho import --from k3s.yaml --dry-run  # see what would be copied, and what will not work\n  \
+    engenho import --from k3s.yaml            # copy; repeat it to resume, or to copy changes\n  \
+    engenho import images                     # copy the images, on each machine that ran the source\n  \
+    engenho import finish                     # start the workloads, once the source's have stopped\n  \
+    engenho import verify --wait 10m          # compare sites and workloads with the source's\n\n\
+    The source is never changed. --kubeconfig and --context select the target.")]
+#[command(subcommand_negates_reqs = true)]
+pub struct ImportArgs {
+    /// Kubeconfig of the cluster to copy, with the permission to read all objects
+    #[arg(long, value_name = "KUBECONFIG", required = true)]
+    pub from: Option<PathBuf>,
+    /// Context in --from [default: its current context]
+    #[arg(long, value_name = "NAME")]
+    pub from_context: Option<String>,
+    /// Only print the report; needs no engenho cluster
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Send no request to the source's sites and load balancers, so that `import verify` cannot compare their answers
+    #[arg(long)]
+    pub no_probes: bool,
+    /// Record the source's behaviour afresh, even where it is worse than in an earlier pass
+    #[arg(long)]
+    pub replace_record: bool,
+    #[command(flatten)]
+    pub placement: PlacementFlags,
+    #[command(flatten)]
+    pub transfer: TransferFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    #[command(subcommand)]
+    pub command: Option<ImportCommand>,
+}
+
+impl Run for ImportArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::MemberAndCluster)
+            .hint("fix the cause and run the command again; an import resumes where it stopped")
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(import(self, cx.data_dir(), &cx.target))
+    }
+}
+
+/// Subcommands of `import`.
+#[derive(Debug, Subcommand)]
+pub enum ImportCommand {
+    /// Copy the last changes of this machine's imported volumes, once the source's workloads have stopped
+    #[command(after_help = "Examples:\n  \
+        engenho import volumes --volumes-from ssh:root@\n  \
+        engenho import volumes --move  # after the finish, and before you uninstall the source")]
+    Volumes(ImportVolumesArgs),
+    /// Copy the images that workloads need from the source's containerd on this machine
+    #[command(after_help = "Examples:\n  \
+        engenho import images         # on each machine that ran the source, which may be running or stopped\n  \
+        engenho import images --pull  # on one member, while the source's registry and DNS still answer\n\n\
+        Members share the images, and any pod can use them, even those that needed a pull secret.")]
+    Images(ImportImagesArgs),
+    /// End the import and start its workloads
+    #[command(
+        after_help = "Examples:\n  engenho import finish\n\nStop the source's workloads first, or they run twice."
+    )]
+    Finish(ImportFinishArgs),
+    /// Compare sites, load balancers and workloads with the record of the source
+    #[command(after_help = "Examples:\n  engenho import verify --wait 10m\n\n\
+        The exit code is 1 if anything differs, or could not be checked before the move or now.")]
+    Verify(ImportVerifyArgs),
+    /// Uninstall k3s, RKE2, MicroK8s, k0s or kubeadm's node from this machine, and keep the volumes
+    #[command(after_help = "Examples:\n  engenho import uninstall-source\n\n\
+        This machine's member and its pods stop while the source's uninstaller runs.")]
+    UninstallSource(ImportUninstallSourceArgs),
+    /// Replace the cluster's Traefik or ingress-nginx with the built-in gateway
+    #[command(after_help = "Examples:\n  engenho import gateway --dry-run\n  engenho import gateway --undo")]
+    Gateway(ImportGatewayArgs),
+}
+
+/// Arguments of `import gateway`.
+#[derive(Debug, Args)]
+pub struct ImportGatewayArgs {
+    /// Only print what would change for each Ingress and route
+    #[arg(long, conflicts_with_all = ["undo", "yes"])]
+    pub dry_run: bool,
+    /// Go back to the earlier ingress controller
+    #[arg(long)]
+    pub undo: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `import uninstall-source`.
+#[derive(Debug, Args)]
+pub struct ImportUninstallSourceArgs {
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+/// Arguments of `import volumes`.
+#[derive(Debug, Args)]
+pub struct ImportVolumesArgs {
+    /// Volumes to work on [default: all]
+    #[arg(value_name = "VOLUME|NAMESPACE/CLAIM")]
+    pub names: Vec<String>,
+    /// Kubeconfig of the source, to read volumes through its pods
+    #[arg(long, value_name = "KUBECONFIG")]
+    pub from: Option<PathBuf>,
+    /// Context in --from [default: its current context]
+    #[arg(long, value_name = "NAME")]
+    pub from_context: Option<String>,
+    /// Move adopted volumes out of the source's directories, which its uninstaller deletes
+    #[arg(long = "move")]
+    pub moves: bool,
+    #[command(flatten)]
+    pub transfer: TransferFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `import finish`.
+#[derive(Debug, Args)]
+pub struct ImportFinishArgs {
+    /// Finish although objects or the data of volumes are missing
+    #[arg(long)]
+    pub force: bool,
+    /// Deployment, StatefulSet or DaemonSet to start without the admission webhooks that are not ready; repeatable
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    pub without_webhooks: Vec<String>,
+    /// Do not check whether the source's sites and load balancers still answer
+    #[arg(long)]
+    pub no_probes: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `import images`.
+#[derive(Debug, Args)]
+pub struct ImportImagesArgs {
+    /// Root directory of containerd [default: those of k3s, RKE2, k0s, MicroK8s and containerd itself]
+    #[arg(long, value_name = "DIR")]
+    pub containerd_root: Option<PathBuf>,
+    /// Also copy the images that no workload names
+    #[arg(long)]
+    pub all: bool,
+    /// Pull the needed images that cannot be copied and that no member has
+    #[arg(long)]
+    pub pull: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `import verify`.
+#[derive(Debug, Args)]
+pub struct ImportVerifyArgs {
+    /// Repeat the comparison for up to this time, while waiting can improve it
+    #[arg(long, value_name = "DURATION")]
+    pub wait: Option<Seconds>,
+    /// Compare only addresses and workloads, and send no request to sites and load balancers
+    #[arg(long)]
+    pub no_probes: bool,
+    /// Confirm that no pod of the source runs, so that answers at its addresses are this cluster's
+    #[arg(long)]
+    pub source_stopped: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Write the cluster's objects as manifests for any Kubernetes cluster
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho export --out manifests\n\n\
+    The files contain all Secrets, unencrypted. They do not contain the data of volumes.")]
+pub struct ExportArgs {
+    /// New or empty directory for the manifests
+    #[arg(long, value_name = "DIR")]
+    pub out: PathBuf,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+impl Run for ExportArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint("check that --out is a writable directory, and see `engenho status`")
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(export(self, &cx.target))
+    }
+}
+
 /// Runs `import` or one of its subcommands.
-pub(crate) async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
+async fn import(mut args: ImportArgs, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
     let from = KubeContext {
         path: args.from.take().unwrap_or_default(),
         name: args.from_context.take(),
@@ -45,7 +245,8 @@ pub(crate) async fn import(mut args: ImportArgs, data_dir: &Path, target: &Targe
         Some(ImportCommand::Verify(args)) => verify(&args, &destination.await?).await,
         Some(ImportCommand::Finish(args)) => finish(&args, &destination.await?).await,
         Some(ImportCommand::UninstallSource(args)) => {
-            Box::pin(super::install::uninstall_source(&args, data_dir, target)).await
+            let imported = async { Ok(destination.await?.needed_directories().await?) };
+            Box::pin(engenho_install::uninstall_source(args.yes, data_dir, target, imported)).await
         }
         Some(ImportCommand::Gateway(args)) => Box::pin(super::import_gateway::run(&args, &destination.await?)).await,
         None if args.dry_run => dry_run(&args, &from, Some(&destination.await?)).await,
@@ -53,7 +254,7 @@ pub(crate) async fn import(mut args: ImportArgs, data_dir: &Path, target: &Targe
     }
 }
 
-pub(super) async fn destination(data_dir: &Path, target: &Target) -> Result<Destination, CommandError> {
+async fn destination(data_dir: &Path, target: &Target) -> Result<Destination, CommandError> {
     let inventory = engenho_pods::volume_inventory(&Paths::new(data_dir));
     let context = admin_context(target).await?;
     let local = local_member(data_dir).await?;
@@ -61,7 +262,7 @@ pub(super) async fn destination(data_dir: &Path, target: &Target) -> Result<Dest
 }
 
 /// Runs `export`.
-pub(crate) async fn export(args: ExportArgs, target: &Target) -> Result<(), CommandError> {
+async fn export(args: ExportArgs, target: &Target) -> Result<(), CommandError> {
     let report = engenho_import::export(&admin_context(target).await?, &args.out, &progress).await?;
     match args.output.output {
         Output::Json => print_json(&json!(report)),
@@ -316,5 +517,5 @@ fn report_json(report: &Report) -> Value {
 }
 
 pub(super) fn progress(line: &str) {
-    super::snapshot::note(&clean(line));
+    engenho_cli::output::note(&clean(line));
 }

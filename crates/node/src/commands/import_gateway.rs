@@ -3,9 +3,9 @@
 use engenho_import::{Destination, GatewaySwitch};
 use serde_json::json;
 
-use super::import::{print_finding, progress};
+use super::import::{ImportGatewayArgs, print_finding, progress};
 use super::{confirm, print_json};
-use crate::cli::{ImportGatewayArgs, Output};
+use crate::cli::Output;
 use crate::output::{CommandError, clean, print};
 
 const WAY_BACK: &str = "to go back, run `engenho import gateway --undo`";

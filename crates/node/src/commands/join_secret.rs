@@ -2,28 +2,71 @@
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Subcommand;
 use engenho_admin::access::ListAccess;
 use engenho_admin::chain::GetChain;
 use engenho_admin::{Client, Target};
+use engenho_cli::output::note;
 use engenho_member::os::OsEntropy;
 use revoada_core::Class;
 use revoada_core::join_secret::{EXPIRES_MS, JoinSecret};
 use serde_json::json;
 
-use super::block_on;
 use super::role::print_result;
-use super::snapshot::note;
-use crate::cli::join_secret::{from_file, from_stdin};
-use crate::cli::{JoinSecretCommand, Output};
+use super::{Invocation, LOG_HINT, Profile, Run, Scope, block_on};
+use crate::cli::join_secret::{from_file, from_stdin, secret_path};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean};
 
-/// Runs the command.
-pub(super) fn run(command: &JoinSecretCommand, target: &Target) -> Result<(), CommandError> {
-    match command {
-        JoinSecretCommand::Generate { node, out, output } => generate(*node, out.as_deref(), output.output),
-        JoinSecretCommand::Add { file, output } => block_on(add(file, output.output, target)),
+/// Generate or add a join secret, with which machines form a cluster unattended
+#[derive(Debug, Clone, Subcommand)]
+#[command(after_help = "Examples:\n  \
+    engenho join-secret generate --out join-secret\n  \
+    engenho install --join-secret-file join-secret --join-peers n1,n2,n3  # on each machine\n\n\
+    `engenho ticket list` and `engenho ticket revoke` also list and revoke join secrets.")]
+pub enum JoinSecretCommand {
+    /// Generate a join secret; needs no cluster
+    #[command(after_help = "Examples:\n  \
+        engenho join-secret generate --out join-secret\n  \
+        engenho join-secret generate --node --out node-secret\n\n\
+        Without --node, the secret grants full control of the cluster until it is revoked.")]
+    Generate {
+        /// Admit only members of the class node; such a secret creates no cluster, and needs `engenho join-secret add`
+        #[arg(long)]
+        node: bool,
+        /// Write the secret to this new file, with mode 0600, instead of standard output
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Let a running cluster admit the machines that have a join secret
+    #[command(after_help = "Examples:\n  engenho join-secret add node-secret")]
+    Add {
+        /// File with the secret, or `-` for standard input
+        #[arg(value_name = "FILE", value_parser = secret_path())]
+        file: PathBuf,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+}
+
+impl Run for JoinSecretCommand {
+    fn profile(&self) -> Profile {
+        let profile = match self {
+            Self::Generate { .. } => Profile::new(Scope::Offline),
+            Self::Add { .. } => Profile::new(Scope::Cluster),
+        };
+        profile.hint(LOG_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        match self {
+            Self::Generate { node, out, output } => generate(node, out.as_deref(), output.output),
+            Self::Add { file, output } => block_on(add(&file, output.output, &cx.target)),
+        }
     }
 }
 
@@ -99,4 +142,27 @@ pub(super) fn warnings(ids: &[String]) -> String {
         )
     };
     ids.iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_cli::join_secret::misplaced;
+    use revoada_core::join_secret::PREFIX;
+
+    #[test]
+    fn secret_in_place_of_its_path_is_refused_and_not_printed() {
+        let secret = format!("{PREFIX}abcdef");
+        for words in [
+            ["up", "--join-secret-file"],
+            ["up", "--ticket-file"],
+            ["join-secret", "add"],
+            ["up", "--witness"],
+        ] {
+            let line = ["engenho", words[0], words[1], &secret].map(std::ffi::OsString::from);
+            let Err(crate::cli::ParseError::Usage(error)) = crate::cli::parse(&line) else {
+                panic!("{words:?} was accepted");
+            };
+            assert!(error == misplaced(), "{error}");
+        }
+    }
 }

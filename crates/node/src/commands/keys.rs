@@ -2,17 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use clap::ValueEnum;
+use clap::{Args, Subcommand, ValueEnum};
 use engenho_admin::keys::{GetKeys, GetPassphrase, KeysRequest, KeysStatus, ListPassphrases};
 use engenho_admin::{Client, Target, is_answered};
 use engenho_backup::offline;
+use engenho_cli::output::note;
 use engenho_member::keys::{KeyStore, WRAPPED_PASSPHRASES_FILE};
 use revoada_core::rotation::{KeyKinds, Phase};
 use serde_json::json;
 
-use super::snapshot::note;
-use super::{confirm, print_json};
-use crate::cli::{KeyKind, KeysCommand, Output, RotateArgs};
+use super::{Invocation, Profile, Run, Scope, block_on, confirm, print_json};
+use crate::cli::values::Seconds;
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print, rfc3339};
 
 /// Default grace period. Kubernetes clients read their token file again every minute.
@@ -25,8 +26,92 @@ const PASSPHRASE_ADVICE: &str = "The generated passphrase of automatic snapshots
     saves a new snapshot. Older snapshots keep their passphrases. Copy all of them off the cluster: \
     `engenho keys passphrase --all`.";
 
+const KEYS_HINT: &str = "see `engenho keys status` and the leader's log";
+
+/// Show or finish a key rotation, or print the snapshot passphrase
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  engenho keys status\n  engenho keys finish")]
+pub enum KeysCommand {
+    /// Show the CA's expiry and the state of the latest rotation
+    #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys status -o json")]
+    Status(OutputFlag),
+    /// Skip the remaining grace periods of a rotation, and wait for it to complete
+    #[command(after_help = "Examples:\n  engenho keys finish")]
+    Finish(OutputFlag),
+    /// Print the passphrase of automatic snapshots, which is derived from the encryption key
+    #[command(after_help = "Examples:\n  engenho keys passphrase > cluster.passphrase\n  \
+        engenho keys passphrase --all > cluster.passphrases")]
+    Passphrase {
+        /// Also print the passphrases from before each rotation, one on each line; --passphrase-file accepts this list
+        #[arg(long)]
+        all: bool,
+    },
+}
+
+impl Run for KeysCommand {
+    fn profile(&self) -> Profile {
+        let profile = match self {
+            Self::Status(_) | Self::Finish(_) => Profile::new(Scope::Cluster),
+            Self::Passphrase { .. } => Profile::new(Scope::Member).reaches_dev(),
+        };
+        profile.hint(KEYS_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(keys(self, &cx.target))
+    }
+}
+
+/// Rotate the CA, the service account key or the encryption key without downtime
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho rotate all            # rotate all three keys\n  \
+    engenho rotate ca --grace 2d  # give clients more time\n  \
+    engenho rotate all --now      # respond to stolen keys\n\n\
+    `engenho keys status` shows the progress.")]
+pub struct RotateArgs {
+    /// Keys to rotate
+    #[arg(value_name = "KEY", value_enum, required = true)]
+    pub keys: Vec<KeyKind>,
+    /// Grace period before the new keys are used, and again before the old keys are rejected [default: 10m, or none if
+    /// only encryption-key is rotated]
+    #[arg(long, value_name = "DURATION")]
+    pub grace: Option<Seconds>,
+    /// Retire the old keys immediately, such as after a theft; clients fail until they have new credentials
+    #[arg(long, conflicts_with = "grace")]
+    pub now: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+impl Run for RotateArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(KEYS_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(rotate(self, &cx.target))
+    }
+}
+
+/// A key that can be rotated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum KeyKind {
+    /// The cluster's CA and the front proxy CA
+    Ca,
+    /// The key that signs service account tokens
+    ServiceAccountKey,
+    /// The key that encrypts Secrets at rest
+    EncryptionKey,
+    /// All of the above
+    All,
+}
+
 /// Runs a subcommand of `keys`.
-pub(crate) async fn keys(command: KeysCommand, target: &Target) -> Result<(), CommandError> {
+async fn keys(command: KeysCommand, target: &Target) -> Result<(), CommandError> {
     // With a key provider no file has the passphrase, and a restore needs it when the member cannot start.
     if let (KeysCommand::Passphrase { all }, Target::Member(data_dir)) = (&command, target)
         && !is_answered(data_dir)
@@ -49,7 +134,7 @@ pub(crate) async fn keys(command: KeysCommand, target: &Target) -> Result<(), Co
 }
 
 /// Starts a rotation. Without a grace period, also waits for it to complete.
-pub(crate) async fn rotate(args: RotateArgs, target: &Target) -> Result<(), CommandError> {
+async fn rotate(args: RotateArgs, target: &Target) -> Result<(), CommandError> {
     let client = &Client::open(target).await?;
     let has = |kind| args.keys.contains(&KeyKind::All) || args.keys.contains(&kind);
     let keys = KeyKinds {
@@ -78,8 +163,7 @@ pub(crate) async fn rotate(args: RotateArgs, target: &Target) -> Result<(), Comm
     if args.now && before.is_rotating() {
         finish(client).await?;
     }
-    let reply = client.call(&KeysRequest::Rotate { keys, grace_s }).await?;
-    super::access::note_level(reply.raised_level);
+    client.call(&KeysRequest::Rotate { keys, grace_s }).await?;
     let status = if grace_s == 0 {
         until_ended(client).await?
     } else {

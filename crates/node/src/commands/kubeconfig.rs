@@ -3,19 +3,75 @@
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use engenho_admin::api::{GetStatus, KubeconfigRequest};
 use engenho_admin::{Client, Target};
+use engenho_cli::kubeconfig::merge_target;
+use engenho_cli::kubeconfig_file::Document;
+use engenho_cli::sudo::{self, SudoUser};
 use engenho_pki::{Kubeconfig, write_private};
 use serde_json::json;
 
-use super::kubeconfig_file::Document;
-use super::print_json;
-use super::sudo::{self, SudoUser};
-use crate::cli::{KubeconfigArgs, Output};
+use super::access::CredentialCommand;
+use super::{Invocation, LOG_HINT, Profile, Run, Scope, block_on, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print};
 
+/// Create, list or revoke kubeconfigs
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho kubeconfig --merge\n  \
+    engenho kubeconfig --out admin.kubeconfig --server https://api.example.org:6443\n  \
+    engenho kubeconfig --user ana --group developers --out ana.kubeconfig\n\n\
+    A kubeconfig expires after the member's --certificate-lifetime (30 days by default).")]
+pub struct KubeconfigArgs {
+    /// API server URL to write into the kubeconfig [default: that of --api-vip, or else this member's]
+    #[arg(long, value_name = "URL")]
+    pub server: Option<String>,
+    /// Point the kubeconfig at `engenho forward` on this local address, and add a context for each control member
+    #[arg(long, value_name = "ADDR:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:6445", value_parser = loopback, conflicts_with = "server")]
+    pub forwarded: Option<std::net::SocketAddr>,
+    /// User name in the client certificate [default: the cluster administrator]
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// Group in the client certificate; repeatable, requires --user; write a comma in a name as `\,`
+    #[arg(long, value_name = "GROUP", value_delimiter = ',', requires = "user")]
+    pub group: Vec<String>,
+    /// Write the kubeconfig to this file, with mode 0600, instead of standard output
+    #[arg(long, value_name = "FILE", conflicts_with = "merge")]
+    pub out: Option<PathBuf>,
+    /// Merge into $KUBECONFIG or ~/.kube/config, and switch to the new context
+    #[arg(long)]
+    pub merge: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    #[command(subcommand)]
+    pub command: Option<CredentialCommand>,
+}
+
+impl Run for KubeconfigArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(LOG_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(kubeconfig(self, &cx.target))
+    }
+}
+
+/// Members' certificates are valid for these two local addresses only.
+fn loopback(text: &str) -> Result<std::net::SocketAddr, String> {
+    let is_local = |address: &std::net::SocketAddr| {
+        ["127.0.0.1", "::1"].contains(&address.ip().to_string().as_str()) && address.port() != 0
+    };
+    text.parse()
+        .ok()
+        .filter(is_local)
+        .ok_or_else(|| "expected 127.0.0.1:PORT or [::1]:PORT".to_owned())
+}
+
 /// Runs the command or one of its subcommands.
-pub(crate) async fn kubeconfig(args: KubeconfigArgs, target: &Target) -> Result<(), CommandError> {
+async fn kubeconfig(args: KubeconfigArgs, target: &Target) -> Result<(), CommandError> {
     if let Some(command) = args.command {
         return super::access::kubeconfigs(command, target).await;
     }
@@ -90,24 +146,6 @@ fn unwritable(path: &Path, error: &dyn std::fmt::Display) -> CommandError {
     )
 }
 
-/// Returns the file that kubectl would modify: the first in `$KUBECONFIG`, else `~/.kube/config`.
-pub(super) fn merge_target(
-    kubeconfig: Option<std::ffi::OsString>,
-    home: Option<std::ffi::OsString>,
-) -> Result<PathBuf, CommandError> {
-    let listed = kubeconfig.and_then(|list| std::env::split_paths(&list).find(|path| !path.as_os_str().is_empty()));
-    let own = || {
-        home.filter(|home| !home.is_empty())
-            .map(|home| PathBuf::from(home).join(".kube/config"))
-    };
-    listed.or_else(own).ok_or_else(|| {
-        CommandError::usage(
-            "neither KUBECONFIG nor HOME is set, so there is no file to merge into",
-            "set one of them, or use --out FILE",
-        )
-    })
-}
-
 fn unreadable(reason: impl std::fmt::Display) -> CommandError {
     CommandError::failed(
         format!("failed to parse the kubeconfig that the member returned: {reason}"),
@@ -147,7 +185,7 @@ fn merge_all(
     let merged = user.run(move || all.iter().try_for_each(|access| merge_file(access, &target)));
     // An account that only runs scripts may have no home directory.
     if let Err(error) = merged.unwrap_or_else(|error| Err(error.into())) {
-        super::snapshot::note(&clean(&format!(
+        engenho_cli::output::note(&clean(&format!(
             "warning: failed to merge into {}: {error}; make it a valid file that your user owns, or run kubectl with sudo",
             path.display()
         )));
@@ -185,16 +223,6 @@ mod tests {
     use engenho_pki::{ClientSubject, ClusterCa};
 
     use super::*;
-
-    #[test]
-    fn merge_target_follows_kubeconfig_then_home() {
-        let target = |list: Option<&str>, home: Option<&str>| {
-            merge_target(list.map(Into::into), home.map(Into::into)).map(|path| path.display().to_string())
-        };
-        assert_eq!(target(Some(":/a:/b"), Some("/h")), Ok("/a".into()));
-        assert_eq!(target(Some(""), Some("/h")), Ok("/h/.kube/config".into()));
-        assert_eq!(target(None, None).unwrap_err().exit_code(), 2);
-    }
 
     #[test]
     fn server_must_be_an_https_url() {

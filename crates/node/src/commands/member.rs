@@ -1,27 +1,33 @@
 //! `engenho up` and `engenho join`: process setup, the Tokio runtime and signal handling around a running member.
 
+use std::ffi::OsString;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
+use clap::Args;
 use engenho_apiconfig::file::read_text;
+use engenho_cli::logging;
+use engenho_cli::process::{REMOVED_EXIT_STATUS, listen};
+use engenho_cli::ticket::ticket;
 use engenho_host::identity;
 use engenho_host::systemd::{notify, with_watchdog};
+use engenho_settings::config::{Mode, RunConfig};
+use engenho_settings::flags::UpArgs;
+use engenho_settings::restart::{self, Restart};
+use engenho_settings::source::ConfigSource;
+use engenho_settings::{has_copy, machine_config};
 use foundation::task::{self, Thread};
-use revoada_core::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketError};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{EffectiveConfig, JoinArgs, LogFormat, NodeFlags, UpArgs, hostname_label, join_secret};
-use crate::logging;
+use super::{Invocation, Profile, Run, Scope};
+use crate::cli::{EffectiveConfig, JoinSecretFlags, LogFormat, NodeFlags, ParseError, hostname_label, join_secret};
 use crate::output::progress::{JsonProgress, Progress, TextProgress};
 use crate::output::{CommandError, print};
-use crate::run::config::{Mode, RunConfig};
-use crate::run::reload::ConfigSource;
 use crate::run::{ExitReason, Removed, run};
-use crate::settings::restart::{self, Restart};
-use crate::settings::{has_copy, machine_config};
 
 /// Maximum number of Tokio worker threads. More would only add work stealing.
 const WORKERS_MAX: usize = 16;
@@ -29,14 +35,54 @@ const WORKERS_MAX: usize = 16;
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Maximum time that tasks which ignore cancellation can delay the exit.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Variable with the exit status of a member that is no longer admitted. The systemd unit sets it, and names the same
-/// status in `RestartPreventExitStatus`.
-pub(super) const REMOVED_EXIT_STATUS: &str = "ENGENHO_REMOVED_EXIT_STATUS";
+
+const START_HINT: &str = "fix the cause and start the member again; --log-level debug shows more detail";
+
+impl Run for UpArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Member).hint(START_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        up(self, cx.data_dir(), cx.flags.clone())
+    }
+}
+
+/// Run a member in the foreground, joining an existing cluster with a ticket
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho join engenho1...\n  \
+    engenho join engenho1... --zone rack-2\n  \
+    engenho join engenho1... --witness         # add a third vote to a two-machine cluster\n  \
+    ssh first engenho ticket | engenho join -  # keep the ticket out of the process list")]
+pub struct JoinArgs {
+    /// Ticket from `engenho ticket`, or `-` to read it from standard input
+    #[arg(value_name = "TICKET", env = "ENGENHO_TICKET", hide_env_values = true)]
+    pub ticket: String,
+    /// Join as a witness, which votes but serves no API and runs no pods
+    #[arg(long)]
+    pub witness: bool,
+    #[command(flatten)]
+    pub node: NodeFlags,
+}
+
+impl Run for JoinArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Member).hint(START_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        join(self, cx.data_dir(), cx.flags.clone())
+    }
+}
 
 /// Runs a member, which creates a cluster if it has no cluster, no ticket file and no join secret.
-pub(crate) fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
+fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
     let mode = match args.ticket_file.filter(|_| !identity::has_been_member(data_dir)) {
-        None if args.witness && !identity::has_been_member(data_dir) && !join_secret::is_requested(&effective) => {
+        None if args.witness
+            && !identity::has_been_member(data_dir)
+            && !join_secret::is_requested(&args.join_secret, &effective) =>
+        {
             return Err(CommandError::usage(
                 "a witness cannot create a cluster",
                 "pass --ticket-file, or use `engenho join`",
@@ -57,56 +103,31 @@ pub(crate) fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> R
             Mode::Join { ticket, witness }
         }
     };
-    serve(args.node, mode, data_dir, None, effective)
+    serve(
+        args.node,
+        args.witness,
+        args.join_secret,
+        mode,
+        data_dir,
+        None,
+        effective,
+    )
 }
 
 /// Runs a member of the ticket's cluster.
-pub(crate) fn join(args: JoinArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
+fn join(args: JoinArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
     let ticket = ticket(&args.ticket)?;
     let witness = args.witness || ticket.witness;
     let piped_ticket = ticket.encode().ok().filter(|_| args.ticket == "-");
     serve(
         args.node,
+        args.witness,
+        JoinSecretFlags::default(),
         Mode::Join { ticket, witness },
         data_dir,
         piped_ticket,
         effective,
     )
-}
-
-/// Parses a ticket; `-` reads it from standard input.
-pub(super) fn ticket(given: &str) -> Result<Ticket, CommandError> {
-    let saved = match given {
-        // The maximum does not count line breaks, indentation and comments.
-        "-" => {
-            foundation::input::read_from(&mut std::io::stdin(), TICKET_TEXT_BYTES_MAX as u64 * 16).map_err(|error| {
-                CommandError::usage(
-                    format!("failed to read a ticket from standard input: {error}"),
-                    "pipe the output of `engenho ticket` into this command",
-                )
-            })?
-        }
-        _ => given.into(),
-    };
-    let text = join_secret::without_comments(&saved);
-    text.parse().map_err(|error: TicketError| {
-        let hint = match &error {
-            TicketError::UnsupportedVersion { .. } => "use the same engenho version as the cluster",
-            TicketError::Damaged => "copy the ticket again in full, or create a new one with `engenho ticket`",
-            _ if text.contains(revoada_core::join_secret::PREFIX) => {
-                "this is a join secret: use --join-secret-file and --join-peers with `engenho up` or `engenho install`"
-            }
-            _ => "run `engenho ticket` on a member and pass its output",
-        };
-        // Drop the error's own advice, which would repeat the hint.
-        let text = error.to_string();
-        let what = text.split([':', ';']).next().unwrap_or_default().to_owned();
-        let message = match error {
-            TicketError::Damaged | TicketError::UnsupportedVersion { .. } => what,
-            _ => text,
-        };
-        CommandError::usage(message, hint)
-    })
 }
 
 /// Sets the umask, the open file limit and the huge page policy. Failures are ignored: they only cost memory or
@@ -133,6 +154,8 @@ fn configure_process() {
 /// read again.
 fn serve(
     node: NodeFlags,
+    witness: bool,
+    join_secret: JoinSecretFlags,
     mode: Mode,
     data_dir: &Path,
     piped_ticket: Option<String>,
@@ -179,8 +202,11 @@ fn serve(
         task::critical("signal handler", follow_signals(Arc::clone(&progress), stop.clone())?).spawn();
         let source = ConfigSource {
             arguments: std::env::args_os().collect(),
+            parse: parse_again,
             effective,
             invalid_flags,
+            witness,
+            join_secret,
             hangups: listen(SignalKind::hangup())?,
         };
         // Boxed: the future of a whole member is large.
@@ -211,7 +237,7 @@ fn serve(
         ));
     }
     if is_removed || matches!(ended, Ok(ExitReason::Left)) {
-        crate::settings::delete_copy(data_dir);
+        engenho_settings::delete_copy(data_dir);
     }
     // The gateway outlives its member and has private keys. A member that is refused at its start has not stopped it.
     if is_removed && let Err(error) = engenho_traffic::stop_helpers(data_dir) {
@@ -242,15 +268,6 @@ fn serve(
             ))
         }
     }
-}
-
-pub(super) fn listen(kind: SignalKind) -> Result<tokio::signal::unix::Signal, CommandError> {
-    signal(kind).map_err(|error| {
-        CommandError::failed(
-            format!("failed to install a signal handler: {error}"),
-            "check the open file limit (`ulimit -n`) and available memory",
-        )
-    })
 }
 
 /// Handles signals: the first SIGTERM or SIGINT stops the member gracefully, and a further SIGINT exits immediately.
@@ -287,6 +304,19 @@ fn follow_stdin(stop: CancellationToken) -> Result<(), CommandError> {
             "check the process limit (`ulimit -u`) and available memory",
         )
     })
+}
+
+/// Parses the command line of a running member.
+fn parse_again(arguments: &[OsString]) -> anyhow::Result<(NodeFlags, EffectiveConfig)> {
+    let cli = crate::cli::parse(arguments).map_err(|stop| match stop {
+        ParseError::Usage(error) => anyhow!(error),
+        ParseError::Help(error) => anyhow!(error),
+    })?;
+    let flags = cli.command.node_flags().cloned();
+    Ok((
+        flags.ok_or_else(|| anyhow!("the command is neither `up` nor `join`"))?,
+        cli.effective,
+    ))
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::path::Path;
 
 use engenho_host::identity::has_been_member;
 
-use crate::cli::{CONFIG_FILE, Cli, Command, ConfigCommand, Origin};
+use super::Command;
+use super::config::ConfigCommand;
+use crate::cli::{CONFIG_FILE, Cli, Origin};
 use crate::output::{CommandError, clean};
 
 const HINT: &str = "this machine's member belongs to root: run the command with sudo";
@@ -30,7 +32,7 @@ impl MissingSudo {
         if rustix::process::geteuid().is_root() || crate::container::is_main_process() {
             return None;
         }
-        let (own, system) = (&cli.common.data_dir, Path::new(super::install::SYSTEM_DATA_DIR));
+        let (own, system) = (&cli.common.data_dir, Path::new(engenho_cli::global::SYSTEM_DATA_DIR));
         let is_local = cli.common.kubeconfig.is_none() && cli.common.context.is_none();
         let misses_member = is_local
             && cli.effective.origin("data-dir") == Origin::Default
@@ -39,17 +41,15 @@ impl MissingSudo {
         let starts = matches!(cli.command, Command::Up(_) | Command::Join(_));
         let works_offline = matches!(
             cli.command,
-            Command::Snapshot { .. }
+            Command::Snapshot(_)
                 | Command::SupportBundle(_)
                 | Command::Doctor(_)
                 | Command::Reset(_)
-                | Command::Config {
-                    command: ConfigCommand::Show { .. }
-                }
+                | Command::Config(ConfigCommand::Show { .. })
         );
         let data_dir = own.display().to_string();
         if misses_member && (starts || works_offline) {
-            super::snapshot::note(&format!("warning: using {}, but {HINT}", clean(&data_dir)));
+            engenho_cli::output::note(&format!("warning: using {}, but {HINT}", clean(&data_dir)));
         }
         Some(Self {
             data_dir,
@@ -60,9 +60,10 @@ impl MissingSudo {
 
     /// Makes the hint name sudo, if that would help.
     pub(crate) fn explain(&self, mut error: CommandError) -> CommandError {
+        let is_denied = self.is_locked_out || error.io_kind == Some(ErrorKind::PermissionDenied);
         if self.misses_member && error.message.contains(&self.data_dir) {
             error.hint = HINT.to_owned();
-        } else if !error.hint.contains("sudo") && (self.is_locked_out || error.message.contains("Permission denied")) {
+        } else if is_denied && !error.hint.contains("sudo") {
             error.hint = format!("run the command with sudo, or else {}", error.hint);
         }
         error
@@ -92,6 +93,7 @@ mod tests {
         assert_eq!(hint(true, missing.clone()), HINT);
         assert!(hint(false, missing).contains("engenho up"));
         assert_eq!(hint(true, CommandError::usage("invalid URL", "fix it")), "fix it");
-        assert!(hint(false, CommandError::failed("/a: Permission denied", "fix it")).contains("sudo"));
+        let denied = CommandError::failed("failed to read /a", "fix it").caused_by(&ErrorKind::PermissionDenied.into());
+        assert!(hint(false, denied).contains("sudo"));
     }
 }

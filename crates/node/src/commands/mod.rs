@@ -1,79 +1,198 @@
-//! Dispatch of the parsed command line, and helpers that the commands share.
+//! The list of commands, and the steps that precede each of them.
 
-mod access;
+pub(crate) mod access;
 mod audit;
 mod binary;
 mod caixa;
 mod chain;
 mod chain_evidence;
 mod cluster_settings;
+mod completion;
 mod compliance;
-mod config;
-mod data_dir;
+pub(crate) mod config;
+mod declare;
 pub(crate) mod dev;
 mod doctor;
+mod envtest;
 mod expel;
 mod explain;
 mod formation;
 mod forward;
-mod hints;
 mod image;
 mod image_stream;
 mod import;
 mod import_gateway;
-mod imported_images;
-pub(crate) mod install;
+mod install;
 mod join_secret;
 mod key_exposure;
 mod keys;
 mod kubeconfig;
-mod kubeconfig_file;
+mod maintenance;
 mod member;
 mod missing_sudo;
+mod notify;
 mod ready;
 mod recover;
 mod release_keys;
 mod reset;
 mod role;
-mod snapshot;
+mod shutdown;
+pub(crate) mod snapshot;
 mod status;
-mod stream;
-mod sudo;
 mod support_bundle;
 pub(crate) mod target;
 mod ticket;
 mod ui;
 mod upgrade;
 mod upgrade_kubernetes;
-mod volume;
+mod version;
+pub(crate) mod volume;
 mod volume_backup;
 mod volume_check;
 mod volume_claims;
-mod volume_images;
 mod volume_move;
 mod volume_replicas;
 mod volume_usage;
 
-use std::future::Future;
-use std::io::{BufRead, IsTerminal, Write};
-
+use engenho_cli::output::{confirm, print_json, unencodable};
+use engenho_cli::process::block_on;
+use engenho_cli::stream;
+use engenho_dev::flags::DevCommand;
 use foundation::clock::now_ms;
 use foundation::failure::FailureKind;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::cli::{Cli, Command, LogFormat, Origin, Output, VersionArgs, command};
-use crate::output::{CommandError, print, rfc3339};
+use self::chain::ChainCommand;
+use self::config::ConfigCommand;
+use self::dev::DevLine;
+use crate::cli::{Cli, LogFlags, LogFormat, NodeFlags};
+use crate::output::{CommandError, note, rfc3339};
+
+pub(crate) use self::declare::{Invocation, Profile, Run};
+pub(crate) use engenho_cli::global::Scope;
+
+const LOG_HINT: &str = "see the member's log for details";
+const ROLES_HINT: &str = "run `engenho status` to see the members' current roles and states";
+
+declare::commands! {
+    "Try and test" {
+        Dev(dev::DevLine),
+        Envtest(engenho_envtest::EnvtestArgs),
+    }
+    "Set up" {
+        Doctor(doctor::DoctorArgs),
+        Install(install::InstallArgs),
+        Up(engenho_settings::flags::UpArgs),
+        Ticket(ticket::TicketArgs),
+        Join(member::JoinArgs),
+        #[command(subcommand)] JoinSecret(join_secret::JoinSecretCommand),
+        #[command(subcommand)] Config(config::ConfigCommand),
+    }
+    "Connect" {
+        Kubeconfig(kubeconfig::KubeconfigArgs),
+        Forward(forward::ForwardArgs),
+        Ui(ui::UiArgs),
+    }
+    "Observe and troubleshoot" {
+        Status(status::StatusArgs),
+        #[command(subcommand)] Explain(explain::ExplainCommand),
+        #[command(subcommand)] Notify(notify::NotifyCommand),
+        SupportBundle(support_bundle::SupportBundleArgs),
+    }
+    "Manage workloads" {
+        #[command(subcommand)] Image(image::ImageCommand),
+        #[command(subcommand)] Volume(volume::VolumeCommand),
+        #[command(subcommand)] Caixa(caixa::CaixaCommand),
+    }
+    "Back up, move and upgrade" {
+        #[command(subcommand)] Snapshot(snapshot::SnapshotCommand),
+        Recover(recover::RecoverArgs),
+        Import(import::ImportArgs),
+        Export(import::ExportArgs),
+        Upgrade(upgrade::UpgradeArgs),
+        #[command(subcommand)] Binary(binary::BinaryCommand),
+    }
+    "Maintain machines" {
+        Drain(maintenance::DrainArgs),
+        Release(maintenance::ReleaseArgs),
+        Reboot(maintenance::RebootArgs),
+        Shutdown(shutdown::ShutdownArgs),
+    }
+    "Assign roles" {
+        #[command(subcommand)] Formation(formation::FormationCommand),
+        Promote(role::PromoteArgs),
+        Demote(role::DemoteArgs),
+        Class(access::ClassArgs),
+    }
+    "Remove a machine" {
+        Leave(role::LeaveArgs),
+        Expel(expel::ExpelArgs),
+        Uninstall(engenho_install::UninstallArgs),
+        Reset(reset::ResetArgs),
+    }
+    "Secure and audit" {
+        Rotate(keys::RotateArgs),
+        #[command(subcommand)] Keys(keys::KeysCommand),
+        #[command(subcommand)] Chain(chain::ChainCommand),
+        #[command(subcommand)] Audit(audit::AuditCommand),
+        #[command(subcommand)] Compliance(compliance::ComplianceCommand),
+    }
+    "Other" {
+        Version(version::VersionArgs),
+        Completion(completion::CompletionArgs),
+        Man(completion::ManArgs),
+    }
+}
+
+impl Command {
+    /// Returns the flags of the member that the command runs, installs or shows.
+    pub(crate) fn node_flags(&self) -> Option<&NodeFlags> {
+        match self {
+            Self::Up(args) => Some(&args.node),
+            Self::Join(args) => Some(&args.node),
+            Self::Install(args) => Some(&args.node),
+            Self::Config(ConfigCommand::Show { up, .. }) => Some(&up.node),
+            _ => None,
+        }
+    }
+
+    /// Returns the logging flags, if the command has them.
+    pub(crate) fn log_flags(&self) -> Option<&LogFlags> {
+        match self {
+            Self::Dev(DevLine {
+                args, command: None, ..
+            })
+            | Self::Dev(DevLine {
+                command: Some(DevCommand::Create { args, .. }),
+                ..
+            }) => Some(&args.log),
+            _ => self.node_flags().map(|node| &node.log),
+        }
+    }
+
+    /// Returns whether the command reads the chain from `--bundle`, and so contacts no member.
+    pub(crate) fn reads_bundle(&self) -> bool {
+        let Self::Chain(command) = self else { return false };
+        let flag = match command {
+            ChainCommand::Log(args) => &args.bundle,
+            ChainCommand::Show(args) => &args.bundle,
+            ChainCommand::Verify(args) => &args.bundle,
+            ChainCommand::Export(_) => return false,
+        };
+        flag.bundle.is_some()
+    }
+}
 
 /// Runs the command. An error that has no hint of its own gets one that fits the command.
 pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
-    let fallback = hints::fallback(&cli.command);
+    let fallback = cli.command.profile().hint;
     let help = format!("see `{} --help`", cli.invoked());
     if matches!(
         cli.command,
-        Command::Up(_) | Command::Join(_) | Command::Install(_) | Command::Config { .. }
+        Command::Up(_) | Command::Join(_) | Command::Install(_) | Command::Config(_)
     ) {
         for warning in std::env::vars_os().filter_map(|(name, _)| crate::cli::k3s::variable_warning(name.to_str()?)) {
-            snapshot::note(&format!("warning: {warning}"));
+            note(&format!("warning: {warning}"));
         }
     }
     let logs_json = cli
@@ -81,7 +200,7 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
         .log_flags()
         .is_some_and(|flags| flags.log == LogFormat::Json);
     for warning in crate::cli::ignored::warnings(&cli) {
-        snapshot::note(&match logs_json {
+        note(&match logs_json {
             true => json!({"timestamp": rfc3339(now_ms()), "level": "WARN", "message": warning}).to_string(),
             false => format!("warning: {warning}"),
         });
@@ -89,10 +208,17 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
     let mut missing_sudo = None;
     // The tests of an operator have nothing to do with a member on the same machine.
     if !matches!(cli.command, Command::Envtest(_)) {
-        dev::discovery::redirect(&mut cli)?;
+        dev::redirect(&mut cli)?;
         missing_sudo = missing_sudo::MissingSudo::check(&cli);
     }
-    let result = dispatch(cli).map_err(stream::explain).map_err(|error| match fallback {
+    let result = target::of(&cli).and_then(|target| {
+        cli.command.run(&Invocation {
+            common: cli.common,
+            target,
+            flags: cli.effective,
+        })
+    });
+    let result = result.map_err(stream::explain).map_err(|error| match fallback {
         Some(hint) if error.kind != FailureKind::Usage => error.or_hint(hint),
         _ => error.or_hint(help),
     });
@@ -100,137 +226,6 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
         Some(missing_sudo) => result.map_err(|error| missing_sudo.explain(error)),
         None => result,
     }
-}
-
-fn dispatch(cli: Cli) -> Result<(), CommandError> {
-    let (data_dir, target) = (cli.common.data_dir.as_path(), &target::of(&cli)?);
-    match cli.command {
-        Command::Up(args) => member::up(args, data_dir, cli.effective),
-        Command::Join(args) => member::join(args, data_dir, cli.effective),
-        Command::Install(args) => install::install(args, &cli.effective),
-        Command::Uninstall(args) => install::uninstall(&args, &cli.effective),
-        Command::Config { command } => config::config(command, &cli.effective, data_dir, target),
-        Command::SupportBundle(args) => block_on(support_bundle::write(&args.out, data_dir, &cli.effective)),
-        Command::Man { dir } => clap_mangen::generate_to(command(), &dir).map_err(|error| {
-            CommandError::failed(
-                format!("failed to write to {}: {error}", dir.display()),
-                "pass an existing, writable directory",
-            )
-        }),
-        Command::Ticket(args) => block_on(ticket::ticket(args, target)),
-        Command::Status(args) if args.ready => block_on(ready::ready(&args, target)),
-        Command::Status(args) => block_on(status::status(args, target)),
-        Command::Explain { command } => block_on(explain::explain(command, target)),
-        Command::Binary { command } => block_on(binary::binary(command, target)),
-        Command::Image { command } => block_on(image::image(command, target)),
-        Command::Volume { command } => volume::volume(command, data_dir, target),
-        Command::Formation { command } => block_on(formation::formation(command, target)),
-        Command::Promote(args) => block_on(role::promote(args, target)),
-        Command::Demote(args) => block_on(role::demote(args, target)),
-        Command::Drain { args, force } => block_on(role::drain(args, force, target)),
-        Command::Release(args) => block_on(role::release(args, target)),
-        Command::Class(args) => block_on(access::class(args, target)),
-        Command::Keys { command } => block_on(keys::keys(command, target)),
-        Command::Rotate(args) => block_on(keys::rotate(args, target)),
-        Command::Leave(args) => block_on(role::leave(args, target)),
-        Command::Expel(args) => block_on(expel::expel(args, target)),
-        Command::Audit { command } => audit::audit(command),
-        Command::Chain { command } => block_on(chain::chain(command, target)),
-        Command::Kubeconfig(args) => block_on(kubeconfig::kubeconfig(args, target)),
-        Command::Forward => block_on(forward::forward(target)),
-        Command::Ui(args) => block_on(ui::ui(
-            args,
-            target,
-            cli.effective.origin("data-dir") == Origin::Default,
-        )),
-        Command::Compliance { command } => block_on(compliance::compliance(command, target)),
-        Command::Caixa { command } => caixa::caixa(command),
-        Command::Recover(args) => block_on(recover::recover(args, data_dir)),
-        Command::Snapshot { command } => block_on(snapshot::snapshot(command, &cli.effective, data_dir)),
-        Command::Import(args) => block_on(import::import(args, data_dir, target)),
-        Command::Export(args) => block_on(import::export(args, target)),
-        Command::Upgrade(args) => block_on(upgrade::upgrade(args, target)),
-        Command::Doctor(args) => doctor::doctor(&args, data_dir, &cli.effective),
-        Command::Reset(args) => reset::reset(&args, data_dir),
-        Command::Dev { args, demo, command } => {
-            let running = dev::dev(&args, demo, command.as_ref(), &cli.common, &cli.effective);
-            block_on(Box::pin(running))
-        }
-        Command::Completion(args) => print(&completion(args.shell())),
-        Command::Version(args) => version(&args),
-        Command::JoinSecret { command } => join_secret::run(&command, target),
-        Command::Envtest(args) => crate::envtest::assets::run(&args),
-    }
-}
-
-fn completion(shell: clap_complete::Shell) -> String {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command(), "engenho", &mut script);
-    String::from_utf8_lossy(&script).into_owned()
-}
-
-fn version(args: &VersionArgs) -> Result<(), CommandError> {
-    let release = engenho_upgrade::Release::own(crate::run::COMMIT);
-    match args.output.output {
-        Output::Json => {
-            let mut version = json!(release);
-            version["runtimeHandlers"] = engenho_runtime::guest::handlers().collect();
-            let served = engenho_features::KubernetesVersion::SERVED.iter();
-            version["kubernetesVersions"] = served.map(ToString::to_string).collect();
-            print_json(&version)
-        }
-        _ => print(&format!(
-            "engenho {} (Kubernetes {}), commit {:.7}, format {}, serves Kubernetes {}",
-            release.version,
-            release.kubernetes,
-            release.commit,
-            release.format_levels,
-            engenho_member::settings::served_versions()
-        )),
-    }
-}
-
-/// Prompts on the terminal before an irreversible action.
-fn confirm(what: &str, question: &str, hint: &str) -> Result<(), CommandError> {
-    if !std::io::stdin().is_terminal() {
-        return Err(CommandError::usage(
-            format!("{what} requires confirmation, but standard input is not a terminal"),
-            "run the command from a terminal, or pass --yes",
-        ));
-    }
-    let mut err = std::io::stderr();
-    let _ = write!(err, "{} Type `yes` to continue: ", crate::output::escape(question));
-    let _ = err.flush();
-    let mut answer = String::new();
-    let read = std::io::stdin().lock().read_line(&mut answer);
-    match read.is_ok() && answer.trim() == "yes" {
-        true => Ok(()),
-        false => Err(CommandError::failed("not confirmed; nothing was changed", hint)),
-    }
-}
-
-/// Runs a client command on a single-threaded runtime, which is enough because the command only waits for I/O.
-fn block_on(command: impl Future<Output = Result<(), CommandError>>) -> Result<(), CommandError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| {
-        CommandError::failed(
-            format!("failed to start the async runtime: {error}"),
-            "check the open file limit (`ulimit -n`) and available memory",
-        )
-    })?;
-    runtime.block_on(command)
-}
-
-fn print_json(value: &Value) -> Result<(), CommandError> {
-    let text = serde_json::to_string_pretty(value).map_err(|error| unencodable(&error))?;
-    print(&text)
-}
-
-fn unencodable(error: &serde_json::Error) -> CommandError {
-    CommandError::failed(
-        format!("failed to encode the output as JSON: {error}"),
-        "run the command without -o json",
-    )
 }
 
 #[cfg(test)]
@@ -291,14 +286,6 @@ mod tests {
             &["up", "--log-level", "engenho=loud"],
         ] {
             assert_eq!(run(line).unwrap_err().exit_code(), 2, "{line:?}");
-        }
-    }
-
-    #[test]
-    fn completion_scripts_list_the_commands() {
-        use clap_complete::Shell;
-        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-            assert!(completion(shell).contains("formation"), "{shell}");
         }
     }
 }

@@ -7,7 +7,8 @@ use revoada_core::Class;
 use serde_json::json;
 
 use super::print_json;
-use crate::cli::{Output, StatusArgs};
+use super::status::StatusArgs;
+use crate::cli::Output;
 use crate::output::{CommandError, print};
 
 /// Succeeds if the member is ready. Every failure has exit code 1, because Docker reserves the others.

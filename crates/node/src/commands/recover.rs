@@ -2,24 +2,53 @@
 
 use std::path::Path;
 
+use clap::Args;
 use engenho_admin::Client;
 use engenho_admin::api::{PlanRecovery, Recover, RecoverReply};
 use serde_json::json;
 
-use super::{confirm, print_json};
-use crate::cli::{Output, RecoverArgs};
+use super::{Invocation, Profile, ROLES_HINT, Run, Scope, block_on, confirm, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print};
 
 const MAY_BE_VALID: &str = "Revocations, expulsions, class changes and key rotations that this member had not received are \
     undone, unless a kept member has them. Check `engenho chain log`, and repeat any that is missing.";
 
+/// Force a new quorum from this member's replica after a permanent loss of quorum
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho recover\n  \
+    engenho recover --yes\n\n\
+    Members that are unreachable now are fenced permanently, and need `engenho reset --archive` to rejoin.\n\
+    Make sure that they are down and not only partitioned: voters that still have a quorum reject the recovery.")]
+pub struct RecoverArgs {
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Recover even if another reachable member has more of the Raft log
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+impl Run for RecoverArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Member).hint(ROLES_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(recover(self, cx.data_dir()))
+    }
+}
+
 /// Shows which members would be fenced, prompts for confirmation, and recovers the cluster.
-pub(crate) async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandError> {
+async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     let plan = client.call(&PlanRecovery(Recover { force: args.force })).await?;
     if args.yes {
         if !plan.lost.is_empty() {
-            super::snapshot::note(&format!("warning: {}", fencing_warning(&plan)));
+            engenho_cli::output::note(&format!("warning: {}", fencing_warning(&plan)));
         }
     } else {
         confirm(
@@ -30,7 +59,7 @@ pub(crate) async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), Co
     }
     let done = client.call(&Recover { force: args.force }).await?;
     if args.output.output == Output::Json {
-        super::snapshot::note(MAY_BE_VALID);
+        engenho_cli::output::note(MAY_BE_VALID);
         return print_json(&json!({ "epoch": done.epoch, "keep": done.keep, "lost": done.lost }));
     }
     let epoch = done

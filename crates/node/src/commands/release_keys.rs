@@ -1,17 +1,17 @@
 //! `engenho upgrade keys`: lists, adds and removes the cluster's release keys.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Subcommand;
 use engenho_admin::Client;
 use engenho_admin::api::GetStatus;
 use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
-use revoada_core::format;
+use engenho_cli::output::note;
 use revoada_core::release::{KEY_FILE_BYTES_MAX, ReleaseKey};
 use serde_json::json;
 
-use super::snapshot::note;
 use super::{confirm, print_json};
-use crate::cli::{Output, ReleaseKeysCommand};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print};
 
 const PREFIX: &str = "sha256:";
@@ -20,12 +20,44 @@ const DIGITS_MIN: usize = 8;
 /// Number of digits of a fingerprint in a table.
 const DIGITS_SHOWN: usize = 16;
 
+/// Subcommands of `upgrade keys`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum ReleaseKeysCommand {
+    /// Trust a public key to sign releases; from the first key on, members verify every upgrade
+    #[command(after_help = "Examples:\n  engenho upgrade keys add release.pub")]
+    Add {
+        /// Ed25519 public keys in PEM
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// List the fingerprints of the release keys
+    #[command(alias = "ls", after_help = "Examples:\n  engenho upgrade keys list")]
+    List(OutputFlag),
+    /// Remove a release key; a running upgrade that it signed stops
+    #[command(
+        alias = "rm",
+        after_help = "Examples:\n  engenho upgrade keys remove sha256:1f3a9c0e"
+    )]
+    Remove {
+        /// Fingerprint of the key, or at least its first 8 digits
+        #[arg(value_name = "FINGERPRINT")]
+        fingerprint: String,
+        /// Do not ask for confirmation before removing the last key
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+}
+
 /// Runs the command.
 pub(crate) async fn run(command: &ReleaseKeysCommand, client: &Client) -> Result<(), CommandError> {
     let output = match command {
         ReleaseKeysCommand::List(output) => output,
         ReleaseKeysCommand::Add { file, output } => {
-            send(client, &ReleaseRequest::AddKeys(read_keys(file)?)).await?;
+            client.call(&ReleaseRequest::AddKeys(read_keys(file)?)).await?;
             output
         }
         ReleaseKeysCommand::Remove {
@@ -39,7 +71,7 @@ pub(crate) async fn run(command: &ReleaseKeysCommand, client: &Client) -> Result
                 let question = "Without a release key, the members run any binary that `engenho upgrade` is given.";
                 confirm("removing the last release key", question, "add the next key first")?;
             }
-            send(client, &ReleaseRequest::RemoveKey(key.to_owned())).await?;
+            client.call(&ReleaseRequest::RemoveKey(key.to_owned())).await?;
             output
         }
     };
@@ -57,18 +89,6 @@ pub(crate) async fn run(command: &ReleaseKeysCommand, client: &Client) -> Result
     }
 }
 
-/// Sends a request that needs release keys.
-pub(super) async fn send(client: &Client, request: &ReleaseRequest) -> Result<(), CommandError> {
-    match client.call(request).await {
-        // The advice of an older member is to use its own version of the command.
-        Err(error) if client.is_too_old(&error, format::RELEASE_KEYS).await => Err(CommandError::usage(
-            "this member's version has no release keys",
-            "upgrade all members without --manifest and --rollback, run `engenho upgrade finalize`, then add a key",
-        )),
-        sent => Ok(sent?),
-    }
-}
-
 async fn status(client: &Client) -> Result<ReleaseStatus, CommandError> {
     Ok(client.call(&GetStatus).await?.release.unwrap_or_default())
 }
@@ -78,7 +98,7 @@ fn read_keys(file: &Path) -> Result<String, CommandError> {
     let name = file.display();
     let pem = foundation::input::read(file, KEY_FILE_BYTES_MAX as u64).map_err(|error| {
         let hint = "give a file with an Ed25519 public key in PEM";
-        CommandError::usage(format!("failed to read {name}: {error}"), hint)
+        CommandError::usage(format!("failed to read {name}: {error}"), hint).caused_by(&error)
     })?;
     let keys = ReleaseKey::parse_all(foundation::text::decode_lossy(&pem).as_bytes()).map_err(|error| {
         let error = CommandError::from(anyhow::anyhow!("{name} is refused, because {error}"));

@@ -2,15 +2,55 @@
 
 use std::path::Path;
 
+use clap::Args;
 use engenho_admin::is_answered;
+use engenho_cli::process::wait_for_exit;
 use engenho_host::identity::{self, Identity};
+use engenho_install::data_dir::{archive, describe_kept, is_data_dir, remove};
+use engenho_install::{imported_images, volume_images};
 use foundation::paths::Paths;
 use revoada::member::Departure;
 
-use super::data_dir::{archive, describe_kept, is_data_dir, remove};
-use super::{block_on, confirm, imported_images, now_ms, volume_images};
-use crate::cli::ResetArgs;
+use super::{Invocation, Profile, Run, Scope, block_on, confirm, now_ms};
 use crate::output::{CommandError, print};
+
+/// Remove all pods from this host, with their images, mounts, network and nftables rules
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho reset               # the member can be started again afterwards\n  \
+    engenho reset --archive     # prepare the machine to join with a new ticket\n  \
+    engenho reset --data --yes  # also delete the member's key and Raft log\n\n\
+    Stop the member first. Volumes and mounted file systems are kept, and so are the images if one was imported.")]
+pub struct ResetArgs {
+    /// Also delete the data directory: the member's key, Raft log and store
+    #[arg(long)]
+    pub data: bool,
+    /// Also move the member's key, Raft log and store into a subdirectory, and keep the images, so that the machine can
+    /// join again
+    #[arg(long, conflicts_with = "data")]
+    pub archive: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Wait until standard input closes and the member has stopped, and keep the images; used by `engenho dev` to clean
+    /// up
+    #[arg(long, hide = true)]
+    pub after_stdin: bool,
+    /// Remove imported images too; with --data or --archive, continue even if the member has the last good copy of a
+    /// volume
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl Run for ResetArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Member).hint("fix the cause and run `engenho reset` again")
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        reset(&self, cx.data_dir())
+    }
+}
 
 /// Removes all pods with their images, mounts and network. With `--data`, also removes the member's state. With
 /// `--archive`, moves that state into a subdirectory and keeps the images. Otherwise the images stay
@@ -112,19 +152,4 @@ async fn is_admitted(data_dir: &Path) -> bool {
     fenced.is_none()
         && known.chain().member(&me).is_some()
         && Departure::load(&revoada_log::OsDisk, data_dir, me, &known).is_none()
-}
-
-/// Waits up to a minute until no member holds the data directory. Returns false if one still does.
-pub(super) fn wait_for_exit(data_dir: &Path) -> bool {
-    let Ok(lock) = std::fs::File::open(data_dir.join("lock")) else {
-        return true;
-    };
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock)) {
-        if std::time::Instant::now() >= deadline {
-            return false;
-        }
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
-    true
 }

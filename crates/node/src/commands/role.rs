@@ -1,43 +1,101 @@
-//! Commands that change one member's role or membership: `promote`, `demote`, `drain`, `release` and `leave`.
+//! Commands that change one member's role or membership: `promote`, `demote` and `leave`.
 
-use engenho_admin::api::{ChangeRole, GetStatus, Leave, LeaveOptions, RoleRequest};
+use clap::Args;
+use engenho_admin::api::{ChangeRole, CheckLeave, GetStatus, Leave, LeaveOptions, RoleRequest};
 use engenho_admin::{Client, Target};
 use serde_json::{Value, json};
 
-use super::print_json;
-use crate::cli::{LeaveArgs, MemberArgs, Output};
+use super::{Invocation, Profile, ROLES_HINT, Run, Scope, block_on, print_json};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print};
 
-/// Prefers a member as a voter.
-pub(crate) async fn promote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Promote, false, "is now preferred as a voter", target).await
+/// Arguments of the commands that take one member.
+#[derive(Debug, Args)]
+pub struct MemberArgs {
+    /// Member name, ID or ID prefix
+    #[arg(value_name = "MEMBER")]
+    pub member: String,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
-/// Demotes a voter to standby, or a standby to worker.
-pub(crate) async fn demote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Demote, false, "is being demoted by one role", target).await
+/// Make a member a voter when possible, in place of another
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho promote n4\n\n\
+    The preference lasts until `engenho release n4`.")]
+pub struct PromoteArgs {
+    #[command(flatten)]
+    pub args: MemberArgs,
 }
 
-/// Removes a member's replica role. Its pods are not evicted.
-pub(crate) async fn drain(args: MemberArgs, force: bool, target: &Target) -> Result<(), CommandError> {
-    let done = "is drained of its replica role, but its pods are not evicted (`kubectl drain` does that)";
-    request_role(args, RoleRequest::Drain, force, done, target).await
+impl Run for PromoteArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(ROLES_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        let done = "is now preferred as a voter";
+        block_on(request_role(self.args, RoleRequest::Promote, done, &cx.target))
+    }
 }
 
-/// Removes the hold that `promote`, `demote` or `drain` set.
-pub(crate) async fn release(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Release, false, "can take any role again", target).await
+/// Demote a voter to standby, or a standby to worker
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho demote n2\n  \
+    engenho demote n2 --worker\n\n\
+    The demotion lasts until `engenho release n2`.")]
+pub struct DemoteArgs {
+    #[command(flatten)]
+    pub args: MemberArgs,
+    /// Demote all the way to worker, and wait for that
+    #[arg(long)]
+    pub worker: bool,
 }
 
-async fn request_role(
-    args: MemberArgs,
-    request: RoleRequest,
-    force: bool,
-    done: &str,
-    target: &Target,
-) -> Result<(), CommandError> {
+impl Run for DemoteArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Cluster).hint(ROLES_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        let (request, done) = match self.worker {
+            true => (RoleRequest::Worker, "is a worker"),
+            false => (RoleRequest::Demote, "is being demoted by one role"),
+        };
+        block_on(request_role(self.args, request, done, &cx.target))
+    }
+}
+
+/// Drain this member, remove it from the cluster and stop it
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho leave\n\n\
+    To rejoin, run `engenho reset --archive` and use a new ticket.")]
+pub struct LeaveArgs {
+    #[command(flatten)]
+    pub output: OutputFlag,
+    /// Leave without a drain, even if the cluster needs the member as a relay or for an imported image, and
+    /// even if the member has the last good copy of a volume
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl Run for LeaveArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Member).hint(ROLES_HINT)
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(leave(self, &cx.target))
+    }
+}
+
+async fn request_role(args: MemberArgs, request: RoleRequest, done: &str, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let member = args.member.clone();
+    let force = false;
     client.call(&ChangeRole { member, request, force }).await?;
     let mut words = format!(
         "{} {done}; `engenho status --watch` shows role changes",
@@ -65,8 +123,15 @@ async fn request_role(
 }
 
 /// Removes this member from the cluster.
-pub(crate) async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
+async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
+    if !args.force {
+        match client.call(&CheckLeave).await {
+            Err(error) if error.is_usage() && client.is_previous_release().await => {}
+            checked => checked?,
+        }
+        super::maintenance::drain_self(&client, args.output.output).await?;
+    }
     client.call(&Leave(Some(LeaveOptions { force: args.force }))).await?;
     print_result(
         args.output.output,

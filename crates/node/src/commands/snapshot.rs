@@ -1,20 +1,21 @@
 //! `engenho snapshot`: saving, listing, inspection and restore of backups.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use clap::{Args, Subcommand};
 use engenho_admin::api::SnapshotRequest;
 use engenho_admin::{Client, is_answered};
 use engenho_backup::offline::{self, Restore, Restored};
 use engenho_backup::s3::{self, S3};
 use engenho_backup::{Manifest, Passphrases, SnapshotFile};
 use engenho_member::keys::{DataKey, KeyStore, Protection};
+use engenho_settings::flags::{S3FolderFlags, S3ServerFlags, SnapshotDirFlag};
 use serde_json::json;
 
-use super::{confirm, print_json};
-use crate::cli::{EffectiveConfig, Origin, Output, SnapshotCommand, SnapshotFileArgs};
-use crate::output::{CommandError, bytes, clean, print, rfc3339, table};
+use super::{Invocation, Profile, Run, Scope, block_on, confirm, print_json};
+use crate::cli::{EffectiveConfig, Origin, Output, OutputFlag};
+use crate::output::{CommandError, bytes, clean, note, print, rfc3339, table};
 
 /// Maximum number of lost keys in the text output. The JSON output has more.
 const LOST_KEYS_SHOWN: usize = 20;
@@ -27,12 +28,111 @@ const REISSUE: &str = "This machine cannot tell what was revoked after the snaps
     Reissue tickets, join secrets, kubeconfigs and copied service account tokens, and save the output of `engenho keys \
     passphrase --all` again.";
 
+/// Back up and restore the cluster
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+    engenho snapshot save cluster.snapshot --passphrase-file /root/passphrase\n  \
+    engenho snapshot list\n  \
+    engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase")]
+pub enum SnapshotCommand {
+    /// Save the store, the chain and the cluster's keys to an encrypted file
+    #[command(
+        after_help = "Examples:\n  engenho snapshot save cluster.snapshot --passphrase-file /root/passphrase\n\n\
+        Run it on a voter or standby. The member may be running, stopped, or excluded by `engenho recover`."
+    )]
+    Save {
+        #[command(flatten)]
+        file: SnapshotFileArgs,
+        /// Save the readable part of a stopped member's damaged replica, and report the lost data
+        #[arg(long)]
+        salvage: bool,
+    },
+    /// List the automatic snapshots on this machine or in S3
+    #[command(
+        alias = "ls",
+        after_help = "Examples:\n  engenho snapshot list\n  engenho snapshot list --snapshot-s3 s3://backups/cluster"
+    )]
+    List {
+        #[command(flatten)]
+        dir: SnapshotDirFlag,
+        #[command(flatten)]
+        s3: S3FolderFlags,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Verify a snapshot and show its metadata
+    #[command(after_help = "Examples:\n  engenho snapshot inspect cluster.snapshot --passphrase-file /root/passphrase")]
+    Inspect(SnapshotFileArgs),
+    /// Restore a snapshot into a new data directory, or replace the state of a stopped member
+    #[command(after_help = "Examples:\n  \
+        engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --yes && engenho up\n  \
+        engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --replace\n\n\
+        Stop all members first. This machine takes over the identity of the member that saved the snapshot.\n\
+        On a new machine, this revokes all tickets, join secrets and kubeconfigs, and rotates the keys.\n\
+        Only the members in --keep-members can then return.")]
+    Restore {
+        #[command(flatten)]
+        file: SnapshotFileArgs,
+        /// Move the stopped member's state to DATA_DIR/replaced-TIME; volumes, images, snapshots and their passphrase
+        /// stay in place
+        #[arg(long)]
+        replace: bool,
+        /// State that nothing was revoked or rotated after the snapshot, so that its tickets, join secrets, kubeconfigs
+        /// and keys stay valid on a new machine
+        #[arg(long)]
+        keep_credentials: bool,
+        /// Members that may return after a restore on a new machine, separated by commas; the others are fenced, because
+        /// they may have been expelled after the snapshot
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        keep_members: Vec<String>,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        /// Provider that encrypts the restored keys on this disk, as for `engenho up` [default: that of the replaced
+        /// member, or `none`]
+        #[arg(long, value_name = "PROVIDER")]
+        key_provider: Option<Protection>,
+    },
+}
+
+impl Run for SnapshotCommand {
+    fn profile(&self) -> Profile {
+        let member = Profile::new(Scope::Member);
+        match self {
+            Self::Save { .. } => member
+                .hint("check that the destination is writable, and see the member's log")
+                .reaches_dev(),
+            Self::List { .. } => member
+                .hint("check --snapshot-dir, or --snapshot-s3 and the AWS_* variables")
+                .reaches_dev(),
+            Self::Inspect(_) | Self::Restore { .. } => {
+                member.hint("check that the snapshot is complete and that --passphrase-file has its passphrase")
+            }
+        }
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(snapshot(self, &cx.flags, cx.data_dir()))
+    }
+}
+
+/// A snapshot file and its passphrase.
+#[derive(Debug, Args)]
+pub struct SnapshotFileArgs {
+    /// Snapshot path, or s3://BUCKET/KEY
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// File that contains the snapshot's encryption passphrase, or the output of `engenho keys passphrase --all`
+    #[arg(long, value_name = "FILE", required = true)]
+    pub passphrase_file: PathBuf,
+    #[command(flatten)]
+    pub s3: S3ServerFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
 /// Runs the subcommand.
-pub(crate) async fn snapshot(
-    command: SnapshotCommand,
-    effective: &EffectiveConfig,
-    data_dir: &Path,
-) -> Result<(), CommandError> {
+async fn snapshot(command: SnapshotCommand, effective: &EffectiveConfig, data_dir: &Path) -> Result<(), CommandError> {
     match command {
         SnapshotCommand::Save { file, salvage } => save(&file, salvage, data_dir).await,
         SnapshotCommand::List { dir, s3, output } => list(&dir.resolve(data_dir), s3.open()?, output.output).await,
@@ -59,11 +159,6 @@ pub(crate) async fn snapshot(
             .await
         }
     }
-}
-
-/// Prints a line on standard error, where it does not disturb JSON output.
-pub(super) fn note(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 async fn inspect(args: &SnapshotFileArgs, data_dir: &Path) -> Result<(), CommandError> {
@@ -127,7 +222,7 @@ async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result
         let message = "a snapshot cannot be written to standard output".to_owned();
         return Err(CommandError::usage(message, "give a file name or an s3:// URL"));
     }
-    super::stream::require_file(&args.file)?;
+    engenho_cli::stream::require_file(&args.file)?;
     // The member writes the file and may have a private /tmp, so the temporary file goes in the data directory.
     let passphrases = Passphrases::read(&args.passphrase_file, data_dir)?;
     let (passphrase, remote) = (passphrases.first().clone(), S3Object::of(args, data_dir)?);

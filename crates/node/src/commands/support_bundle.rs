@@ -4,11 +4,12 @@
 //! object. Text that looks like a credential is redacted as well.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use clap::Args;
 use engenho_admin::Client;
 use engenho_admin::api::GetDiagnostics;
 use flate2::write::GzEncoder;
@@ -16,6 +17,7 @@ use regex::Regex;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
+use super::{Invocation, Profile, Run, Scope, block_on};
 use crate::cli::EffectiveConfig;
 use crate::output::{CommandError, print};
 
@@ -60,6 +62,27 @@ const CREDENTIALS: [&str; 8] = [
     r#"(invalid (?:type|value): [a-z ]+|unknown variant )(?:\\?"|`)[^\n]*"#,
 ];
 
+/// Collect logs, status and network settings for a bug report
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho support-bundle --out bundle.tar.gz\n\n\
+    The archive contains no keys, tokens or Secrets. It does contain hostnames, object names and IP addresses.")]
+pub struct SupportBundleArgs {
+    /// Archive to create (.tar.gz); must not exist yet
+    #[arg(long, value_name = "FILE", required = true)]
+    pub out: PathBuf,
+}
+
+impl Run for SupportBundleArgs {
+    fn profile(&self) -> Profile {
+        Profile::new(Scope::Member).reaches_dev()
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(write(&self.out, cx.data_dir(), &cx.flags))
+    }
+}
+
 /// Writes the archive. A file that cannot be collected contains the error instead.
 pub(crate) async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConfig) -> Result<(), CommandError> {
     let failed = |error: anyhow::Error| {
@@ -72,9 +95,9 @@ pub(crate) async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConf
     // `foundation::file::Staged` would overwrite an existing file.
     let parent = directory.clone();
     let create = move || tempfile::NamedTempFile::new_in(&parent);
-    let file = match super::sudo::SudoUser::current().map(|user| user.run(create.clone())) {
+    let file = match engenho_cli::sudo::SudoUser::current().map(|user| user.run(create.clone())) {
         Some(Ok(Ok(file))) => Ok(file),
-        Some(_) => super::sudo::PinnedPath::open(out, false).and_then(|_| create()),
+        Some(_) => engenho_cli::sudo::PinnedPath::open(out, false).and_then(|_| create()),
         None => create(),
     };
     let file = file.map_err(|error| failed(error.into()))?;

@@ -1,20 +1,17 @@
 //! The choice between the local member and a cluster in a kubeconfig.
 
 use engenho_admin::Target;
+use engenho_cli::kubeconfig::default_context;
 use engenho_client::KubeContext;
 
-use crate::cli::{Cli, Origin, Scope};
+use super::Scope;
+use crate::cli::{Cli, Origin};
+use crate::commands::Run;
 use crate::output::CommandError;
-
-/// Returns a context of the kubeconfig that kubectl would use.
-pub(crate) fn default_context(name: Option<String>) -> Result<KubeContext, CommandError> {
-    let path = super::kubeconfig::merge_target(std::env::var_os("KUBECONFIG"), std::env::var_os("HOME"))?;
-    Ok(KubeContext { path, name })
-}
 
 /// Returns the target of a command. One that acts on this machine refuses a kubeconfig, which suggests otherwise.
 pub(crate) fn of(cli: &Cli) -> Result<Target, CommandError> {
-    let scope = Scope::of(&cli.command);
+    let scope = cli.command.profile().scope;
     let is_flag = |key| cli.effective.origin(key) == Origin::Flag;
     let context = match (cli.common.kubeconfig.clone(), cli.common.context.clone()) {
         _ if matches!(scope, Scope::Host | Scope::Offline) => None,

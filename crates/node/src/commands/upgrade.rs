@@ -1,17 +1,21 @@
 //! `engenho upgrade`: starts, follows, shows or aborts a rolling upgrade, or raises the format level.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use clap::{Args, Subcommand};
 use engenho_admin::api::{FullStatus, GetStatus, UpgradeRequest, UpgradeStatus};
 use engenho_admin::release::{ReleaseRequest, ReleaseStatus};
 use engenho_admin::{Client, Target};
+use foundation::failure::refused;
 use revoada::member::MemberStatus;
+use revoada::older_members::OlderMember;
 use serde_json::json;
 
-use super::release_keys::{self, send, signer_cell};
-use super::{confirm, print_json, upgrade_kubernetes};
-use crate::cli::{Output, ReleaseKeysCommand, UpgradeArgs, UpgradeCommand};
+use super::release_keys::{self, ReleaseKeysCommand, signer_cell};
+use super::{Invocation, Profile, Run, Scope, block_on, confirm, print_json, upgrade_kubernetes};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print, table, upgrade_words};
 
 const POLL: Duration = Duration::from_millis(500);
@@ -19,8 +23,108 @@ const POLL: Duration = Duration::from_millis(500);
 /// Maximum time that the local member may be unreachable. The upgrade restarts this member too.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(10 * 60);
 
+/// Upgrade all members to a new binary, one at a time
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    engenho upgrade ./engenho-new\n  \
+    engenho upgrade ./engenho-amd64 ./engenho-arm64 --yes\n  \
+    engenho upgrade ./engenho-new --manifest ./release/MANIFEST\n  \
+    engenho upgrade kubernetes 1.36 --dry-run\n  \
+    engenho upgrade status\n\n\
+    The upgrade continues if this command is interrupted.")]
+#[command(subcommand_negates_reqs = true)]
+pub struct UpgradeArgs {
+    /// New engenho binary, one for each CPU architecture in the cluster
+    #[arg(value_name = "BINARY", required = true)]
+    pub binaries: Vec<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    #[command(subcommand)]
+    pub command: Option<UpgradeCommand>,
+    /// Release manifest, with its signature in FILE.sig [default: MANIFEST beside the binary, or up to two directories
+    /// above]
+    #[arg(long, value_name = "FILE")]
+    pub manifest: Option<String>,
+    /// In a cluster with a release key, return without a signature to the binary that each member ran before
+    #[arg(long, conflicts_with = "manifest")]
+    pub rollback: bool,
+}
+
+impl Run for UpgradeArgs {
+    fn profile(&self) -> Profile {
+        let scope = match &self.command {
+            None => Scope::Member,
+            Some(UpgradeCommand::Keys {
+                command: Some(ReleaseKeysCommand::Add { .. } | ReleaseKeysCommand::Remove { .. }),
+                ..
+            }) => Scope::Member,
+            Some(_) => Scope::Cluster,
+        };
+        Profile::new(scope).hint("see `engenho upgrade status` and the leader's log")
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        block_on(upgrade(self, &cx.target))
+    }
+}
+
+/// Subcommands of `upgrade`.
+#[derive(Debug, Subcommand)]
+pub enum UpgradeCommand {
+    /// Show the cluster's data format level and the latest upgrade
+    #[command(after_help = "Examples:\n  engenho upgrade status -o json")]
+    Status(OutputFlag),
+    /// Abort the running upgrade; members that were already upgraded keep the new binary
+    #[command(after_help = "Examples:\n  engenho upgrade abort")]
+    Abort(OutputFlag),
+    /// Raise the cluster's data format level; older binaries cannot run in the cluster afterwards
+    #[command(after_help = "Examples:\n  engenho upgrade finalize --yes")]
+    Finalize {
+        /// Go on without members that are down; those not known to support the new level are drained
+        #[arg(long)]
+        force: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Raise the cluster's Kubernetes version; it cannot be lowered afterwards
+    #[command(after_help = "Examples:\n  \
+        engenho upgrade kubernetes 1.36 --dry-run\n  \
+        engenho upgrade kubernetes 1.36 --yes\n\n\
+        Run it on a voter or standby, which saves a snapshot first. Pods keep running.")]
+    Kubernetes {
+        /// New Kubernetes version, such as 1.36
+        #[arg(value_name = "VERSION")]
+        new_version: String,
+        /// Only check the members, and list the changes for this cluster's objects
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+        /// Upgrade even if that stops static pods, or if a workload's new pods would be refused
+        #[arg(long)]
+        force: bool,
+    },
+    /// List, add or remove the keys that must have signed a new binary
+    #[command(after_help = "Examples:\n  engenho upgrade keys add release.pub\n  engenho upgrade keys list")]
+    Keys {
+        #[command(flatten)]
+        output: OutputFlag,
+        #[command(subcommand)]
+        command: Option<ReleaseKeysCommand>,
+    },
+}
+
 /// Runs the command.
-pub(crate) async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandError> {
+async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let output = match args.command {
         None => return roll_out(&client, args).await,
@@ -65,20 +169,24 @@ pub(crate) async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), Co
 async fn roll_out(client: &Client, args: UpgradeArgs) -> Result<(), CommandError> {
     let manifest = args.manifest.iter().map(std::path::Path::new);
     let mut files = args.binaries.iter().map(|path| path.as_path()).chain(manifest);
-    files.try_for_each(super::stream::require_file)?;
+    files.try_for_each(engenho_cli::stream::require_file)?;
+    let members = client.call(&GetStatus).await?.cluster.members;
+    // The only member of a cluster restarts with all members stopped.
+    if let Some(older) = OlderMember::among(&members).filter(|_| members.len() > 1) {
+        return Err(refused(older.to_string()).into());
+    }
     if !args.yes {
-        let question = "Members restart with the new binary one at a time. Pods keep running. \
-                        engenho 0.1.0 cannot run in this cluster afterwards.";
+        let question = "Members restart with the new binary one at a time. Pods keep running.";
         confirm("upgrade", question, "type `yes` to upgrade")?;
     }
     let paths: Result<Vec<_>, _> = args.binaries.iter().map(std::path::absolute).collect();
     let binaries = paths.context("failed to resolve the binary's path: pass a file name")?;
     if args.rollback {
-        send(client, &ReleaseRequest::RollBack(binaries)).await?;
+        client.call(&ReleaseRequest::RollBack(binaries)).await?;
     } else if let Some(manifest) = &args.manifest {
         let manifest =
             std::path::absolute(manifest).context("failed to resolve the manifest's path: pass a file name")?;
-        send(client, &ReleaseRequest::Start { binaries, manifest }).await?;
+        client.call(&ReleaseRequest::Start { binaries, manifest }).await?;
     } else {
         client.call(&UpgradeRequest::Start(binaries)).await?;
     }

@@ -3,7 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use clap::Subcommand;
 use engenho_admin::Target;
+use engenho_cli::output::note;
+use engenho_install::volume_images;
 use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory, LocalVolume, VolumeState};
 use engenho_volume_api::backups::VolumeBackup;
 use foundation::failure::FailureKind;
@@ -11,19 +14,113 @@ use foundation::paths::Paths;
 use foundation::task::Thread;
 use serde_json::json;
 
-use super::snapshot::note;
-use super::{
-    block_on, confirm, print_json, volume_backup, volume_check, volume_claims, volume_images, volume_move,
-    volume_replicas, volume_usage,
-};
-use crate::cli::{Output, VolumeCommand};
+use super::volume_backup::{self, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
+use super::volume_check::{self, VolumeCheckArgs, VolumeRehearseArgs};
+use super::volume_claims::{self, ClaimCommand};
+use super::volume_move::{self, VolumeAdoptArgs, VolumeMoveArgs};
+use super::volume_replicas::{self, ReplicaCommand};
+use super::{Invocation, Profile, Run, Scope, block_on, confirm, print_json, volume_usage};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print, table};
 
 /// Time to read the directories of volumes, which may be on a server that does not answer.
 const DISK_DEADLINE: Duration = Duration::from_secs(60);
 
+/// List, back up, restore, move and repair volumes
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  engenho volume list")]
+pub enum VolumeCommand {
+    /// List the volumes and replicas on this machine, including orphaned ones
+    #[command(
+        alias = "ls",
+        after_help = "Examples:\n  engenho volume list\n  engenho volume list -o json"
+    )]
+    List(OutputFlag),
+    /// Delete the data of an orphaned volume, which has no PersistentVolume
+    #[command(
+        alias = "rm",
+        after_help = "Examples:\n  engenho volume delete pvc-3f6c1d0e-8a52-4b7e-9c41-5d2e7a90b1c3"
+    )]
+    Delete {
+        /// Name of the volume, as printed by `engenho volume list`
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Back up a claim to a restic repository, which is created if it is missing
+    #[command(after_help = "Examples:\n  \
+        engenho volume backup shop/data --repository /mnt/backups --passphrase-file passphrase\n  \
+        engenho volume backup --all --repository /mnt/backups --passphrase-file passphrase")]
+    Backup(VolumeBackupArgs),
+    /// List the backups in a repository
+    #[command(after_help = "Examples:\n  \
+        engenho volume backups shop/data --repository /mnt/backups --passphrase-file passphrase")]
+    Backups(VolumeBackupsArgs),
+    /// Restore a claim from a backup onto this machine
+    #[command(after_help = "Examples:\n  \
+        engenho volume restore shop/data --repository /mnt/backups --passphrase-file passphrase\n  \
+        engenho volume restore --all --repository /mnt/backups --passphrase-file passphrase")]
+    Restore(VolumeRestoreArgs),
+    /// Delete backups from a repository
+    #[command(after_help = "Examples:\n  \
+        engenho volume forget 4f2a9c1e --repository /mnt/backups --passphrase-file passphrase")]
+    Forget(VolumeForgetArgs),
+    #[command(flatten)]
+    Replicas(ReplicaCommand),
+    /// Make an orphaned or retained volume on this machine the volume of a claim
+    #[command(after_help = "Examples:\n  \
+        engenho volume adopt pvc-3f6c1d0e-8a52-4b7e-9c41-5d2e7a90b1c3\n  \
+        engenho volume adopt pvc-3f6c1d0e-8a52-4b7e-9c41-5d2e7a90b1c3 shop/data --yes")]
+    Adopt(VolumeAdoptArgs),
+    /// Move a claim to another StorageClass, or change its number of replicas
+    #[command(after_help = "Examples:\n  \
+        engenho volume move shop/data --storage-class replicated\n  \
+        engenho volume move shop/data --storage-class sized --size 20Gi\n  \
+        engenho volume move shop/data --replicas 1")]
+    Move(VolumeMoveArgs),
+    #[command(flatten)]
+    Claims(ClaimCommand),
+    /// Show what takes the space on the disk of this machine's sized and replicated volumes
+    #[command(after_help = "Examples:\n  engenho volume usage")]
+    Usage(OutputFlag),
+    /// Check a backup repository for damage
+    #[command(after_help = "Examples:\n  \
+        engenho volume check --repository /mnt/backups --passphrase-file passphrase\n  \
+        engenho volume check --read-data --repair --repository /mnt/backups --passphrase-file passphrase")]
+    Check(VolumeCheckArgs),
+    /// Read a claim's backup as a restore would, without changing anything
+    #[command(after_help = "Examples:\n  \
+        engenho volume rehearse shop/data --repository /mnt/backups --passphrase-file passphrase")]
+    Rehearse(VolumeRehearseArgs),
+}
+
+impl Run for VolumeCommand {
+    fn profile(&self) -> Profile {
+        let backup_hint = "check the claim, --repository and --passphrase-file";
+        match self {
+            Self::List(_) | Self::Delete { .. } => {
+                Profile::new(Scope::Member).hint("run `engenho volume list` to see this machine's volumes")
+            }
+            Self::Backup(_) => Profile::new(Scope::Member).hint(backup_hint),
+            Self::Backups(_) | Self::Forget(_) => Profile::new(Scope::Repository).hint(backup_hint),
+            Self::Restore(_) => Profile::new(Scope::MemberAndCluster).hint(backup_hint),
+            Self::Replicas(_) => {
+                Profile::new(Scope::Cluster).hint("see `engenho status` and `engenho volume status`, and try again")
+            }
+            Self::Claims(_) => Profile::new(Scope::Cluster),
+            Self::Adopt(_) | Self::Move(_) => Profile::new(Scope::MemberAndCluster),
+            Self::Usage(_) | Self::Check(_) | Self::Rehearse(_) => Profile::new(Scope::Member),
+        }
+    }
+
+    fn run(self, cx: &Invocation) -> Result<(), CommandError> {
+        volume(self, cx.data_dir(), &cx.target)
+    }
+}
+
 /// Runs a subcommand of `volume`.
-pub(crate) fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
+fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
     if matches!(
         command,
         VolumeCommand::List(_) | VolumeCommand::Delete { .. } | VolumeCommand::Backup(_) | VolumeCommand::Restore(_)

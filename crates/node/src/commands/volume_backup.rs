@@ -5,10 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use clap::Args;
 use engenho_admin::api::{FullStatus, GetStatus};
 use engenho_admin::{Client, Target};
+use engenho_cli::output::note;
 use engenho_client::KubeContext;
 use engenho_mounts::local_path::Inventory;
+use engenho_settings::flags::RepositoryFlags;
 use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
 use engenho_volume_backup::catalog::Backup;
 use engenho_volume_backup::lineage::Catalog;
@@ -18,9 +21,8 @@ use engenho_volume_backup::{ClaimName, RepositoryConfig, relay, retention, verif
 use foundation::disposal::Consent;
 use serde_json::json;
 
-use super::snapshot::note;
 use super::{block_on, confirm, now_ms, print_json};
-use crate::cli::{Output, RepositoryFlags, VolumeBackupArgs, VolumeBackupsArgs, VolumeForgetArgs, VolumeRestoreArgs};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, duration, plural, print, rfc3339, table};
 
 /// Delay after which a scheduled backup counts as overdue. It covers a retry, and the backups of other claims.
@@ -30,6 +32,91 @@ const UNRECORDED: &str = "none recorded";
 /// The explanation of [`UNRECORDED`].
 pub(super) const UNRECORDED_NOTE: &str = "LAST BACKUP leaves out backups from other nodes and earlier volumes, such as the \
     source of a restore; `engenho volume backups` lists those of a repository";
+
+/// Makes `--repository` optional.
+fn of_schedule(repository: clap::Arg) -> clap::Arg {
+    repository
+        .required(false)
+        .help("restic repository: a directory, or s3://BUCKET/FOLDER [default: that of this member's backup schedule]")
+}
+
+/// Arguments of `volume backup`.
+#[derive(Debug, Args)]
+#[command(mut_arg("repository", of_schedule), mut_arg("passphrase_file", |arg| arg.required(false)))]
+pub struct VolumeBackupArgs {
+    /// Claim to back up
+    #[arg(value_name = "NAMESPACE/CLAIM", required_unless_present = "all")]
+    pub claim: Option<ClaimName>,
+    /// Back up every claim on this machine
+    #[arg(long, conflicts_with = "claim")]
+    pub all: bool,
+    /// After a restore or recovery of the cluster, take the repository from the earlier cluster, which can then no longer write to it
+    #[arg(long)]
+    pub take_over: bool,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    /// Make this the repository that all schedules expect at its location, in place of a lost one
+    #[arg(long)]
+    pub new_repository: bool,
+}
+
+/// Arguments of `volume backups`.
+#[derive(Debug, Args)]
+pub struct VolumeBackupsArgs {
+    /// Claim whose backups to list [default: all claims]
+    #[arg(value_name = "NAMESPACE/CLAIM")]
+    pub claim: Option<ClaimName>,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `volume restore`.
+#[derive(Debug, Args)]
+#[command(mut_arg("repository", of_schedule), mut_arg("passphrase_file", |arg| arg.required(false)))]
+pub struct VolumeRestoreArgs {
+    /// Claim to restore; it is created if it does not exist
+    #[arg(value_name = "NAMESPACE/CLAIM", required_unless_present = "all")]
+    pub claim: Option<ClaimName>,
+    /// Restore every claim whose data is lost; never replaces data
+    #[arg(long, conflicts_with_all = ["claim", "backup", "from"])]
+    pub all: bool,
+    /// With --all, restore only the claims that were last backed up on this node
+    #[arg(long, value_name = "NAME", conflicts_with = "claim")]
+    pub from_node: Option<String>,
+    /// Backup to restore, as printed by `engenho volume backups`, even if newer data is known [default: the newest]
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+    /// Restore a backup of this other claim
+    #[arg(long, value_name = "NAMESPACE/CLAIM")]
+    pub from: Option<ClaimName>,
+    /// Replace the data that the claim has now, which is then kept for a day
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `volume forget`.
+#[derive(Debug, Args)]
+pub struct VolumeForgetArgs {
+    /// Backups to delete, as printed by `engenho volume backups`
+    #[arg(value_name = "ID", required = true)]
+    pub ids: Vec<String>,
+    /// Delete even the last backup of a claim that can be restored
+    #[arg(long)]
+    pub allow_last: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+}
 
 pub(super) fn backup(args: &VolumeBackupArgs, data_dir: &Path) -> Result<(), CommandError> {
     let config = source_repository(&args.repository, data_dir)?;

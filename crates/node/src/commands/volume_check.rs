@@ -2,15 +2,51 @@
 
 use std::path::Path;
 
-use engenho_volume_backup::verify::{self, ReadData};
+use clap::Args;
+use engenho_settings::flags::RepositoryFlags;
+use engenho_volume_backup::ClaimName;
+use engenho_volume_backup::verify::{self, ReadData, parse_subset};
 use serde_json::json;
 
 use super::volume_backup::own_member;
 use super::{block_on, print_json};
-use crate::cli::{Output, VolumeCheckArgs, VolumeRehearseArgs};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, duration, print, rfc3339};
 
 const REPOSITORY_HINT: &str = "check --repository and --passphrase-file";
+
+/// Arguments of `volume check`.
+#[derive(Debug, Args)]
+pub struct VolumeCheckArgs {
+    /// Also read and verify all data
+    #[arg(long)]
+    pub read_data: bool,
+    /// Also read and verify a part of the data: N/M for the Nth of M parts, or a percentage
+    #[arg(long, value_name = "PART", value_parser = parse_subset, conflicts_with = "read_data")]
+    pub read_data_subset: Option<ReadData>,
+    /// Repair the index, so that the next backups store lost data again
+    #[arg(long)]
+    pub repair: bool,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `volume rehearse`.
+#[derive(Debug, Args)]
+pub struct VolumeRehearseArgs {
+    /// Claim whose backup to read
+    #[arg(value_name = "NAMESPACE/CLAIM")]
+    pub claim: ClaimName,
+    /// Backup to read, as printed by `engenho volume backups` [default: the newest]
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+    #[command(flatten)]
+    pub repository: RepositoryFlags,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
 
 pub(super) fn check(args: &VolumeCheckArgs, data_dir: &Path) -> Result<(), CommandError> {
     let VolumeCheckArgs {

@@ -2,15 +2,54 @@
 
 use std::path::Path;
 
+use clap::Args;
 use engenho_admin::Target;
+use engenho_volume_backup::ClaimName;
 use engenho_volume_backup::restore::{Destination, LocalNode, Rebound};
 use foundation::paths::Paths;
 use serde_json::json;
 
 use super::volume_backup::{kubeconfig, own_member};
 use super::{block_on, print_json};
-use crate::cli::{Output, VolumeAdoptArgs, VolumeMoveArgs};
+use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, clean, print};
+
+/// Arguments of `volume adopt`.
+#[derive(Debug, Args)]
+pub struct VolumeAdoptArgs {
+    /// Name of the volume, as printed by `engenho volume list`
+    pub name: String,
+    /// Claim that gets the volume; it is created if it does not exist [default: the volume's last claim]
+    #[arg(value_name = "NAMESPACE/CLAIM")]
+    pub claim: Option<ClaimName>,
+    /// StorageClass of a claim that is created [default: local-path, sized or replicated]
+    #[arg(long, alias = "class", value_name = "NAME")]
+    pub storage_class: Option<String>,
+    /// Set aside the data that the claim has now
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// Arguments of `volume move`.
+#[derive(Debug, Args)]
+pub struct VolumeMoveArgs {
+    /// Claim to move; its data must be on this machine
+    #[arg(value_name = "NAMESPACE/CLAIM")]
+    pub claim: ClaimName,
+    /// StorageClass to move to
+    #[arg(long, alias = "class", value_name = "NAME")]
+    pub storage_class: Option<String>,
+    /// Number of copies [default: that of the StorageClass]
+    #[arg(long, alias = "copies", value_name = "N", value_parser = clap::value_parser!(u8).range(1..=3))]
+    pub replicas: Option<u8>,
+    /// Size to request in the new StorageClass, such as 20Gi [default: the claim's]
+    #[arg(long, value_name = "SIZE")]
+    pub size: Option<String>,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
 
 pub(super) fn adopt(args: &VolumeAdoptArgs, data_dir: &Path, target: &Target) -> Result<(), CommandError> {
     let VolumeAdoptArgs {

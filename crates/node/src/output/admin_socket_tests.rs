@@ -16,6 +16,7 @@ use engenho_admin::api::{
 use engenho_admin::chain::GetChain;
 use engenho_admin::remote::{self, ApiUser, BodyReader};
 use engenho_admin::{Call, Client, ClientError, Handlers, Router, SOCKET_NAME, call, images, is_answered, serve};
+use engenho_settings::wire::{GetSettings, Reply, Request, View};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http::Method;
@@ -29,7 +30,6 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::output::{CommandError, example_bundle, example_status};
-use crate::settings::wire::{GetSettings, Reply, Request, View};
 
 #[derive(Default)]
 struct Fake {

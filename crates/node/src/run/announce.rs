@@ -17,6 +17,8 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
         content: Vec::new(),
         image_platform: None,
         image_inventory: None,
+        findings: None,
+        notifier: None,
         etcd: None,
         settings: None,
         pod_key: None,

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use engenho_attest::Attestation;
 use engenho_member::api::{LocalApi, member_name};
 use engenho_member::keys::KeyStore;
+use engenho_notify::Notifier;
+use engenho_settings::Settings;
 use engenho_volume_backup::relay::{self, Relay};
 use revoada::calls::{CallTable, Callers, Codec, Deferred, Incoming, Raw};
 use revoada::mesh_call;
 use revoada_core::Class;
-
-use crate::settings::Settings;
 
 /// The services that handle mesh calls. Most start after the mesh.
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub(crate) struct MeshCallHandler {
     pub local: Deferred<LocalApi>,
     pub attestation: Deferred<Attestation>,
     pub settings: Deferred<Settings>,
+    pub maintenance: Deferred<engenho_maintenance::Maintenance>,
+    pub notifier: Deferred<Notifier>,
     pub traffic: Arc<engenho_traffic::Leader>,
     pub kubelet: Deferred<engenho_pods::KubeletSlot>,
     pub backup_relay: Deferred<Relay>,
@@ -39,6 +41,8 @@ impl MeshCallHandler {
         self.traffic.register_calls(&mut table);
         Attestation::register_calls(&mut table, &self.attestation);
         Settings::register_calls(&mut table, &self.settings);
+        engenho_maintenance::Maintenance::register_calls(&mut table, &self.maintenance);
+        Notifier::register_calls(&mut table, &self.notifier);
         table.add_deferred(&self.backup_relay, relay_backup);
         table
     }

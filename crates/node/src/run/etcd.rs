@@ -10,11 +10,10 @@ use engenho_authz::identity_from_certificate;
 use engenho_host::listen;
 use engenho_member::etcd::EtcdProxy;
 use engenho_member::revocation::ChainRevocations;
+use engenho_settings::config::EtcdConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-
-use super::config::EtcdConfig;
 
 /// Name of the socket in the data directory.
 const SOCKET_NAME: &str = "etcd.sock";

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use engenho_admin_service::LeaveState;
+use engenho_settings::restart::Restart;
 use foundation::failure::{Failure, FailureKind, refused};
 use revoada::Member;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::ExitReason;
-use crate::settings::restart::Restart;
 
 /// Maximum time that a halted member waits for the result of its own leave.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(12);

@@ -10,12 +10,12 @@ use engenho_member::announce::{NodeAnnouncement, OwnAddresses};
 use engenho_member::certificates::Certificates;
 use engenho_member::clock::JumpDetector;
 use engenho_member::os::OsClock;
+use engenho_settings::config::{RunConfig, listens_at};
 use parking_lot::Mutex;
 use revoada::{Announcement, Member};
 use revoada_core::env::Clock;
 use tokio::sync::watch;
 
-use super::config::RunConfig;
 use super::{announce, etcd};
 
 /// Interval between checks of the addresses and the clock.
@@ -61,11 +61,6 @@ impl Listeners {
                 .map_or_else(Vec::new, |bound| engenho_images::addresses(bound, config.mesh, own));
         }
     }
-}
-
-/// Returns whether a socket that is bound to `bound` accepts connections to a virtual IP.
-pub fn listens_at(bound: IpAddr, virtual_ip: IpAddr) -> bool {
-    bound.is_unspecified() && (bound.is_ipv6() || virtual_ip.is_ipv4())
 }
 
 /// The last observed state of the host.

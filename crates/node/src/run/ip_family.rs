@@ -10,10 +10,11 @@ use anyhow::{Context, Result};
 use engenho_doctor::CheckOptions;
 use engenho_host::addresses;
 use engenho_member::keys::KeyStore;
+use engenho_settings::config::{Mode, RunConfig};
+use engenho_settings::source::ConfigSource;
 use foundation::file;
 use ipnet::IpNet;
 
-use super::config::{Mode, RunConfig};
 use crate::cli::{EffectiveConfig, Origin};
 
 /// File in the data directory of a member that needed IPv6 when it created or joined its cluster.
@@ -26,7 +27,7 @@ const DHCP_WAIT_S: u32 = 10;
 /// Adapts the wildcard listeners and the default CIDRs. `is_new` is true if the member has no cluster yet.
 pub(super) async fn adapt(
     config: &mut RunConfig,
-    flags: &EffectiveConfig,
+    source: &ConfigSource,
     key_store: &KeyStore,
     is_new: bool,
 ) -> Result<()> {
@@ -35,7 +36,7 @@ pub(super) async fn adapt(
     }
     let marker = config.data_dir.join(MARKER);
     if is_new && first_start_needs_ipv6(config).await {
-        if has_default_cidrs(flags) {
+        if has_default_cidrs(&source.effective) {
             (config.pod_cidr, config.service_cidr) = (POD_CIDR.to_owned(), SERVICE_CIDR.to_owned());
         }
         file::replace(&marker, "", file::PRIVATE).with_context(|| format!("failed to write {}", marker.display()))?;
@@ -49,9 +50,7 @@ pub(super) async fn adapt(
     // The first of these becomes the host in the API's URL.
     let advertised = config.advertise.iter().find_map(|host| host.parse::<IpAddr>().ok());
     let given = advertised.or(config.node_ips.first().copied());
-    let has_ipv6_peer = crate::cli::join_secret::peers(flags)
-        .iter()
-        .any(|peer| peer.starts_with('['));
+    let has_ipv6_peer = source.join_secret.join_peers.iter().any(|peer| peer.starts_with('['));
     if marker.exists() || is_ipv6_cluster || has_ipv6_peer || given.is_some_and(|address| address.is_ipv6()) {
         (config.api, config.mesh) = (dual_stack(config.api), dual_stack(config.mesh));
     }

@@ -4,7 +4,6 @@ pub mod announce;
 mod bootstrap;
 mod calls;
 pub(crate) mod components;
-pub mod config;
 mod consensus_threads;
 mod copy_guard;
 pub mod etcd;
@@ -12,10 +11,9 @@ mod exit;
 mod fixed_settings;
 mod halt;
 mod host;
-pub(crate) mod install_guard;
 pub(crate) mod ip_family;
-pub(crate) mod join_wait;
 mod metrics;
+mod older_data;
 pub mod reload;
 pub(crate) mod rendezvous;
 mod serve;
@@ -23,9 +21,7 @@ mod startup;
 
 pub use engenho_host::VERSION;
 
-pub(crate) use self::bootstrap::FOUNDING_FILE;
 pub(crate) use self::exit::Removed;
-pub use self::host::listens_at;
 pub use self::startup::run;
 
 /// The commit that this binary was built from, or `unknown`.

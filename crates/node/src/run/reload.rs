@@ -3,29 +3,25 @@
 //! Each file is loaded independently. An invalid file keeps its last valid content in effect and raises a warning.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use engenho_apiconfig::authentication::Authentication;
 use engenho_apiconfig::{admission, audit, authorization, file};
-use engenho_apiserver::outbound::{Https, Outbound};
 use engenho_images::ImageService;
+use engenho_settings::config::{LiveConfig, Mode, RunConfig};
+use engenho_settings::document::without_memory_paths;
+use engenho_settings::overlay::{Loaded, Overlay};
+use engenho_settings::source::{ConfigSource, check_files, digest};
+use engenho_settings::{Settings, machine_config};
 use foundation::finding::{Finding, Findings};
-use tokio::signal::unix::Signal;
 
 use super::components::{Context, Pods, ReloadableConfig};
-use super::config::{LiveConfig, Mode, RunConfig};
 use super::host::HostMonitor;
 use crate::cli::{self, ConfigKey, EffectiveConfig, ParseError};
 use crate::commands::Command;
-use crate::output::CommandError;
-use crate::settings::document::without_memory_paths;
-use crate::settings::overlay::{Loaded, Overlay};
-use crate::settings::{Settings, machine_config};
 
 /// Polling interval. A file is loaded only after two polls agree, so that a half-written file is skipped.
 const INTERVAL: Duration = Duration::from_millis(300);
@@ -35,36 +31,11 @@ const POLLS_PER_RETRY: u32 = 10;
 /// Number of polls after which a refused authentication configuration is retried, because its issuer may be back.
 const POLLS_PER_ISSUER_RETRY: u32 = 50;
 
-/// The inputs from which the configuration is computed again.
-pub struct ConfigSource {
-    /// The command line.
-    pub arguments: Vec<OsString>,
-    /// The settings that the member started with.
-    pub effective: EffectiveConfig,
-    /// The error of the flags for the cluster's settings, which counts only if the member has to use them.
-    pub invalid_flags: Option<CommandError>,
-    /// SIGHUP.
-    pub hangups: Signal,
-}
-
 /// Validates the settings that `into_config` does not: the log filter, and the authentication, authorization, admission
 /// and audit files.
 pub fn check(config: &RunConfig) -> Result<()> {
-    crate::logging::set_level(&config.live.log_level)?;
+    engenho_cli::logging::set_level(&config.live.log_level)?;
     check_files(config, engenho_member::keys::ISSUER)
-}
-
-/// Validates those files, for a cluster with this service account issuer.
-pub(crate) fn check_files(config: &RunConfig, issuer: &str) -> Result<()> {
-    let (live, outbound) = (&config.live, Arc::new(Https::new()) as Arc<dyn Outbound>);
-    Authentication::read(&live.authentication, &outbound, issuer)?;
-    authorization::read(live.authorization.as_deref(), &config.name, &outbound)?;
-    admission::read(live.admission.as_deref())?;
-    live.audit_policy
-        .as_deref()
-        .map(audit::read_policy)
-        .transpose()
-        .map(drop)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -264,7 +235,7 @@ impl Reloader {
             WatchedFile::File => *current = self.load_file()?,
             WatchedFile::Registries => {
                 self.content
-                    .set_registries(cli::registries(live.registries.as_deref())?)
+                    .set_registries(engenho_settings::flags::registries(live.registries.as_deref())?)
                     .await
             }
             WatchedFile::Tokens => self.api.authentication.load_tokens(files)?,
@@ -312,7 +283,7 @@ impl Reloader {
         {
             return Err(error.into());
         }
-        crate::logging::set_level(&live.log_level)?;
+        engenho_cli::logging::set_level(&live.log_level)?;
         self.host.set_tls_san(&live.tls_san);
         self.live = self.overlay.apply(live.clone(), &cli.effective);
         self.own = live;
@@ -394,37 +365,4 @@ impl Reloader {
 
 fn path_of(version: &FileVersion) -> Option<&PathBuf> {
     version.as_ref().map(|(path, _)| path)
-}
-
-/// Returns a short digest of a non-default value. For a file, the digest covers its content and not its path.
-pub(crate) fn digest(key: &ConfigKey, values: &[String]) -> Option<String> {
-    if values == key.default {
-        return None;
-    }
-    let content = |value: &String| match key.is_path {
-        true => file::read_text(Path::new(value))
-            .unwrap_or_default()
-            .replace('\r', "")
-            .trim_end()
-            .to_owned(),
-        false => value.clone(),
-    };
-    let mut contents: Vec<String> = values.iter().map(content).collect();
-    contents.sort();
-    contents.dedup();
-    Some(blake3::hash(contents.join("\0").as_bytes()).to_hex()[..8].to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn digest_ignores_the_order_and_repetition_of_values() {
-        let keys = crate::cli::member_keys();
-        let key = keys.iter().find(|key| key.name == "disable").unwrap();
-        let of = |values: &str| digest(key, &Vec::from_iter(values.split(',').map(str::to_owned)));
-        assert_eq!(of("helm,dns,helm"), of("dns,helm"));
-        assert_ne!(of("helm"), of("dns,helm"));
-    }
 }

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use engenho_peers::Socket;
+use engenho_settings::restart::Restart;
+use engenho_settings::source::ConfigSource;
 use revoada_mesh::QuicMesh;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -18,9 +20,8 @@ use super::components::{
 };
 use super::exit::ExitSignals;
 use super::metrics::Metrics;
-use super::reload::{ConfigSource, Reloader};
+use super::reload::Reloader;
 use crate::container;
-use crate::settings::restart::Restart;
 
 /// Time for the response to `engenho leave` to reach its client.
 const LEAVE_RESPONSE_GRACE: Duration = Duration::from_millis(300);
@@ -96,9 +97,20 @@ pub(super) async fn serve(
     attestation::start(cx, &control_plane, &reloadable, &source.effective);
     Reloader::start(cx, source, reloadable, &pods);
     let credentials = Credentials::start(cx, &control_plane);
-    let maintenance = Maintenance::start(cx);
+    let machines = super::components::machine::start(cx, &control_plane, calls, &stop);
+    let maintenance = Maintenance::start(cx, machines);
     let metrics = Metrics::new(cx, &control_plane, &credentials, &pods, &maintenance);
-    let admin = AdminSocket::start(cx, &control_plane, &credentials, &pods, &maintenance, &metrics).await?;
+    let notifier = super::components::notify::start(cx, calls);
+    let admin = AdminSocket::start(
+        cx,
+        &control_plane,
+        &credentials,
+        &pods,
+        &maintenance,
+        &metrics,
+        notifier,
+    )
+    .await?;
     Arc::clone(&metrics).start(cx).await;
 
     let mut exit = ExitSignals::new(&cx.member, stop, cx.settings.must_restart.clone(), admin.leave);

@@ -6,14 +6,16 @@
 #[cfg(test)]
 mod tests;
 
+use engenho_cli::setting::UsedBy;
+use engenho_cli::setting_table::SETTINGS;
 use revoada_core::Class;
 
-use super::{
-    Cli, Command, ConfigCommand, EffectiveConfig, Origin, SETTINGS, Scope, SnapshotCommand, UsedBy, VolumeCommand,
-};
-
-/// The commands for which `-o wide` shows more than `-o table`.
-const WIDE: [&str; 5] = ["compliance scan", "explain pod", "image list", "image peers", "status"];
+use super::{Cli, EffectiveConfig, Origin};
+use crate::commands::config::ConfigCommand;
+use crate::commands::dev::DevLine;
+use crate::commands::snapshot::SnapshotCommand;
+use crate::commands::volume::VolumeCommand;
+use crate::commands::{Command, Run, Scope};
 
 /// Returns a warning for each flag that the command does not use.
 pub(crate) fn warnings(cli: &Cli) -> Vec<String> {
@@ -29,9 +31,9 @@ pub(crate) fn warnings(cli: &Cli) -> Vec<String> {
             cli.invoked()
         ));
     }
-    if matches!(cli.command, Command::Dev { command: None, .. }) {
+    if matches!(cli.command, Command::Dev(DevLine { command: None, .. })) {
         // These settings would configure `engenho up`, so a user expects them to reach the members.
-        let unusable = super::dev::unusable(flags).filter(|setting| setting.origin != Origin::Flag);
+        let unusable = engenho_dev::flags::unusable(flags).filter(|setting| setting.origin != Origin::Flag);
         warnings.extend(unusable.map(|setting| {
             format!(
                 "the setting `{}` has no effect on the members of `engenho dev`",
@@ -149,56 +151,45 @@ impl<'a> Audit<'a> {
         let name = self.given.command();
         let on = format!("on `engenho {name}`");
         self.ignore(command.reads_bundle(), "data-dir kubeconfig context", "with --bundle");
-        match Scope::of(command) {
+        match command.profile().scope {
             Scope::Cluster => {
                 let is_remote = self.is_given("kubeconfig") || self.is_given("context");
                 self.ignore(is_remote, "data-dir", "with --kubeconfig or --context");
             }
             Scope::Host => self.ignore(true, "kubeconfig context", &format!("{on}, which acts on this machine")),
             // It tells the member, if there is one.
-            Scope::Repository
-                if matches!(
-                    command,
-                    Command::Volume {
-                        command: VolumeCommand::Forget(_)
-                    }
-                ) => {}
+            Scope::Repository if matches!(command, Command::Volume(VolumeCommand::Forget(_))) => {}
             Scope::Kubeconfig | Scope::Repository => self.ignore(true, "data-dir", &on),
             Scope::Offline => self.ignore(true, "data-dir kubeconfig context", &on),
             Scope::Member | Scope::MemberAndCluster => {}
         }
         let has_no_settings = matches!(
             command,
-            Command::Completion(_)
-                | Command::Envtest(_)
-                | Command::Man { .. }
-                | Command::Config {
-                    command: ConfigCommand::Schema
-                }
+            Command::Completion(_) | Command::Envtest(_) | Command::Man(_) | Command::Config(ConfigCommand::Schema)
         );
         self.ignore(has_no_settings, "config", &on);
-        let lacks_wide = self.is("output", "wide") && !WIDE.contains(&name);
+        let lacks_wide = self.is("output", "wide") && !command.profile().has_wide;
         self.ignore(lacks_wide, "output", &format!("{on}, which has no wide format"));
     }
 
     fn own_flags(&mut self, command: &Command) {
         match command {
             Command::Up(_) | Command::Join(_) => self.member_flags(),
-            Command::Dev { .. } => {
+            Command::Dev(_) => {
                 self.member_flags();
                 self.ignore(self.is_given("dir"), "data-dir", "with --dir");
             }
             Command::Doctor(_) => self.ignore_with("runtime", "none", "cni pod-encryption"),
-            Command::Config {
-                command: ConfigCommand::Check { file },
-            } => self.ignore(file.is_some(), "config", "with a FILE argument"),
+            Command::Config(ConfigCommand::Check { file }) => {
+                self.ignore(file.is_some(), "config", "with a FILE argument")
+            }
             Command::Install(args) => {
-                self.ignore(args.no_start, "wait no-wait", "with --no-start");
-                self.ignore(args.root.is_some(), "wait no-wait", "with --root");
+                self.ignore(args.service.no_start, "wait no-wait", "with --no-start");
+                self.ignore(args.service.root.is_some(), "wait no-wait", "with --root");
             }
             Command::Uninstall(args) => self.ignore(!args.data, "force", "without --data"),
-            Command::Snapshot { command } => self.snapshot_flags(command),
-            Command::Volume { .. } => {
+            Command::Snapshot(command) => self.snapshot_flags(command),
+            Command::Volume(_) => {
                 // Without the flag, `restore` uses the repository of the member's schedule, which may be in S3.
                 let is_directory = self.has("repository") && !self.is_s3("repository");
                 self.ignore(is_directory, UsedBy::S3, "without an s3:// repository");

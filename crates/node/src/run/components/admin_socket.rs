@@ -5,11 +5,12 @@ use std::sync::Arc;
 use anyhow::Result;
 use engenho_admin::Router;
 use engenho_admin::api::Diagnostics;
-use engenho_admin_service::{AdminService, LeaveState};
+use engenho_admin_service::{AdminService, LeaveState, Observer};
+use engenho_notify::Notifier;
+use engenho_settings::Settings;
 
 use super::{Context, ControlPlane, Credentials, Maintenance, Pods};
 use crate::run::metrics::Metrics;
-use crate::settings::Settings;
 
 /// The running admin API.
 pub(crate) struct AdminSocket {
@@ -26,10 +27,14 @@ impl AdminSocket {
         pods: &Pods,
         maintenance: &Maintenance,
         metrics: &Arc<Metrics>,
+        notifier: Arc<Notifier>,
     ) -> Result<Self> {
         let (leave, metrics) = (Arc::new(LeaveState::default()), Arc::clone(metrics));
         let host = Arc::clone(&cx.host);
         let volume_backups = Arc::clone(&pods.volume_backups);
+        let control = &cx.config.control;
+        let observer = Observer::new(&cx.member, &cx.stores, &control_plane.local, &pods.images, control);
+        cx.supervise("survival model", Box::pin(Arc::clone(&observer).run()));
         let service = AdminService {
             member: cx.member.clone(),
             stores: Arc::clone(&cx.stores),
@@ -44,19 +49,25 @@ impl AdminSocket {
             rotator: Arc::clone(&credentials.rotator),
             announcer: Arc::clone(&cx.host.announcer),
             findings: Arc::clone(&cx.findings),
+            observer: Arc::clone(&observer),
             api_vip: Box::new(move || host.api_vip()),
             diagnostics: Box::new(move || Diagnostics {
-                log: crate::logging::recent(),
+                log: engenho_cli::logging::recent(),
                 metrics: metrics.text(),
             }),
         };
         let service = Arc::new(service);
-        service.add_checks(crate::settings::keys::of_control_members());
+        service.add_checks(engenho_settings::keys::of_control_members());
         let mut router = Router::default();
         router.add(service, AdminService::handlers());
         router.add(Arc::clone(&cx.settings), Settings::handlers());
+        router.add(
+            Arc::clone(&maintenance.machines),
+            engenho_maintenance::Maintenance::handlers(),
+        );
+        router.add(notifier, Notifier::handlers());
         let router = Arc::new(router);
-        control_plane.remote_admin.connect(&router);
+        control_plane.remote_admin.connect(&router, &observer);
         let serving = engenho_admin::serve(&cx.config.data_dir, router, cx.ending.clone()).await?;
         let (member, ending) = (cx.member.clone(), cx.ending.clone());
         cx.member.supervise("admin socket", async move {

@@ -84,10 +84,8 @@ impl ControlPlane {
             Arc::new(RemoteAdmin::default()),
         );
         engenho_import_target::install(&mut extensions, import_facts(cx));
-        let member = cx.member.clone();
-        let format_level = Box::new(move || member.membership_view().state().level());
         let gets_credentials = super::backup_host::gets_credentials(cx.member.clone());
-        engenho_volume_backup::cluster::install(&mut extensions, format_level, gets_credentials);
+        engenho_volume_backup::cluster::install(&mut extensions, gets_credentials);
         extensions.handlers.push(remote_admin.clone());
         let has_load_balancer = !config.control.without_load_balancer && !config.control.without_controllers;
         let addresses = engenho_traffic::ServiceAddresses { has_load_balancer };
@@ -211,7 +209,6 @@ fn import_facts(cx: &Context<'_>) -> Box<dyn Fn() -> engenho_import_target::Clus
     let (member, info) = (cx.member.clone(), cx.key_store.info());
     Box::new(move || engenho_import_target::Cluster {
         id: member.cluster().to_string(),
-        format_level: member.membership_view().state().level(),
         pod_cidr: info
             .borrow()
             .as_ref()

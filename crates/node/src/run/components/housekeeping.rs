@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use engenho_host::address_book::remember_peers;
 use engenho_host::peer_names;
+use engenho_install::{install_guard, join_wait};
 use revoada_mesh::QuicMesh;
 
 use super::Context;
 use crate::run::startup::ADDRESS_BOOK;
-use crate::run::{install_guard, join_wait};
 
 /// Starts the tasks.
 pub(crate) fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
@@ -28,7 +28,7 @@ pub(crate) fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
     let address_book = remember_peers(mesh, cx.data_dir.join(ADDRESS_BOOK), cx.ending.clone());
     cx.member.supervise("peer addresses", address_book);
     cx.supervise("disk reserve", cx.data_dir.keep_reserve());
-    cx.supervise("service ordering", crate::commands::install::order_own_service());
+    cx.supervise("service ordering", engenho_install::order_own_service());
     join_wait::clear(cx.data_dir.path());
     if install_guard::is_installed(cx.data_dir.path(), cx.settings.started.effective.file.as_deref()) {
         let guard = install_guard::follow(&cx.member, cx.data_dir.path());

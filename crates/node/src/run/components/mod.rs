@@ -10,8 +10,10 @@ mod credentials;
 pub(crate) mod disk_space;
 mod endpoint;
 pub(crate) mod housekeeping;
+pub(crate) mod machine;
 mod maintenance;
 pub(crate) mod no_quorum;
+pub(crate) mod notify;
 mod pods;
 mod readiness;
 mod scanned_files;
@@ -23,11 +25,16 @@ use engenho_host::data_dir::DataDir;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
 use engenho_pods::KubeletSlot;
+use engenho_settings::Settings;
+use engenho_settings::config::RunConfig;
 use foundation::finding::Findings;
 use foundation::paths::Paths;
 use futures_util::future::BoxFuture;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
+
+use super::host::HostMonitor;
+use crate::output::progress::Progress;
 
 pub(crate) use self::admin_socket::AdminSocket;
 pub(crate) use self::api_listener::ApiListener;
@@ -38,10 +45,6 @@ pub(crate) use self::endpoint::Endpoint;
 pub(crate) use self::maintenance::Maintenance;
 pub(crate) use self::pods::Pods;
 pub(crate) use self::readiness::Readiness;
-use super::config::RunConfig;
-use super::host::HostMonitor;
-use crate::output::progress::Progress;
-use crate::settings::Settings;
 
 /// The state that exists before any component starts, and that all of them share.
 pub(crate) struct Context<'a> {

@@ -3,12 +3,13 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use engenho_cli::setting_table::SETTINGS;
 use engenho_host::identity::KEY_FILE;
 use engenho_kensa::{FileFacts, FileRole};
 use engenho_member::keys::SNAPSHOT_PASSPHRASE_FILE;
 
 use super::Context;
-use crate::cli::{self, EffectiveConfig};
+use crate::cli::EffectiveConfig;
 
 /// Returns a function that inspects the files as they are at the time of a scan.
 pub(crate) fn inspector(cx: &Context<'_>, effective: &EffectiveConfig) -> impl Fn() -> Vec<FileFacts> + use<> {
@@ -23,7 +24,7 @@ pub(crate) fn inspector(cx: &Context<'_>, effective: &EffectiveConfig) -> impl F
         (FileRole::Service, "/etc/init.d/engenho".into()),
     ];
     fixed.extend(effective.file.clone().map(|path| (FileRole::Config, path)));
-    for (role, key) in cli::SETTINGS.iter().filter_map(|row| Some((row.scanned_as?, row.key))) {
+    for (role, key) in SETTINGS.iter().filter_map(|row| Some((row.scanned_as?, row.key))) {
         fixed.extend(effective.values(key).iter().map(|path| (role, PathBuf::from(path))));
     }
     for provider in effective.values("key-provider") {
@@ -67,7 +68,7 @@ fn with_copies(file: &Path) -> Vec<PathBuf> {
 
 /// Returns the client keys that a `--registries` file names, and the file itself if it has credentials.
 fn registry_secrets(file: &Path) -> Vec<PathBuf> {
-    let registries = cli::registries(Some(file)).unwrap_or_default();
+    let registries = engenho_settings::flags::registries(Some(file)).unwrap_or_default();
     let mut paths = Vec::from_iter(registries.values().filter_map(|options| options.key_file.clone()));
     if registries.values().any(|options| options.credentials.is_some()) {
         paths.push(file.to_owned());

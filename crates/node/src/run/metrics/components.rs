@@ -3,10 +3,10 @@
 use engenho_control::Component;
 use engenho_host::process_metrics;
 use engenho_pods::ComponentMetrics;
+use engenho_settings::config::RunConfig;
 use prometheus::proto::MetricType;
 
 use super::{Families, Metrics, control, network};
-use crate::run::config::RunConfig;
 
 /// Returns the components that are not disabled.
 pub(super) fn enabled(config: &RunConfig) -> Vec<Component> {
