@@ -144,7 +144,14 @@ impl State {
 
     /// Sets a workload controller.
     pub fn set_controller(&mut self, kind: Controller, key: &str, object: Option<Value>) {
-        let subject = format!("{}/{key}", format!("{kind:?}").to_lowercase());
+        let kind = match kind {
+            Controller::Deployment => "deployment",
+            Controller::ReplicaSet => "replicaset",
+            Controller::StatefulSet => "statefulset",
+            Controller::ReplicationController => "replicationcontroller",
+            Controller::Job => "job",
+        };
+        let subject = format!("{kind}/{key}");
         let facts = object.map(|object| ControllerFacts::new(&object));
         put(&mut self.controllers, &subject, facts);
     }

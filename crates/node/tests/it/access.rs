@@ -209,6 +209,8 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
 
         let founder = cluster.member("n1")?;
         let expelled = json_of(founder, &["expel", "n2", "--disk-is-safe"]).await?;
+        let again = founder.cli(&["expel", "n2"]).await?.refused(2)?;
+        ensure!(again.contains("n2 is already expelled"), "{again}");
         assert_eq!(expelled["hadKeys"], false);
         assert_eq!(expelled["mayHaveKeys"], false);
         assert_eq!(expelled["imagesUnchecked"], true);

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::ensure;
-use engenho_harness::{Access, Cluster};
+use engenho_harness::{Access, Cluster, eventually};
 
 use crate::support::{READY, binary, config_maps, create, side_by_side, until_node_is_ready, value};
 
@@ -32,6 +32,10 @@ fn single_member_keeps_its_data_across_stop_and_kill() {
             api.get(&format!("/api/v1/namespaces/{namespace}")).await?.want(200)?;
         }
         until_node_is_ready(&api, "n1").await?;
+        eventually("one healthy machine passes the check", READY, async || {
+            member.cli(&["status", "--check"]).await?.ok()
+        })
+        .await?;
         create(&api, "kept").await?;
         api.get(&config_maps("kept")).await?.want(200)?;
         api.delete(&config_maps("absent")).await?.want(404)?;

@@ -72,6 +72,32 @@ fn members_and_blocks_are_listed_watched_and_read_only() {
     });
 }
 
+/// Leaves a pod unschedulable, and the user with the right to see that.
+async fn problems_need_the_right_to_list_pods(admin: &ApiClient, user: &ApiClient) -> anyhow::Result<()> {
+    const WORKLOADS: &str = "/apis/status.engenho.io/workloads";
+    let spec = json!({"nodeSelector": {"gpu": "yes"}, "containers": [{"name": "app", "image": "app"}]});
+    let pod = json!({"metadata": {"name": "stuck"}, "spec": spec});
+    eventually("the pod is created", READY, async || {
+        admin.post("/api/v1/namespaces/default/pods", &pod).await?.want(201)
+    })
+    .await?;
+    let sees_problem = async |client: &ApiClient| {
+        let workloads = client.get(WORKLOADS).await?.want(200)?.json()?;
+        ensure!(workloads["problems"][0]["pod"] == "stuck", "{workloads}");
+        Ok(())
+    };
+    eventually("the problem is reported", READY, async || sees_problem(admin).await).await?;
+    for path in [WORKLOADS, "/engenho/v1/status"] {
+        let shown = user.get(path).await?.want(200)?.text();
+        ensure!(!shown.contains("default/stuck"), "{shown}");
+    }
+    let binding = json!({"metadata": {"name": "ana"}, "subjects": [{"kind": "User", "name": "ana"}],
+        "roleRef": {"kind": "ClusterRole", "name": "view"}});
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
+    admin.post(bindings, &binding).await?.want(201)?;
+    eventually("the user sees the problem", READY, async || sees_problem(user).await).await
+}
+
 #[test]
 fn commands_work_through_a_kubeconfig_under_rbac() {
     side_by_side(async || {
@@ -98,6 +124,11 @@ fn commands_work_through_a_kubeconfig_under_rbac() {
         )
         .await?;
         assert_contains(&ana("status").await?.ok()?, "n4");
+        problems_need_the_right_to_list_pods(&api, &as_ana).await?;
+        assert_contains(
+            &ana("status --check").await?.stdout,
+            "pod default/stuck is unschedulable",
+        );
         assert_contains(&ana("chain verify").await?.ok()?, "ok: ");
         for line in ["ticket", "drain n2", "kubeconfig", "formation set --voters 1"] {
             ana(line).await?.refused(4)?;
