@@ -315,7 +315,8 @@ impl Maintenance {
             if !addresses.is_empty() && snapshot.nodes.iter().filter(|node| !is_drained(node)).count() > 1 {
                 match self.agent.order(current.id, Order::Pause(addresses)).await {
                     Ok(Ok(_)) => sleep(IN_FLIGHT).await,
-                    reply => tracing::info!(?reply, "failed to pause connections before their address moves"),
+                    Ok(Err(error)) => tracing::info!(error, "failed to pause connections before their address moves"),
+                    Err(error) => tracing::info!(%error, "failed to order a pause of connections"),
                 }
                 timers.addresses_until = Instant::now() + ADDRESS_MOVE;
             }

@@ -66,7 +66,6 @@ impl Agent {
         let mut stage = self.stage.lock();
         let is_due = *stage == from && !self.resumed.is_cancelled();
         if is_due {
-            tracing::info!(stage = ?to, "shutting down");
             *stage = to;
         }
         is_due
@@ -75,11 +74,13 @@ impl Agent {
     async fn shut_down(&self, peers: &[MemberId], limit: Duration) {
         let began = Instant::now();
         let Deadlines { pods, volumes } = Deadlines::within(limit);
+        tracing::info!(seconds = pods.as_secs(), "the cluster is shutting down; stopping pods");
         // Each of these waits ends at its deadline, whether or not it is complete.
         let _ = timeout_at(began + pods + POLL, self.host.stop_pods(pods)).await;
         self.advance(Stage::StoppingPods, Stage::PodsStopped);
         let _ = timeout_at(began + pods + POLL, self.wait_for(peers, Stage::PodsStopped, began)).await;
         self.advance(Stage::PodsStopped, Stage::StoppingVolumes);
+        tracing::info!("stopping volumes");
         let _ = timeout_at(began + volumes + LINGER, self.host.stop_volumes(began + volumes)).await;
         self.advance(Stage::StoppingVolumes, Stage::VolumesStopped);
         let _ = timeout_at(began + volumes, self.wait_for(peers, Stage::VolumesStopped, began)).await;
@@ -88,6 +89,7 @@ impl Agent {
         }
         sleep(LINGER).await;
         if let Some(service) = InstalledService::prove(&*self.host).await {
+            tracing::info!("powering off the host");
             match service.power_off().await {
                 Ok(()) => return,
                 Err(error) => tracing::error!(error = %format!("{error:#}"), "failed to power off the host"),

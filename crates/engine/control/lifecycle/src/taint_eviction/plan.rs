@@ -155,6 +155,14 @@ mod tests {
     }
 
     #[test]
+    fn node_that_is_awaited_after_a_shutdown_evicts_only_for_other_taints() {
+        let list = ["node.kubernetes.io/unreachable", "a"].map(|key| json!({"key": key, "effect": "NoExecute"}));
+        let node = json!({"metadata": {"labels": {SHUT_DOWN: "true"}}, "spec": {"taints": list}});
+        let found = evicting(&from_value(node).expect("a node"), &[], 5);
+        assert_eq!(Vec::from_iter(found.iter().map(|it| it.taint.key.as_str())), ["a"]);
+    }
+
+    #[test]
     fn toleration_starts_at_the_later_of_scheduling_and_first_observation() {
         let list = taints(json!([{"key": "a", "effect": "NoExecute"}]));
         assert_eq!(list[0].since, 5);

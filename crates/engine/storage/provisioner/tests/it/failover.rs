@@ -1,5 +1,6 @@
 //! Attachment and failover.
 
+use engenho_apimachinery::maintenance::{REBOOTING, SHUT_DOWN};
 use engenho_controller_runtime::Members;
 use engenho_controller_testing::health_with;
 use engenho_volume_api::PATH;
@@ -39,6 +40,41 @@ async fn pod_of_a_dead_machine_is_replaced() {
     cluster.pod("p", "n3", &["c"], |_| {}).await;
     let record = cluster.volume(&name).await.spec.record.unwrap();
     assert!(record.is_primary("n3") && record.attached);
+}
+
+async fn label(cluster: &Cluster, node: &str, label: &str, is_set: bool) {
+    let patch = json!({"metadata": {"labels": {label: is_set.then_some("true")}}});
+    cluster.patch("/api/v1/nodes", node, patch).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_fails_over_from_a_machine_that_is_awaited_after_a_shutdown() {
+    let (mut cluster, name) = running().await;
+    let before = cluster.volume(&name).await.spec.record;
+    label(&cluster, "n1", SHUT_DOWN, true).await;
+    cluster.stop("n1", true).await;
+    cluster.pass(400).await;
+    assert!(!cluster.get(PODS, "p").await.is_null());
+    assert_eq!(cluster.volume(&name).await.spec.record, before);
+    label(&cluster, "n1", SHUT_DOWN, false).await;
+    cluster.pass(1).await;
+    assert!(cluster.get(PODS, "p").await.is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_on_a_rebooting_machine_is_dropped_unless_it_is_the_primary() {
+    let (cluster, name) = running().await;
+    let volume = cluster.volume(&name).await;
+    let other = *volume.in_sync_nodes().iter().find(|node| **node != "n1").unwrap();
+    label(&cluster, "n1", REBOOTING, true).await;
+    assert_eq!(cluster.volume(&name).await.in_sync_nodes().len(), 2);
+    label(&cluster, "n1", REBOOTING, false).await;
+    label(&cluster, other, REBOOTING, true).await;
+    cluster.pass(30).await;
+    assert_eq!(cluster.volume(&name).await.in_sync_nodes(), ["n1"]);
+    label(&cluster, other, REBOOTING, false).await;
+    cluster.pass(30).await;
+    assert_eq!(cluster.volume(&name).await.in_sync_nodes().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
