@@ -53,7 +53,13 @@ async fn list(folder: &Folder, with_subfolders: bool, findings: &Findings) -> Re
     };
     let listing = report_if_slow(listing, report).await;
     let listing = listing.unwrap_or_else(|error| Err(error.into()));
-    listing.map_err(|error| Finding::warning("AddonsUnreadable", format!("failed to read {path}: {error}"), ""))
+    listing.map_err(|error| {
+        Finding::warning(
+            "AddonsUnreadable",
+            format!("failed to read {path}: {error}"),
+            "check its permissions and its symlinks",
+        )
+    })
 }
 
 /// Awaits `work`. If that outlasts [`LISTING_PATIENCE`], it reports true then, and false at the end.
@@ -209,7 +215,10 @@ pub fn manage(
                 Err(error) => {
                     if pause == RETRY_MAX {
                         let message = format!("failed to synchronise add-ons: {error}");
-                        findings.set("add-on sync", [Finding::warning("AddonSyncFailed", message, "")]);
+                        findings.set(
+                            "add-on sync",
+                            [Finding::warning("AddonSyncFailed", message, "see the member's log")],
+                        );
                     }
                     (true, None)
                 }

@@ -39,7 +39,7 @@ pub(super) fn problems(deps: &KubeletDeps, running: &RunningKubelet) -> Vec<Find
             Finding::warning(
                 "ContainersCannotStart",
                 format!("new containers cannot start: {fault}"),
-                "",
+                "run `engenho doctor`",
             )
         }));
     }

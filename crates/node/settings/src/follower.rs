@@ -289,7 +289,11 @@ impl Settings {
         let mut findings = Vec::new();
         for (key, (state, reason)) in problems {
             let message = format!("the cluster's setting of {key} is not applied: {reason}");
-            findings.push(Finding::warning("SettingNotApplied", message, ""));
+            findings.push(Finding::warning(
+                "SettingNotApplied",
+                message,
+                "see `engenho config get`",
+            ));
             settings.entry(key.clone()).or_insert_with(|| Effective {
                 state: *state,
                 reason: Some(reason.clone()),

@@ -114,11 +114,13 @@ impl AdminService {
     }
 
     fn own_findings(&self) -> Vec<Finding> {
-        let snapshot = self
-            .snapshots
-            .last()
-            .error
-            .map(|error| Finding::alarm("SnapshotFailed", format!("the latest snapshot failed: {error}"), ""));
+        let snapshot = self.snapshots.last().error.map(|error| {
+            Finding::alarm(
+                "SnapshotFailed",
+                format!("the latest snapshot failed: {error}"),
+                "fix the cause; the member tries again by itself",
+            )
+        });
         let unsaved = self.member.save_failure().map(|cause| {
             let message = format!("this member failed to save the cluster's members and release keys ({cause})");
             Finding::warning("MemberFileNotSaved", message, "check its disk")

@@ -73,7 +73,8 @@ fn describe(faults: Vec<(&str, String, String)>) -> Vec<Finding> {
         match condition {
             // Each of those members reports its problem with its own severity.
             HOST_PROBLEM => Finding::notice("HostProblem", message, "").about_cluster(),
-            _ => Finding::warning("NodePressure", message, "").about("condition", condition),
+            _ => Finding::warning("NodePressure", message, "free some there, or move pods away")
+                .about("condition", condition),
         }
     });
     warnings.collect()
@@ -92,7 +93,7 @@ mod tests {
         faults.push(fault("PIDPressure", "b"));
         let expected = ["PIDPressure on b: text", "HostProblem on a, b, c, d, e, 2 more: text"];
         assert_eq!(
-            Vec::from_iter(describe(faults).iter().map(Finding::to_string)),
+            Vec::from_iter(describe(faults).into_iter().map(|found| found.message)),
             expected
         );
     }

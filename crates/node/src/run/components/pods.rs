@@ -113,8 +113,14 @@ impl Pods {
         }
         if let Err(error) = self.start_volume_backups(cx, &deps) {
             let message = format!("failed to start volume backups: {error:#}");
-            cx.findings
-                .set("volume backups", [Finding::warning("BackupsOff", message, "")]);
+            cx.findings.set(
+                "volume backups",
+                [Finding::warning(
+                    "BackupsOff",
+                    message,
+                    "fix the cause, and restart the member",
+                )],
+            );
         }
         cx.supervise(
             "kubelet marker",

@@ -293,7 +293,14 @@ impl Service {
         });
         let failed = self.backups.records().into_iter().filter_map(|record| {
             let message = format!("the latest backup of claim {} failed: {}", record.claim, record.error?);
-            Some(Finding::warning("BackupFailed", message, "").about("claim", &record.claim))
+            Some(
+                Finding::warning(
+                    "BackupFailed",
+                    message,
+                    "fix the cause, and run `engenho volume backup`",
+                )
+                .about("claim", &record.claim),
+            )
         });
         let damage = self.with_state(|state| state.damage.clone());
         let damage = damage.filter(|_| self.backups.config.schedule.is_some()).map(|damage| {

@@ -102,8 +102,14 @@ pub(crate) fn findings(rows: &[VolumeRow]) -> Vec<Finding> {
         }
         let is = |state: &str| format!("volume {title} is {state}: {}", row.message);
         match row.state.as_str() {
-            "Unavailable" => add(0, Finding::warning("VolumeUnavailable", is("unavailable"), "")),
-            "Degraded" => add(2, Finding::warning("VolumeDegraded", is("degraded"), "")),
+            "Unavailable" => add(
+                0,
+                Finding::warning("VolumeUnavailable", is("unavailable"), "see `engenho volume status`"),
+            ),
+            "Degraded" => add(
+                2,
+                Finding::warning("VolumeDegraded", is("degraded"), "see `engenho volume status`"),
+            ),
             _ => {}
         }
         // The damage may have been the reason for a revert, and the claim no longer has it.

@@ -80,7 +80,7 @@ fn of_schedule(schedule: &Value) -> Option<Finding> {
     (ready["status"] == "False" && ready["reason"] != "Suspended").then(|| {
         let title = format!("{namespace}/{name}");
         let message = format!("snapshot schedule {title} is failing: {message:.400}");
-        Finding::warning("SnapshotScheduleFailed", message, "").about("snapshotschedule", &title)
+        Finding::warning("SnapshotScheduleFailed", message, "see its Events").about("snapshotschedule", &title)
     })
 }
 
