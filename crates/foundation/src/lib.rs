@@ -8,6 +8,7 @@ pub mod disposal;
 pub mod escape;
 pub mod failure;
 pub mod file;
+pub mod finding;
 pub mod helper;
 pub mod human;
 pub mod input;
