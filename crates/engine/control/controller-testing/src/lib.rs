@@ -26,7 +26,7 @@ use revoada_core::env::{Clock, Entropy};
 use revoada_core::health::{Cause, Finding, Report, Subject, Verdicts};
 use revoada_core::view::Liveness;
 use revoada_core::{MemberId, Role};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +37,8 @@ pub const ROOT_CA: &str = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICA
 const DEADLINE: Duration = Duration::from_secs(8);
 /// The store counts as quiescent after this long without a new revision.
 const REST: Duration = Duration::from_millis(150);
+/// Like [`REST`], for a test that does not ask the controllers whether they have work left.
+const LONG_REST: Duration = Duration::from_millis(300);
 
 pub struct TestClock(pub AtomicU64);
 
@@ -338,6 +340,39 @@ impl World {
         created
     }
 
+    /// Creates a namespace and its default ServiceAccount.
+    pub async fn create_namespace(&self, name: &str) {
+        let named = |name: &str| json!({"metadata": {"name": name}});
+        self.create("/api/v1/namespaces", named(name)).await;
+        let accounts = format!("/api/v1/namespaces/{name}/serviceaccounts");
+        self.create(&accounts, named("default")).await;
+    }
+
+    /// Applies a merge patch, which must succeed.
+    pub async fn patch(&self, path: &str, patch: Value) -> Value {
+        let (code, patched) = self.send("PATCH", path, patch).await;
+        assert_eq!(code, 200, "{patched}");
+        patched
+    }
+
+    /// Lists the collection at `path`.
+    pub async fn list(&self, path: &str) -> Vec<Value> {
+        self.get(path).await.unwrap()["items"].as_array().cloned().unwrap()
+    }
+
+    /// Waits until the object at `path` satisfies `check`.
+    pub async fn wait_for(&self, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
+        until(what, || async { self.get(path).await.filter(|object| check(object)) }).await
+    }
+
+    /// Waits until the object at `path` is gone.
+    pub async fn gone(&self, path: &str) {
+        until(&format!("the deletion of {path}"), || async {
+            self.get(path).await.is_none().then_some(())
+        })
+        .await;
+    }
+
     pub async fn node(&self, name: &str) -> Option<Value> {
         self.get(&format!("/api/v1/nodes/{name}")).await
     }
@@ -357,13 +392,22 @@ impl World {
                 .then_some(())
         })
         .await;
+        self.quiet_for(REST).await
+    }
+
+    /// Waits until writes have stopped. Returns the store's revision.
+    pub async fn idle(&self) -> u64 {
+        self.quiet_for(LONG_REST).await
+    }
+
+    async fn quiet_for(&self, rest: Duration) -> u64 {
         let mut last = (0, Instant::now());
         let is_quiet = || {
             let revision = self.store.store.revision();
             if revision != last.0 {
                 last = (revision, Instant::now());
             }
-            last.1.elapsed() >= REST
+            last.1.elapsed() >= rest
         };
         let wait = Wait::new("writes to stop", DEADLINE).every(Duration::from_millis(5));
         wait.until_true(is_quiet).await.unwrap();

@@ -80,30 +80,21 @@ fn pod(name: &str, field: &str, source: &str) -> Value {
         "tolerations": [{"operator": "Exists"}], "resourceClaims": [{"name": "gpu", field: source}]}})
 }
 
-async fn wait(world: &World, what: &str, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    until(what, || async { world.get(path).await.filter(|found| holds(found)) }).await
-}
-
-async fn gone(world: &World, path: &str) {
-    until(&format!("the deletion of {path}"), || async {
-        world.get(path).await.is_none().then_some(())
-    })
-    .await;
-}
-
 async fn scheduled(world: &World, name: &str) -> Value {
-    wait(world, "the binding", &format!("{PODS}/{name}"), |pod| {
-        pod["spec"]["nodeName"].is_string()
-    })
-    .await
+    world
+        .wait_for(&format!("{PODS}/{name}"), "the binding", |pod| {
+            pod["spec"]["nodeName"].is_string()
+        })
+        .await
 }
 
 async fn pending(world: &World, name: &str, reason: &str, message: &str) {
-    wait(world, message, &format!("{PODS}/{name}"), |pod| {
-        let condition = condition(pod, "PodScheduled");
-        condition["reason"] == reason && condition["message"].as_str().is_some_and(|text| text.contains(message))
-    })
-    .await;
+    world
+        .wait_for(&format!("{PODS}/{name}"), message, |pod| {
+            let condition = condition(pod, "PodScheduled");
+            condition["reason"] == reason && condition["message"].as_str().is_some_and(|text| text.contains(message))
+        })
+        .await;
 }
 
 async fn delete(world: &World, path: &str) {
@@ -129,10 +120,9 @@ async fn generated_claims_reuse_a_device_across_a_leader_change() {
     let used = |count: &'static str| {
         let expected =
             json!({"count/resourceclaims.resource.k8s.io": count, "gpu.deviceclass.resource.k8s.io/devices": count});
-        wait(
-            &world,
-            "the quota's usage",
+        world.wait_for(
             "/api/v1/namespaces/dra/resourcequotas/q",
+            "the quota's usage",
             move |quota| quota["status"]["used"] == expected,
         )
     };
@@ -178,23 +168,23 @@ async fn generated_claims_reuse_a_device_across_a_leader_change() {
     used("2").await;
     let done = json!({"status": {"phase": "Succeeded"}});
     assert_eq!(world.send("PATCH", &format!("{PODS}/first/status"), done).await.0, 200);
-    gone(&world, &generated_claim(&first)).await;
+    world.gone(&generated_claim(&first)).await;
     let second = scheduled(&world, "second").await;
     used("1").await;
 
     delete(&world, &format!("{PODS}/second")).await;
-    gone(&world, &generated_claim(&second)).await;
+    world.gone(&generated_claim(&second)).await;
     world.create(PODS, pod("third", "resourceClaimTemplateName", "t")).await;
     scheduled(&world, "third").await;
     delete(&world, "/api/v1/namespaces/dra").await;
-    gone(&world, "/api/v1/namespaces/dra").await;
+    world.gone("/api/v1/namespaces/dra").await;
     assert_eq!(
         world.get(&format!("{GROUP}/resourceclaims")).await.unwrap()["items"],
         json!([])
     );
 
     world.members.change(|nodes| drop(nodes.remove(1)));
-    gone(&world, &format!("{GROUP}/resourceslices/n2")).await;
+    world.gone(&format!("{GROUP}/resourceslices/n2")).await;
     running.stop().await;
 }
 
@@ -221,17 +211,18 @@ async fn shared_claim_is_allocated_once_and_released_with_its_last_pod() {
     let path = format!("{CLAIMS}/c");
     let has_consumers =
         |count: usize| move |claim: &Value| claim["status"]["reservedFor"].as_array().map_or(0, Vec::len) == count;
-    wait(&world, "all reservations", &path, has_consumers(7)).await;
+    world.wait_for(&path, "all reservations", has_consumers(7)).await;
     for name in &names {
         delete(&world, &format!("{PODS}/{name}")).await;
     }
-    let claim = wait(&world, "the last reservation", &path, has_consumers(1)).await;
+    let claim = world.wait_for(&path, "the last reservation", has_consumers(1)).await;
     assert!(claim["status"]["allocation"].is_object());
     delete(&world, &format!("{PODS}/bound")).await;
-    let free = wait(&world, "the finalizer to go", &path, |claim| {
-        claim["metadata"]["finalizers"].is_null()
-    })
-    .await;
+    let free = world
+        .wait_for(&path, "the finalizer to go", |claim| {
+            claim["metadata"]["finalizers"].is_null()
+        })
+        .await;
     assert_eq!(free["status"], json!({}));
 
     // An unused allocation on the wrong node is deallocated.
@@ -273,7 +264,9 @@ async fn no_execute_taint_evicts_the_pod_that_uses_the_device() {
         .await;
     assert_eq!(code, 200, "{answer}");
     let is_deleted = |pod: &Value| pod["metadata"]["deletionTimestamp"].is_string();
-    let evicted = wait(&world, "the eviction", &format!("{PODS}/user"), is_deleted).await;
+    let evicted = world
+        .wait_for(&format!("{PODS}/user"), "the eviction", is_deleted)
+        .await;
     assert_eq!(
         condition(&evicted, "DisruptionTarget")["reason"],
         "DeletionByDeviceTaintManager"
@@ -296,7 +289,7 @@ async fn extended_resource_claim_is_deleted_when_its_pod_finishes() {
     world.settled(&running).await;
     let done = json!({"status": {"phase": "Succeeded"}});
     assert_eq!(world.send("PATCH", &format!("{PODS}/p/status"), done).await.0, 200);
-    gone(&world, &format!("{CLAIMS}/c")).await;
+    world.gone(&format!("{CLAIMS}/c")).await;
     running.stop().await;
 }
 
@@ -316,10 +309,11 @@ async fn extended_resource_pod_is_nominated_until_its_device_is_ready() {
     user["spec"]["containers"][0]["resources"] = json!({"limits": {"a.test/gpu": "1"}});
     world.create(PODS, user).await;
 
-    let waiting = wait(&world, "the generated claim", &format!("{PODS}/p"), |pod| {
-        pod["status"]["extendedResourceClaimStatus"].is_object()
-    })
-    .await;
+    let waiting = world
+        .wait_for(&format!("{PODS}/p"), "the generated claim", |pod| {
+            pod["status"]["extendedResourceClaimStatus"].is_object()
+        })
+        .await;
     assert_eq!(waiting["status"]["nominatedNodeName"], "n2");
     assert!(waiting["spec"]["nodeName"].is_null());
     let name = &waiting["status"]["extendedResourceClaimStatus"]["resourceClaimName"];
@@ -333,7 +327,7 @@ async fn extended_resource_pod_is_nominated_until_its_device_is_ready() {
 
     let done = json!({"status": {"phase": "Succeeded"}});
     assert_eq!(world.send("PATCH", &format!("{PODS}/p/status"), done).await.0, 200);
-    gone(&world, &claim).await;
+    world.gone(&claim).await;
     running.stop().await;
 }
 
@@ -361,7 +355,9 @@ async fn pods_that_wait_for_binding_conditions_do_not_stop_scheduling() {
                 .create(PODS, pod(&format!("{claim}-{number}"), "resourceClaimName", claim))
                 .await;
             let is_reserved = |found: &Value| found["status"]["reservedFor"][number].is_object();
-            wait(&world, "the reservation", &format!("{CLAIMS}/{claim}"), is_reserved).await;
+            world
+                .wait_for(&format!("{CLAIMS}/{claim}"), "the reservation", is_reserved)
+                .await;
         }
     }
 
@@ -388,7 +384,9 @@ async fn quota_on_an_extended_resource_follows_its_device_class() {
         let (code, answer) = world.send("PATCH", &format!("{GROUP}/deviceclasses/gpu"), patch).await;
         assert_eq!(code, 200, "{answer}");
         let is_counted = |quota: &Value| quota["status"]["used"]["requests.example.com/gpu"] == used;
-        wait(&world, "the quota's usage", &format!("{quotas}/q"), is_counted).await;
+        world
+            .wait_for(&format!("{quotas}/q"), "the quota's usage", is_counted)
+            .await;
     }
     running.stop().await;
 }

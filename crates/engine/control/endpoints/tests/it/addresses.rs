@@ -7,7 +7,7 @@ use engenho_controller_testing::{condition, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::it::{list, node, patch, settled, wait_for, world};
+use crate::it::{node, settled, world};
 
 const RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 
@@ -18,7 +18,7 @@ async fn each_node_gets_a_distinct_pod_cidr() {
         node(&world, number).await;
     }
     let blocks = until("a block for each node", || async {
-        let nodes = list(&world, "/api/v1/nodes").await;
+        let nodes = world.list("/api/v1/nodes").await;
         let blocks = nodes.iter().filter_map(|node| {
             let block = node["spec"]["podCIDR"].as_str()?;
             assert_eq!(node["spec"]["podCIDRs"], json!([block]));
@@ -42,7 +42,7 @@ async fn each_node_gets_a_distinct_pod_cidr() {
 async fn kubernetes_service_has_endpoints() {
     let (world, term) = world(vec![member(1, Role::Voter), member(2, Role::Worker)], 0).await;
     let slice = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-    let found = wait_for(&world, slice, "the slice", |_| true).await;
+    let found = world.wait_for(slice, "the slice", |_| true).await;
     assert_eq!(
         found["metadata"]["labels"],
         json!({"kubernetes.io/service-name": "kubernetes"})
@@ -57,21 +57,25 @@ async fn kubernetes_service_has_endpoints() {
             .collect()
     };
     let path = "/api/v1/namespaces/default/endpoints/kubernetes";
-    wait_for(&world, path, "one address", |endpoints| {
-        addresses(&endpoints["subsets"]) == ["10.0.0.1"]
-    })
-    .await;
+    world
+        .wait_for(path, "one address", |endpoints| {
+            addresses(&endpoints["subsets"]) == ["10.0.0.1"]
+        })
+        .await;
     world.members.change(|members| members[1].role = Role::Standby);
-    wait_for(&world, path, "both addresses", |endpoints| {
-        addresses(&endpoints["subsets"]) == ["10.0.0.1", "10.0.0.2"]
-    })
-    .await;
+    world
+        .wait_for(path, "both addresses", |endpoints| {
+            addresses(&endpoints["subsets"]) == ["10.0.0.1", "10.0.0.2"]
+        })
+        .await;
     let revision = settled(&world, &term).await;
     world
         .members
         .change(|members| members[0].liveness_since_unix_ms += 1000);
     assert_eq!(settled(&world, &term).await, revision);
-    let slices = list(&world, "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices").await;
+    let slices = world
+        .list("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices")
+        .await;
     assert_eq!(slices.len(), 1, "they are not mirrored");
     term.stop().await;
 }
@@ -81,7 +85,7 @@ async fn service_cidr_is_kept_while_its_ips_are_in_use() {
     let (world, term) = world(vec![], 0).await;
     let path = format!("{RANGES}/kubernetes");
     let ready = |status: &'static str| move |range: &Value| condition(range, "Ready")["status"] == status;
-    let range = wait_for(&world, &path, "the default range", ready("True")).await;
+    let range = world.wait_for(&path, "the default range", ready("True")).await;
     assert_eq!(range["spec"]["cidrs"], json!(["10.96.0.0/16"]));
     assert_eq!(
         range["metadata"]["finalizers"],
@@ -90,22 +94,18 @@ async fn service_cidr_is_kept_while_its_ips_are_in_use() {
 
     // The Service `kubernetes` has an IP in this range.
     assert_eq!(world.send("DELETE", &path, Value::Null).await.0, 200);
-    let range = wait_for(&world, &path, "the Terminating condition", ready("False")).await;
+    let range = world.wait_for(&path, "the Terminating condition", ready("False")).await;
     assert_eq!(condition(&range, "Ready")["reason"], "Terminating");
     let wider = json!({"metadata": {"name": "wider"}, "spec": {"cidrs": ["10.96.0.0/12"]}});
     world.create(RANGES, wider).await;
     world.clock.0.fetch_add(11_000, Ordering::SeqCst);
     // Advancing the test clock requeues nothing, so trigger a reconcile with another change.
-    patch(
-        &world,
-        &format!("{RANGES}/wider"),
-        json!({"metadata": {"labels": {"a": "b"}}}),
-    )
-    .await;
+    world
+        .patch(&format!("{RANGES}/wider"), json!({"metadata": {"labels": {"a": "b"}}}))
+        .await;
     let uid = range["metadata"]["uid"].clone();
-    wait_for(&world, &path, "a new default range", |range| {
-        range["metadata"]["uid"] != uid
-    })
-    .await;
+    world
+        .wait_for(&path, "a new default range", |range| range["metadata"]["uid"] != uid)
+        .await;
     term.stop().await;
 }

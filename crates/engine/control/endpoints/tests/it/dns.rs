@@ -1,5 +1,7 @@
 //! The Service `kube-dns`, and its pods under a network plugin that enforces policies.
 
+use serde_json::Value;
+
 use super::*;
 
 const SERVICE: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
@@ -13,7 +15,7 @@ async fn with_cilium() -> (World, Term) {
     let world = World::new(Vec::new());
     engenho_apiserver::bootstrap(&world.api, None).await.unwrap();
     let term = world.run(1, |manager| engenho_endpoints::add_dns_service(manager, true));
-    wait_for(&world, SERVICE, "the Service", |_| true).await;
+    world.wait_for(SERVICE, "the Service", |_| true).await;
     world.settled(&term).await;
     assert_eq!(world.get(PODS).await, None);
     let spec = json!({"hostNetwork": true, "containers": [{"name": "cilium-agent", "image": "mirror.test/a"}]});
@@ -22,11 +24,12 @@ async fn with_cilium() -> (World, Term) {
     world
         .create(SETS, json!({"metadata": {"name": "cilium"}, "spec": spec}))
         .await;
-    wait_for(&world, SERVICE, "a selector", |it| {
-        it["spec"]["selector"]["k8s-app"] == "kube-dns"
-    })
-    .await;
-    wait_for(&world, POLICY, "the policy", |_| true).await;
+    world
+        .wait_for(SERVICE, "a selector", |it| {
+            it["spec"]["selector"]["k8s-app"] == "kube-dns"
+        })
+        .await;
+    world.wait_for(POLICY, "the policy", |_| true).await;
     world.settled(&term).await;
     (world, term)
 }
@@ -38,15 +41,17 @@ async fn node_keeps_the_address_while_no_dns_pod_is_ready() {
     assert_eq!(pods["spec"]["template"]["metadata"]["labels"]["k8s-app"], "kube-dns");
     let is_local = |service: &Value| service["metadata"]["labels"][PROXY_NAME] == "engenho-dns";
     assert!(is_local(&world.get(SERVICE).await.unwrap()));
-    patch(&world, SERVICE, json!({"metadata": {"labels": {PROXY_NAME: null}}})).await;
-    wait_for(&world, SERVICE, "the label to return", is_local).await;
+    world
+        .patch(SERVICE, json!({"metadata": {"labels": {PROXY_NAME: null}}}))
+        .await;
+    world.wait_for(SERVICE, "the label to return", is_local).await;
 }
 
 #[tokio::test]
 async fn annotation_removes_the_dns_pods() {
     let (world, term) = with_cilium().await;
     let off = json!({"metadata": {"annotations": {"engenho.io/dns-pods": "false"}}});
-    patch(&world, SERVICE, off).await;
+    world.patch(SERVICE, off).await;
     until("the pods to go", || async {
         world.get(PODS).await.is_none().then_some(())
     })
@@ -67,10 +72,14 @@ async fn endpoints_go_with_the_selector() {
         "spec": {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53}]},
     });
     world.create("/api/v1/namespaces/kube-system/services", service).await;
-    wait_for(&world, SLICES, "a slice", |list| list["items"][0].is_object()).await;
-    wait_for(&world, ENDPOINTS, "the Endpoints", |_| true).await;
-    patch(&world, SERVICE, json!({"spec": {"selector": null}})).await;
-    wait_for(&world, SLICES, "no slice", |list| list["items"][0].is_null()).await;
+    world
+        .wait_for(SLICES, "a slice", |list| list["items"][0].is_object())
+        .await;
+    world.wait_for(ENDPOINTS, "the Endpoints", |_| true).await;
+    world.patch(SERVICE, json!({"spec": {"selector": null}})).await;
+    world
+        .wait_for(SLICES, "no slice", |list| list["items"][0].is_null())
+        .await;
     settled(&world, &term).await;
     assert_eq!(world.get(ENDPOINTS).await, None);
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use engenho_controller_runtime::{ControllerHealth, MemberInfo};
 use engenho_controller_testing::{Term, World, until};
 use foundation::Wait;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// The time of the test clock.
 const NOW: &str = "2023-11-14T22:13:20Z";
@@ -20,15 +20,7 @@ async fn world(members: Vec<MemberInfo>, nodes: usize) -> (World, Term) {
     engenho_apiserver::bootstrap(&world.api, None)
         .await
         .expect("bootstrap succeeds");
-    world
-        .create("/api/v1/namespaces", json!({"metadata": {"name": "ns"}}))
-        .await;
-    world
-        .create(
-            "/api/v1/namespaces/ns/serviceaccounts",
-            json!({"metadata": {"name": "default"}}),
-        )
-        .await;
+    world.create_namespace("ns").await;
     for number in 1..=nodes {
         node(&world, number).await;
     }
@@ -49,7 +41,7 @@ async fn node(world: &World, number: usize) {
         "conditions": [{"type": "Ready", "status": "True", "reason": "r", "message": "m",
             "lastHeartbeatTime": NOW, "lastTransitionTime": NOW}],
     }});
-    patch(world, &format!("/api/v1/nodes/n{number}/status"), status).await;
+    world.patch(&format!("/api/v1/nodes/n{number}/status"), status).await;
 }
 
 /// Creates a Pod with the label `app: web` on the node of the same number.
@@ -67,7 +59,9 @@ async fn set_running(world: &World, number: usize, is_ready: bool) {
     let status = if is_ready { "True" } else { "False" };
     let status = json!({"status": {"phase": "Running", "podIP": ip, "podIPs": [{"ip": ip}],
         "conditions": [{"type": "Ready", "status": status, "lastTransitionTime": NOW}]}});
-    patch(world, &format!("/api/v1/namespaces/ns/pods/p{number}/status"), status).await;
+    world
+        .patch(&format!("/api/v1/namespaces/ns/pods/p{number}/status"), status)
+        .await;
 }
 
 /// Waits until all controllers are idle. Returns the store's revision.
@@ -90,27 +84,10 @@ async fn settled(world: &World, term: &Term) -> u64 {
     wait.until_some(stable_revision).await.unwrap()
 }
 
-async fn patch(world: &World, path: &str, patch: Value) -> Value {
-    let (code, answer) = world.send("PATCH", path, patch).await;
-    assert_eq!(code, 200, "{answer}");
-    answer
-}
-
-/// Lists the collection at `path`.
-async fn list(world: &World, path: &str) -> Vec<Value> {
-    let list = world.get(path).await.unwrap();
-    list["items"].as_array().cloned().unwrap_or_default()
-}
-
-/// Waits until the object at `path` satisfies `check`.
-async fn wait_for(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
-    until(what, || async { world.get(path).await.filter(|object| check(object)) }).await
-}
-
 /// Waits until there is an event with this reason and message.
 async fn wait_for_event(world: &World, reason: &str, message: &str) {
     until(message, || async {
-        let events = list(world, "/api/v1/namespaces/ns/events").await;
+        let events = world.list("/api/v1/namespaces/ns/events").await;
         let mut found = events
             .iter()
             .filter(|event| event["reason"] == reason && event["message"] == message);

@@ -3,7 +3,7 @@
 use engenho_controller_testing::{World, until};
 use serde_json::{Value, json};
 
-use crate::it::{list, node, patch, pod, set_running, settled, wait_for, wait_for_event, world};
+use crate::it::{node, pod, set_running, settled, wait_for_event, world};
 
 const SERVICES: &str = "/api/v1/namespaces/ns/services";
 const WEB: &str = "/api/v1/namespaces/ns/services/web";
@@ -21,7 +21,7 @@ fn web(spec: Value) -> Value {
 
 /// Returns the address and readiness of the endpoints in all slices.
 async fn endpoints(world: &World) -> Vec<(String, bool)> {
-    let slices = list(world, SLICES).await;
+    let slices = world.list(SLICES).await;
     let endpoints = slices
         .iter()
         .filter_map(|slice| slice["endpoints"].as_array())
@@ -45,23 +45,21 @@ async fn has_endpoints(world: &World, what: &str, wanted: &[(&str, bool)]) {
 async fn endpoints_follow_pods() {
     let (world, term) = world(vec![], 3).await;
     world.create(SERVICES, web(json!({}))).await;
-    until("a slice without endpoints", || async {
-        list(&world, SLICES).await.pop()
-    })
-    .await;
+    until("a slice without endpoints", || async { world.list(SLICES).await.pop() }).await;
     for number in 1..=2 {
         pod(&world, number).await;
         set_running(&world, number, number == 1).await;
     }
     has_endpoints(&world, "both pods", &[("10.244.1.2", true), ("10.244.2.2", false)]).await;
-    let slice = list(&world, SLICES).await.pop().unwrap();
+    let slice = world.list(SLICES).await.pop().unwrap();
     assert!(slice["metadata"]["name"].as_str().unwrap().starts_with("web-"));
     assert_eq!(slice["endpoints"][0]["zone"], "odd");
-    let legacy = wait_for(&world, &format!("{ENDPOINTS}/web"), "both in Endpoints", |endpoints| {
-        let subset = &endpoints["subsets"][0];
-        subset["addresses"][0]["ip"] == "10.244.1.2" && subset["notReadyAddresses"][0]["ip"] == "10.244.2.2"
-    })
-    .await;
+    let legacy = world
+        .wait_for(&format!("{ENDPOINTS}/web"), "both in Endpoints", |endpoints| {
+            let subset = &endpoints["subsets"][0];
+            subset["addresses"][0]["ip"] == "10.244.1.2" && subset["notReadyAddresses"][0]["ip"] == "10.244.2.2"
+        })
+        .await;
     assert_eq!(
         legacy["subsets"][0]["ports"],
         json!([{"port": 8080, "protocol": "TCP"}])
@@ -77,18 +75,18 @@ async fn endpoints_follow_pods() {
     let now = json!({"gracePeriodSeconds": 0});
     world.send("DELETE", "/api/v1/namespaces/ns/pods/p1", now).await;
     has_endpoints(&world, "the first to be gone", &[("10.244.2.2", true)]).await;
-    patch(&world, WEB, json!({"spec": {"selector": {"app": "other"}}})).await;
+    world.patch(WEB, json!({"spec": {"selector": {"app": "other"}}})).await;
     has_endpoints(&world, "nobody to be selected", &[]).await;
-    patch(&world, WEB, json!({"spec": {"selector": {"app": "web"}}})).await;
+    world.patch(WEB, json!({"spec": {"selector": {"app": "web"}}})).await;
     has_endpoints(&world, "the second to be back", &[("10.244.2.2", true)]).await;
 
     let revision = settled(&world, &term).await;
-    patch(
-        &world,
-        "/api/v1/namespaces/ns/pods/p2",
-        json!({"metadata": {"annotations": {"a": "b"}}}),
-    )
-    .await;
+    world
+        .patch(
+            "/api/v1/namespaces/ns/pods/p2",
+            json!({"metadata": {"annotations": {"a": "b"}}}),
+        )
+        .await;
     assert_eq!(
         settled(&world, &term).await,
         revision + 1,
@@ -96,16 +94,16 @@ async fn endpoints_follow_pods() {
     );
 
     // External changes to a slice are reverted.
-    let slice = list(&world, SLICES).await.pop().unwrap();
+    let slice = world.list(SLICES).await.pop().unwrap();
     let path = format!("{SLICES}/{}", slice["metadata"]["name"].as_str().unwrap());
-    patch(&world, &path, json!({"endpoints": []})).await;
+    world.patch(&path, json!({"endpoints": []})).await;
     has_endpoints(&world, "the slice to be mended", &[("10.244.2.2", true)]).await;
     world.send("DELETE", &path, Value::Null).await;
     has_endpoints(&world, "a new slice", &[("10.244.2.2", true)]).await;
 
     world.send("DELETE", WEB, Value::Null).await;
     until("the Endpoints to go", || async {
-        list(&world, ENDPOINTS).await.is_empty().then_some(())
+        world.list(ENDPOINTS).await.is_empty().then_some(())
     })
     .await;
     settled(&world, &term).await;
@@ -124,14 +122,14 @@ async fn pods_become_endpoints_when_their_node_appears() {
     assert!(endpoints(&world).await.is_empty());
     node(&world, 1).await;
     has_endpoints(&world, "the pod", &[("10.244.1.2", true)]).await;
-    patch(
-        &world,
-        "/api/v1/nodes/n1",
-        json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "new"}}}),
-    )
-    .await;
+    world
+        .patch(
+            "/api/v1/nodes/n1",
+            json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "new"}}}),
+        )
+        .await;
     until("the new zone", || async {
-        let slice = list(&world, SLICES).await.pop()?;
+        let slice = world.list(SLICES).await.pop()?;
         (slice["endpoints"][0]["hints"]["forZones"][0]["name"] == "new").then_some(())
     })
     .await;
@@ -153,12 +151,12 @@ async fn user_managed_endpoints_are_mirrored() {
     has_endpoints(&world, "the mirrored address", &[("192.0.2.1", true)]).await;
     let path = format!("{ENDPOINTS}/web");
     let subsets = json!([{"notReadyAddresses": [{"ip": "192.0.2.2"}], "ports": [{"port": 5432}]}]);
-    patch(&world, &path, json!({"subsets": subsets})).await;
+    world.patch(&path, json!({"subsets": subsets})).await;
     has_endpoints(&world, "the other address", &[("192.0.2.2", false)]).await;
     let skip = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
-    patch(&world, &path, json!({"metadata": {"labels": skip}})).await;
+    world.patch(&path, json!({"metadata": {"labels": skip}})).await;
     until("the mirrored slice to go", || async {
-        list(&world, SLICES).await.is_empty().then_some(())
+        world.list(SLICES).await.is_empty().then_some(())
     })
     .await;
     settled(&world, &term).await;
@@ -184,10 +182,11 @@ fn addresses(service: &Value) -> Vec<&str> {
 
 async fn has_addresses(world: &World, name: &str, wanted: &[&str]) {
     let what = format!("{name} to have {wanted:?}");
-    wait_for(world, &format!("{SERVICES}/{name}"), &what, |service| {
-        addresses(service) == wanted
-    })
-    .await;
+    world
+        .wait_for(&format!("{SERVICES}/{name}"), &what, |service| {
+            addresses(service) == wanted
+        })
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,9 +202,13 @@ async fn load_balancer_publishes_node_addresses() {
     let message = "Error syncing load balancer: the requested ports are used by other Services on all nodes";
     wait_for_event(&world, "SyncLoadBalancerFailed", message).await;
     let excluded = json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""});
-    patch(&world, "/api/v1/nodes/n1", json!({"metadata": {"labels": excluded}})).await;
+    world
+        .patch("/api/v1/nodes/n1", json!({"metadata": {"labels": excluded}}))
+        .await;
     has_addresses(&world, "a", &all[1..]).await;
-    patch(&world, &format!("{SERVICES}/a"), json!({"spec": {"type": "ClusterIP"}})).await;
+    world
+        .patch(&format!("{SERVICES}/a"), json!({"spec": {"type": "ClusterIP"}}))
+        .await;
     has_addresses(&world, "a", &[]).await;
     has_addresses(&world, "b", &all[1..]).await;
 
@@ -225,11 +228,11 @@ async fn load_balancer_publishes_node_addresses() {
 
     // The Namespace opts out in favour of another load balancer.
     let option = json!({"metadata": {"annotations": {"engenho.io/node-load-balancer": "false"}}});
-    patch(&world, "/api/v1/namespaces/ns", option).await;
+    world.patch("/api/v1/namespaces/ns", option).await;
     has_addresses(&world, "b", &[]).await;
     has_addresses(&world, "c", &[]).await;
     let other = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}});
-    patch(&world, &format!("{SERVICES}/b/status"), other).await;
+    world.patch(&format!("{SERVICES}/b/status"), other).await;
     settled(&world, &term).await;
     has_addresses(&world, "b", &["192.0.2.7"]).await;
     term.stop().await;

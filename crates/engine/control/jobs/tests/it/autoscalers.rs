@@ -27,7 +27,9 @@ async fn serve_metrics(world: &World) {
         "acceptedNames": {"plural": "pods", "singular": "pod", "kind": "PodMetrics", "listKind": "PodMetricsList"},
         "storedVersions": ["v1beta1"],
     }});
-    patch(world, &format!("{definitions}/pods.metrics.k8s.io/status"), status).await;
+    world
+        .patch(&format!("{definitions}/pods.metrics.k8s.io/status"), status)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,7 +47,9 @@ async fn replicas_follow_cpu_utilization() {
         world.create(PODS, pod).await;
         let status = json!({"phase": "Running", "startTime": "2023-11-14T20:00:00Z", "conditions": [
             {"type": "Ready", "status": "True", "lastTransitionTime": "2023-11-14T20:00:05Z"}]});
-        patch(&world, &format!("{PODS}/{name}/status"), json!({"status": status})).await;
+        world
+            .patch(&format!("{PODS}/{name}/status"), json!({"status": status}))
+            .await;
         let usage = json!({"apiVersion": "metrics.k8s.io/v1beta1", "kind": "PodMetrics", "metadata": {"name": name, "labels": labels},
             "timestamp": "2023-11-14T22:13:00Z", "window": "30s", "containers": [{"name": "c", "usage": {"cpu": "150m"}}]});
         world
@@ -59,14 +63,16 @@ async fn replicas_follow_cpu_utilization() {
             "name": "cpu", "target": {"type": "Utilization", "averageUtilization": 100}}}]}})
     };
     world.create(AUTOSCALERS, autoscaler("web", target)).await;
-    wait_for(&world, &format!("{DEPLOYMENTS}/web"), "three replicas", |web| {
-        web["spec"]["replicas"] == 3
-    })
-    .await;
-    let scaled = wait_for(&world, &format!("{AUTOSCALERS}/web"), "a status", |web| {
-        web["status"]["desiredReplicas"] == 3
-    })
-    .await;
+    world
+        .wait_for(&format!("{DEPLOYMENTS}/web"), "three replicas", |web| {
+            web["spec"]["replicas"] == 3
+        })
+        .await;
+    let scaled = world
+        .wait_for(&format!("{AUTOSCALERS}/web"), "a status", |web| {
+            web["status"]["desiredReplicas"] == 3
+        })
+        .await;
     let current = &scaled["status"]["currentMetrics"][0]["resource"]["current"];
     assert_eq!(current, &json!({"averageUtilization": 150, "averageValue": "150m"}));
     assert_eq!(
@@ -76,10 +82,11 @@ async fn replicas_follow_cpu_utilization() {
 
     let nothing = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "nothing"});
     world.create(AUTOSCALERS, autoscaler("lost", nothing)).await;
-    let lost = wait_for(&world, &format!("{AUTOSCALERS}/lost"), "a status", |lost| {
-        !lost["status"]["conditions"].is_null()
-    })
-    .await;
+    let lost = world
+        .wait_for(&format!("{AUTOSCALERS}/lost"), "a status", |lost| {
+            !lost["status"]["conditions"].is_null()
+        })
+        .await;
     assert_eq!(lost["status"]["conditions"][0]["reason"], "FailedGetScale");
     term.stop().await;
 }

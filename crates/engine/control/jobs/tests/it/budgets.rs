@@ -20,10 +20,9 @@ async fn a_budget_follows_pods_and_their_controller() {
             json!({"metadata": {"name": "web"}, "spec": {"maxUnavailable": 1, "selector": selector}}),
         )
         .await;
-    wait_for(&world, &path, "a look", |budget| {
-        budget["status"]["observedGeneration"] == 1
-    })
-    .await;
+    world
+        .wait_for(&path, "a look", |budget| budget["status"]["observedGeneration"] == 1)
+        .await;
     for at in 0..3 {
         let name = format!("web-{at}");
         let mut pod = template.clone();
@@ -31,17 +30,18 @@ async fn a_budget_follows_pods_and_their_controller() {
         pod["metadata"]["ownerReferences"] = json!([owner]);
         world.create(PODS, pod).await;
         let ready = json!([{"type": "Ready", "status": "True"}]);
-        patch(
-            &world,
-            &format!("{PODS}/{name}/status"),
-            json!({"status": {"phase": "Running", "conditions": ready}}),
-        )
-        .await;
+        world
+            .patch(
+                &format!("{PODS}/{name}/status"),
+                json!({"status": {"phase": "Running", "conditions": ready}}),
+            )
+            .await;
     }
-    let open = wait_for(&world, &path, "an allowed disruption", |budget| {
-        budget["status"]["disruptionsAllowed"] == 1
-    })
-    .await;
+    let open = world
+        .wait_for(&path, "an allowed disruption", |budget| {
+            budget["status"]["disruptionsAllowed"] == 1
+        })
+        .await;
     let status = &open["status"];
     assert_eq!(
         (
@@ -52,15 +52,16 @@ async fn a_budget_follows_pods_and_their_controller() {
         (&json!(3), &json!(2), &json!(3))
     );
     assert_eq!(conditions(&open), ["DisruptionAllowed:SufficientPods"]);
-    patch(
-        &world,
-        &format!("{PODS}/web-0/status"),
-        json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}),
-    )
-    .await;
-    wait_for(&world, &path, "no allowed disruption", |budget| {
-        budget["status"]["disruptionsAllowed"] == 0
-    })
-    .await;
+    world
+        .patch(
+            &format!("{PODS}/web-0/status"),
+            json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}),
+        )
+        .await;
+    world
+        .wait_for(&path, "no allowed disruption", |budget| {
+            budget["status"]["disruptionsAllowed"] == 0
+        })
+        .await;
     term.stop().await;
 }

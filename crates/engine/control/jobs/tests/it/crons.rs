@@ -13,29 +13,30 @@ async fn each_minute_gets_a_job() {
     let cron = json!({"metadata": {"name": "tick"}, "spec": {
         "schedule": "* * * * *", "timeZone": "Europe/Berlin", "jobTemplate": {"spec": {"template": template}}}});
     world.create(CRONS, cron).await;
-    wait_until_idle(&world).await;
-    assert!(list(&world, JOBS).await.is_empty());
+    world.idle().await;
+    assert!(world.list(JOBS).await.is_empty());
     for minute in 1..=2 {
         world.clock.0.fetch_add(60_000, Ordering::SeqCst);
         // Advancing the test clock requeues nothing, so trigger a reconcile with a change.
-        patch(
-            &world,
-            &format!("{CRONS}/tick"),
-            json!({"metadata": {"annotations": {"minute": minute.to_string()}}}),
-        )
-        .await;
-        let cron = wait_for(&world, &format!("{CRONS}/tick"), "an active Job", |cron| {
-            cron["status"]["active"]
-                .as_array()
-                .is_some_and(|active| active.len() == minute)
-        })
-        .await;
+        world
+            .patch(
+                &format!("{CRONS}/tick"),
+                json!({"metadata": {"annotations": {"minute": minute.to_string()}}}),
+            )
+            .await;
+        let cron = world
+            .wait_for(&format!("{CRONS}/tick"), "an active Job", |cron| {
+                cron["status"]["active"]
+                    .as_array()
+                    .is_some_and(|active| active.len() == minute)
+            })
+            .await;
         assert_eq!(
             cron["status"]["lastScheduleTime"],
             format!("2023-11-14T22:{}:00Z", 13 + minute)
         );
     }
-    let jobs = list(&world, JOBS).await;
+    let jobs = world.list(JOBS).await;
     assert_eq!(jobs.len(), 2);
     assert_eq!(
         jobs[0]["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"],

@@ -19,32 +19,34 @@ async fn a_job_completes() {
         .create(JOBS, job("sum", json!({"completions": 3, "parallelism": 2})))
         .await;
     let first = pods(&world, "Pending", 2).await;
-    let begun = wait_for(&world, &format!("{JOBS}/sum"), "active Pods", |job| {
-        job["status"]["active"] == 2
-    })
-    .await;
+    let begun = world
+        .wait_for(&format!("{JOBS}/sum"), "active Pods", |job| {
+            job["status"]["active"] == 2
+        })
+        .await;
     assert!(begun["status"]["startTime"].is_string());
     for pod in &first {
         set_phase(&world, pod, "Succeeded").await;
     }
     let last = pods(&world, "Pending", 1).await;
     set_phase(&world, &last[0], "Succeeded").await;
-    let done = wait_for(&world, &format!("{JOBS}/sum"), "the end", |job| {
-        job["status"]["completionTime"].is_string()
-    })
-    .await;
+    let done = world
+        .wait_for(&format!("{JOBS}/sum"), "the end", |job| {
+            job["status"]["completionTime"].is_string()
+        })
+        .await;
     assert_eq!(done["status"]["succeeded"], 3, "{done}");
     assert_eq!(
         conditions(&done),
         ["SuccessCriteriaMet:CompletionsReached", "Complete:CompletionsReached"]
     );
-    let pods = list(&world, PODS).await;
+    let pods = world.list(PODS).await;
     assert!(
         pods.iter().all(|pod| pod["metadata"]["finalizers"].is_null()),
         "{pods:?}"
     );
-    wait_until_idle(&world).await;
-    assert_eq!(list(&world, PODS).await.len(), 3);
+    world.idle().await;
+    assert_eq!(world.list(PODS).await.len(), 3);
     term.stop().await;
 }
 
@@ -59,16 +61,15 @@ async fn failed_job_deletes_its_active_pods() {
         .await;
     let all = pods(&world, "Pending", 3).await;
     set_phase(&world, &all[0], "Failed").await;
-    let failed = wait_for(&world, &format!("{JOBS}/bad"), "the end", |job| {
-        conditions(job).len() == 2
-    })
-    .await;
+    let failed = world
+        .wait_for(&format!("{JOBS}/bad"), "the end", |job| conditions(job).len() == 2)
+        .await;
     assert_eq!(
         conditions(&failed),
         ["FailureTarget:BackoffLimitExceeded", "Failed:BackoffLimitExceeded"]
     );
     assert_eq!(failed["status"]["failed"], 3);
-    assert_eq!(list(&world, PODS).await.len(), 1);
+    assert_eq!(world.list(PODS).await.len(), 1);
     term.stop().await;
 }
 
@@ -82,14 +83,11 @@ async fn failed_pod_of_an_index_does_not_block_the_deletion_of_its_namespace() {
     set_phase(&world, &pod, "Failed").await;
     let path = format!("{PODS}/{pod}");
     assert_eq!(world.send("DELETE", &path, Value::Null).await.0, 200);
-    wait_until_idle(&world).await;
+    world.idle().await;
     assert!(world.get(&path).await.is_some());
 
     assert_eq!(world.send("DELETE", "/api/v1/namespaces/ns", Value::Null).await.0, 200);
-    until("the Pod to be gone", || async {
-        world.get(&path).await.is_none().then_some(())
-    })
-    .await;
+    world.gone(&path).await;
     term.stop().await;
 }
 
@@ -100,20 +98,25 @@ async fn a_suspended_job_has_no_pods() {
     world
         .create(JOBS, job("late", json!({"suspend": true, "activeDeadlineSeconds": 60})))
         .await;
-    let suspended = wait_for(&world, &path, "suspension", |job| !conditions(job).is_empty()).await;
+    let suspended = world
+        .wait_for(&path, "suspension", |job| !conditions(job).is_empty())
+        .await;
     assert_eq!(
         (conditions(&suspended), &suspended["status"]["startTime"]),
         (vec!["Suspended:JobSuspended".into()], &Value::Null)
     );
-    patch(&world, &path, json!({"spec": {"suspend": false}})).await;
+    world.patch(&path, json!({"spec": {"suspend": false}})).await;
     pods(&world, "Pending", 1).await;
-    wait_for(&world, &path, "a start", |job| job["status"]["startTime"].is_string()).await;
-    patch(&world, &path, json!({"spec": {"suspend": true}})).await;
-    wait_for(&world, &path, "suspension again", |job| {
-        !conditions(job).is_empty() && job["status"]["failed"].is_null()
-    })
-    .await;
-    assert!(list(&world, PODS).await.is_empty());
+    world
+        .wait_for(&path, "a start", |job| job["status"]["startTime"].is_string())
+        .await;
+    world.patch(&path, json!({"spec": {"suspend": true}})).await;
+    world
+        .wait_for(&path, "suspension again", |job| {
+            !conditions(job).is_empty() && job["status"]["failed"].is_null()
+        })
+        .await;
+    assert!(world.list(PODS).await.is_empty());
     term.stop().await;
 }
 
@@ -137,10 +140,9 @@ async fn job_completes_after_a_leader_change() {
     }
     world.consensus.set_term(2);
     let term = world.run(2, engenho_jobs::add);
-    let done = wait_for(&world, &format!("{JOBS}/long"), "the end", |job| {
-        conditions(job).len() == 2
-    })
-    .await;
+    let done = world
+        .wait_for(&format!("{JOBS}/long"), "the end", |job| conditions(job).len() == 2)
+        .await;
     assert_eq!(
         (&done["status"]["succeeded"], &done["status"]["completedIndexes"]),
         (&json!(2), &json!("0,1"))
@@ -162,7 +164,9 @@ async fn pods_of_a_deleted_job_lose_the_finalizer() {
         .await;
     assert_eq!(code, 200);
     let free = |pod: &Value| pod["metadata"]["finalizers"].is_null();
-    wait_for(&world, &format!("{PODS}/{}", all[0]), "a Pod without finalizers", free).await;
+    world
+        .wait_for(&format!("{PODS}/{}", all[0]), "a Pod without finalizers", free)
+        .await;
     term.stop().await;
 }
 
@@ -189,22 +193,21 @@ async fn job_adopts_and_releases_pods() {
     let (world, term) = world().await;
     world.create(JOBS, job("keep", json!({}))).await;
     let path = format!("{PODS}/{}", pods(&world, "Pending", 1).await[0]);
-    wait_until_idle(&world).await;
-    patch(&world, &path, json!({"metadata": {"ownerReferences": null}})).await;
+    world.idle().await;
+    world.patch(&path, json!({"metadata": {"ownerReferences": null}})).await;
     let is_owned = |pod: &Value| pod["metadata"]["ownerReferences"][0]["name"] == "keep";
-    let owners = wait_for(&world, &path, "an owner", is_owned).await["metadata"]["ownerReferences"].take();
+    let owners = world.wait_for(&path, "an owner", is_owned).await["metadata"]["ownerReferences"].take();
     let mut weak = owners.clone();
     weak[0]["controller"] = json!(false);
-    patch(&world, &path, json!({"metadata": {"ownerReferences": weak}})).await;
+    world.patch(&path, json!({"metadata": {"ownerReferences": weak}})).await;
     let is_restored = |pod: &Value| pod["metadata"]["ownerReferences"] == owners;
-    wait_for(&world, &path, "one owner reference", is_restored).await;
-    wait_until_idle(&world).await;
-    assert_eq!(list(&world, PODS).await.len(), 1);
-    patch(&world, &path, json!({"metadata": {"labels": null}})).await;
-    let left = wait_for(&world, &path, "no owner", |pod| {
-        pod["metadata"]["ownerReferences"].is_null()
-    })
-    .await;
+    world.wait_for(&path, "one owner reference", is_restored).await;
+    world.idle().await;
+    assert_eq!(world.list(PODS).await.len(), 1);
+    world.patch(&path, json!({"metadata": {"labels": null}})).await;
+    let left = world
+        .wait_for(&path, "no owner", |pod| pod["metadata"]["ownerReferences"].is_null())
+        .await;
     assert_eq!(left["metadata"]["finalizers"], Value::Null);
     pods(&world, "Pending", 2).await;
     term.stop().await;
@@ -214,7 +217,7 @@ async fn job_adopts_and_releases_pods() {
 async fn highly_parallel_job_needs_few_status_writes() {
     const PODS_COUNT: usize = 120;
     let (world, term) = world().await;
-    wait_until_idle(&world).await;
+    world.idle().await;
     let before = world.store.store.revision();
     world
         .create(
@@ -225,12 +228,13 @@ async fn highly_parallel_job_needs_few_status_writes() {
     for pod in pods(&world, "Pending", PODS_COUNT).await {
         set_phase(&world, &pod, "Succeeded").await;
     }
-    let done = wait_for(&world, &format!("{JOBS}/wide"), "the end", |job| {
-        job["status"]["completionTime"].is_string()
-    })
-    .await;
+    let done = world
+        .wait_for(&format!("{JOBS}/wide"), "the end", |job| {
+            job["status"]["completionTime"].is_string()
+        })
+        .await;
     assert_eq!(done["status"]["succeeded"], PODS_COUNT);
-    wait_until_idle(&world).await;
+    world.idle().await;
     let writes = world.store.store.revision() - before;
     // Four writes per Pod: creation, its Event, completion by the test, and finalizer removal. The rest are Job status
     // updates.
@@ -244,13 +248,19 @@ async fn resumed_job_uses_the_template_that_changed_while_it_was_suspended() {
     let (world, term) = world_with(Features::for_version(KubernetesVersion::V1_36)).await;
     let path = format!("{JOBS}/moved");
     world.create(JOBS, job("moved", json!({}))).await;
-    wait_for(&world, &path, "a start", |job| job["status"]["startTime"].is_string()).await;
-    patch(&world, &path, json!({"spec": {"suspend": true}})).await;
-    wait_for(&world, &path, "suspension", |job| job["status"]["startTime"].is_null()).await;
+    world
+        .wait_for(&path, "a start", |job| job["status"]["startTime"].is_string())
+        .await;
+    world.patch(&path, json!({"spec": {"suspend": true}})).await;
+    world
+        .wait_for(&path, "suspension", |job| job["status"]["startTime"].is_null())
+        .await;
     let container = json!({"name": "c", "image": "i", "resources": {"requests": {"cpu": "2"}}});
     let changed = json!({"nodeSelector": {"disk": "ssd"}, "containers": [container]});
-    patch(&world, &path, json!({"spec": {"template": {"spec": changed}}})).await;
-    patch(&world, &path, json!({"spec": {"suspend": false}})).await;
+    world
+        .patch(&path, json!({"spec": {"template": {"spec": changed}}}))
+        .await;
+    world.patch(&path, json!({"spec": {"suspend": false}})).await;
     let names = pods(&world, "Pending", 1).await;
     let pod = world.get(&format!("{PODS}/{}", names[0])).await.unwrap();
     assert_eq!(pod["spec"]["nodeSelector"]["disk"], "ssd");

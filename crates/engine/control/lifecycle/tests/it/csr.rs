@@ -9,7 +9,7 @@ use engenho_lifecycle::{Authority, AuthorityError};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
 use serde_json::{Value, json};
 
-use crate::it::{patch, wait_for, wait_until_idle, world};
+use crate::it::world;
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
@@ -73,7 +73,7 @@ async fn kubelet_csr_is_auto_approved_and_others_need_approval() {
         usages.clone(),
     )
     .await;
-    let signed = wait_for(&world, &path, "a certificate", has_certificate).await;
+    let signed = world.wait_for(&path, "a certificate", has_certificate).await;
     let approved = condition(&signed, "Approved");
     assert_eq!(approved["reason"], "AutoApproved");
     assert_eq!(
@@ -90,12 +90,12 @@ async fn kubelet_csr_is_auto_approved_and_others_need_approval() {
         usages,
     )
     .await;
-    wait_until_idle(&world).await;
+    world.idle().await;
     let pending = world.get(&path).await.expect("it waits");
     assert!(pending["status"]["conditions"].is_null(), "{pending}");
     let approval = json!({"status": {"conditions": [{"type": "Approved", "status": "True", "reason": "Test"}]}});
-    patch(&world, &format!("{path}/approval"), approval.clone()).await;
-    let signed = wait_for(&world, &path, "a certificate", has_certificate).await;
+    world.patch(&format!("{path}/approval"), approval.clone()).await;
+    let signed = world.wait_for(&path, "a certificate", has_certificate).await;
     let pem = BASE64
         .decode(signed["status"]["certificate"].as_str().expect("text").as_bytes())
         .expect("base64");
@@ -111,11 +111,10 @@ async fn kubelet_csr_is_auto_approved_and_others_need_approval() {
         usages,
     )
     .await;
-    patch(&world, &format!("{path}/approval"), approval).await;
-    let failed = wait_for(&world, &path, "a refusal", |request| {
-        condition(request, "Failed").is_object()
-    })
-    .await;
+    world.patch(&format!("{path}/approval"), approval).await;
+    let failed = world
+        .wait_for(&path, "a refusal", |request| condition(request, "Failed").is_object())
+        .await;
     assert_eq!(
         condition(&failed, "Failed")["message"],
         "invalid usage for client certificate: server auth"

@@ -3,7 +3,7 @@
 use engenho_controller_testing::World;
 use serde_json::{Value, json};
 
-use crate::it::{event, gone, patch, wait_for, world};
+use crate::it::{event, world};
 
 const MAPS: &str = "/api/v1/namespaces/ns/configmaps";
 
@@ -35,12 +35,13 @@ async fn background_deletion_cascades_to_dependents() {
     let other = map(&world, "other", json!([])).await;
     map(&world, "shared", json!([owner(&a, true), owner(&other, true)])).await;
     delete(&world, "a", "Background").await;
-    gone(&world, &format!("{MAPS}/b")).await;
-    gone(&world, &format!("{MAPS}/c")).await;
-    let shared = wait_for(&world, &format!("{MAPS}/shared"), "one owner less", |shared| {
-        shared["metadata"]["ownerReferences"].as_array().map(Vec::len) == Some(1)
-    })
-    .await;
+    world.gone(&format!("{MAPS}/b")).await;
+    world.gone(&format!("{MAPS}/c")).await;
+    let shared = world
+        .wait_for(&format!("{MAPS}/shared"), "one owner less", |shared| {
+            shared["metadata"]["ownerReferences"].as_array().map(Vec::len) == Some(1)
+        })
+        .await;
     assert_eq!(shared["metadata"]["ownerReferences"][0]["name"], "other");
     term.stop().await;
 }
@@ -53,14 +54,15 @@ async fn foreground_deletion_waits_for_blocking_dependents() {
     world.create(MAPS, held).await;
     delete(&world, "a", "Foreground").await;
     let path = format!("{MAPS}/held");
-    wait_for(&world, &path, "the dependent's deletion", |held| {
-        held["metadata"]["deletionTimestamp"].is_string()
-    })
-    .await;
+    world
+        .wait_for(&path, "the dependent's deletion", |held| {
+            held["metadata"]["deletionTimestamp"].is_string()
+        })
+        .await;
     assert!(world.get(&format!("{MAPS}/a")).await.is_some(), "the owner waits");
-    patch(&world, &path, json!({"metadata": {"finalizers": null}})).await;
-    gone(&world, &format!("{MAPS}/held")).await;
-    gone(&world, &format!("{MAPS}/a")).await;
+    world.patch(&path, json!({"metadata": {"finalizers": null}})).await;
+    world.gone(&format!("{MAPS}/held")).await;
+    world.gone(&format!("{MAPS}/a")).await;
     term.stop().await;
 }
 
@@ -70,7 +72,7 @@ async fn orphan_deletion_keeps_dependents() {
     let a = map(&world, "a", json!([])).await;
     map(&world, "b", json!([owner(&a, true)])).await;
     delete(&world, "a", "Orphan").await;
-    gone(&world, &format!("{MAPS}/a")).await;
+    world.gone(&format!("{MAPS}/a")).await;
     let b = world.get(&format!("{MAPS}/b")).await.expect("an orphan stays");
     assert!(b["metadata"]["ownerReferences"].is_null(), "{b}");
     term.stop().await;
@@ -101,15 +103,15 @@ async fn custom_resources_own_and_are_owned() {
         {"type": "Established", "status": "True", "reason": "a", "message": "", "lastTransitionTime": "2023-11-14T22:13:20Z"},
     ], "acceptedNames": {"plural": "things", "kind": "Thing", "singular": "thing", "listKind": "ThingList"}}});
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/things.x.test/status";
-    patch(&world, path, status).await;
-    gone(&world, &format!("{MAPS}/early")).await;
+    world.patch(path, status).await;
+    world.gone(&format!("{MAPS}/early")).await;
     let things = "/apis/x.test/v1/namespaces/ns/things";
     let thing = json!({"apiVersion": "x.test/v1", "kind": "Thing", "metadata": {"name": "t", "ownerReferences": [owner(&a, true)]}});
     let thing = world.create(things, thing).await;
     let of_thing = json!({"apiVersion": "x.test/v1", "kind": "Thing", "name": "t", "uid": thing["metadata"]["uid"]});
     map(&world, "b", json!([of_thing])).await;
     delete(&world, "a", "Background").await;
-    gone(&world, &format!("{MAPS}/b")).await;
+    world.gone(&format!("{MAPS}/b")).await;
     assert!(world.get(&format!("{things}/t")).await.is_none());
     term.stop().await;
 }
@@ -124,7 +126,7 @@ async fn owner_in_another_namespace_counts_as_absent() {
         .create("/api/v1/namespaces/far/configmaps", json!({"metadata": {"name": "a"}}))
         .await;
     map(&world, "b", json!([owner(&far, false)])).await;
-    gone(&world, &format!("{MAPS}/b")).await;
+    world.gone(&format!("{MAPS}/b")).await;
     let text = event(&world, "ns", "OwnerRefInvalidNamespace").await;
     assert!(text.ends_with("does not exist in namespace \"ns\""), "{text}");
     term.stop().await;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::it::{gone, world};
+use crate::it::world;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 
@@ -20,7 +20,7 @@ async fn only_expired_api_server_leases_are_deleted() {
         });
         world.create(LEASES, lease).await;
     }
-    gone(&world, &format!("{LEASES}/left")).await;
+    world.gone(&format!("{LEASES}/left")).await;
     for name in ["other", "held"] {
         assert_eq!(world.send("GET", &format!("{LEASES}/{name}"), json!(null)).await.0, 200);
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use engenho_controller_testing::{World, condition, until};
 use serde_json::{Value, json};
 
-use crate::it::{event, gone, patch, wait_for, wait_until_idle, world};
+use crate::it::{event, world};
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";
 const NODES: &str = "/api/v1/nodes";
@@ -17,12 +17,12 @@ async fn node(world: &World, name: &str) {
 
 async fn ready(world: &World, name: &str, status: &str) {
     let conditions = json!([{"type": "Ready", "status": status, "reason": "Test", "message": ""}]);
-    patch(
-        world,
-        &format!("{NODES}/{name}/status"),
-        json!({"status": {"conditions": conditions}}),
-    )
-    .await;
+    world
+        .patch(
+            &format!("{NODES}/{name}/status"),
+            json!({"status": {"conditions": conditions}}),
+        )
+        .await;
 }
 
 /// Creates a running Pod on a node.
@@ -39,7 +39,9 @@ async fn tolerant(world: &World, name: &str, node: &str, tolerations: Value) {
     world.create(PODS, pod).await;
     if !node.is_empty() {
         let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
-        patch(world, &format!("{PODS}/{name}/status"), json!({"status": status})).await;
+        world
+            .patch(&format!("{PODS}/{name}/status"), json!({"status": status}))
+            .await;
     }
 }
 
@@ -55,8 +57,10 @@ async fn no_execute_taint_evicts_pods_without_toleration() {
     let tolerations = json!([{"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 60}]);
     tolerant(&world, "stays", "n", tolerations).await;
     let taint = json!({"spec": {"taints": [{"key": "a", "effect": "NoExecute"}]}});
-    patch(&world, &format!("{NODES}/n"), taint).await;
-    let evicted = wait_for(&world, &format!("{PODS}/p"), "an eviction", is_terminating).await;
+    world.patch(&format!("{NODES}/n"), taint).await;
+    let evicted = world
+        .wait_for(&format!("{PODS}/p"), "an eviction", is_terminating)
+        .await;
     assert_eq!(
         condition(&evicted, "DisruptionTarget")["reason"],
         "DeletionByTaintManager"
@@ -83,7 +87,9 @@ async fn pods_on_an_unreachable_node_become_not_ready() {
     );
     ready(&world, "n", "Unknown").await;
     let marked = |pod: &Value| condition(pod, "Ready")["status"] == "False";
-    wait_for(&world, &format!("{PODS}/p"), "a pod that is not ready", marked).await;
+    world
+        .wait_for(&format!("{PODS}/p"), "a pod that is not ready", marked)
+        .await;
     assert_eq!(event(&world, "ns", "NodeNotReady").await, "Node is not ready");
     assert_eq!(
         event(&world, "default", "NodeNotReady").await,
@@ -102,22 +108,23 @@ async fn orphaned_and_unscheduled_pods_are_collected() {
         (term.health("pod-garbage-collector").succeeded > 0).then_some(())
     })
     .await;
-    wait_until_idle(&world).await;
+    world.idle().await;
     world.clock.0.fetch_add(41_000, Ordering::SeqCst);
-    patch(
-        &world,
-        &format!("{PODS}/orphan"),
-        json!({"metadata": {"labels": {"a": "b"}}}),
-    )
-    .await;
-    gone(&world, &format!("{PODS}/orphan")).await;
+    world
+        .patch(&format!("{PODS}/orphan"), json!({"metadata": {"labels": {"a": "b"}}}))
+        .await;
+    world.gone(&format!("{PODS}/orphan")).await;
     // Deleted before it was scheduled, and held by a finalizer.
     pod(&world, "held", "").await;
     let path = format!("{PODS}/held");
-    patch(&world, &path, json!({"metadata": {"finalizers": ["x.test/y"]}})).await;
+    world
+        .patch(&path, json!({"metadata": {"finalizers": ["x.test/y"]}}))
+        .await;
     assert_eq!(world.send("DELETE", &path, Value::Null).await.0, 200);
-    wait_for(&world, &path, "a failed pod", |pod| pod["status"]["phase"] == "Failed").await;
-    wait_until_idle(&world).await;
+    world
+        .wait_for(&path, "a failed pod", |pod| pod["status"]["phase"] == "Failed")
+        .await;
+    world.idle().await;
     term.stop().await;
 }
 
@@ -129,9 +136,9 @@ async fn terminating_pods_on_an_out_of_service_node_are_force_deleted() {
     ready(&world, "n", "Unknown").await;
     let path = format!("{PODS}/p");
     assert_eq!(world.send("DELETE", &path, Value::Null).await.0, 200);
-    wait_for(&world, &path, "a terminating pod", is_terminating).await;
+    world.wait_for(&path, "a terminating pod", is_terminating).await;
     let taint = json!({"spec": {"taints": [{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]}});
-    patch(&world, &format!("{NODES}/n"), taint).await;
-    gone(&world, &path).await;
+    world.patch(&format!("{NODES}/n"), taint).await;
+    world.gone(&path).await;
     term.stop().await;
 }

@@ -3,7 +3,7 @@
 use engenho_lifecycle::replacement::{REPLACE, SURGE};
 use serde_json::{Value, json};
 
-use crate::it::{gone, patch, wait_for, wait_until_idle, world};
+use crate::it::world;
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";
 
@@ -29,30 +29,30 @@ async fn pod_is_released_restored_and_evicted_after_its_replacement() {
         pod["metadata"]["ownerReferences"] = controller("ReplicaSet", &set);
         world.create(PODS, pod).await;
         let status = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
-        patch(&world, &format!("{PODS}/{name}/status"), status).await;
+        world.patch(&format!("{PODS}/{name}/status"), status).await;
     };
     start("old").await;
     let old = format!("{PODS}/old");
-    let ask = |mode: Value| patch(&world, &old, json!({"metadata": {"annotations": {REPLACE: mode}}}));
+    let ask = |mode: Value| world.patch(&old, json!({"metadata": {"annotations": {REPLACE: mode}}}));
     let is_owned = |pod: &Value| {
         pod["metadata"]["ownerReferences"][0]["controller"] == true && pod["metadata"]["labels"] == labels
     };
 
     ask(json!(SURGE)).await;
-    wait_for(&world, &old, "the release", |pod| !is_owned(pod)).await;
+    world.wait_for(&old, "the release", |pod| !is_owned(pod)).await;
     ask(Value::Null).await;
-    wait_for(&world, &old, "the pod's return", is_owned).await;
+    world.wait_for(&old, "the pod's return", is_owned).await;
 
     ask(json!(SURGE)).await;
-    wait_for(&world, &old, "the release", |pod| !is_owned(pod)).await;
-    wait_until_idle(&world).await;
+    world.wait_for(&old, "the release", |pod| !is_owned(pod)).await;
+    world.idle().await;
     let retiring = |pod: &Value| pod["metadata"]["annotations"]["engenho.io/retiring-since"].is_string();
     assert!(!retiring(&world.get(&old).await.expect("the pod serves")));
     start("new").await;
-    wait_for(&world, &old, "the pod to leave its Services", retiring).await;
+    world.wait_for(&old, "the pod to leave its Services", retiring).await;
     // The test clock stands still.
     let earlier = json!({"metadata": {"annotations": {"engenho.io/retiring-since": "0"}}});
-    patch(&world, &old, earlier).await;
-    gone(&world, &old).await;
+    world.patch(&old, earlier).await;
+    world.gone(&old).await;
     term.stop().await;
 }

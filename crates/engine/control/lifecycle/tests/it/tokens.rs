@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::it::{gone, wait_for, world};
+use crate::it::world;
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 
@@ -23,19 +23,21 @@ async fn bootstrap_tokens_sign_cluster_info_until_they_expire() {
     let info = json!({"metadata": {"name": "cluster-info"}, "data": {"kubeconfig": "k"}});
     world.create("/api/v1/namespaces/kube-public/configmaps", info).await;
     let path = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
-    wait_for(&world, path, "a signature", |info| {
-        info["data"]["jws-kubeconfig-abcdef"].is_string()
-    })
-    .await;
+    world
+        .wait_for(path, "a signature", |info| {
+            info["data"]["jws-kubeconfig-abcdef"].is_string()
+        })
+        .await;
     world.create(SECRETS, secret("ghijkl", "2003-11-14T22:13:20Z")).await;
-    gone(&world, &format!("{SECRETS}/bootstrap-token-ghijkl")).await;
+    world.gone(&format!("{SECRETS}/bootstrap-token-ghijkl")).await;
     let (code, _) = world
         .send("DELETE", &format!("{SECRETS}/bootstrap-token-abcdef"), json!(null))
         .await;
     assert_eq!(code, 200);
-    wait_for(&world, path, "no signature", |info| {
-        info["data"]["jws-kubeconfig-abcdef"].is_null()
-    })
-    .await;
+    world
+        .wait_for(path, "no signature", |info| {
+            info["data"]["jws-kubeconfig-abcdef"].is_null()
+        })
+        .await;
     term.stop().await;
 }

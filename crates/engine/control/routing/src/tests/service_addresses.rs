@@ -98,11 +98,6 @@ async fn check_creations(world: &World, cases: &[(Value, &str)]) {
     }
 }
 
-pub(crate) async fn patch(world: &World, path: &str, patch: Value) {
-    let (code, reply) = world.send("PATCH", path, patch).await;
-    assert_eq!(code, 200, "{reply}");
-}
-
 pub(crate) fn annotated(name: &str, value: &str) -> Value {
     json!({"metadata": {"annotations": {name: value}}})
 }
@@ -127,7 +122,9 @@ async fn tenant_gets_only_free_frontends_of_nodes_the_pool_and_grants() {
     ] {
         world.create(&format!("{bank}/services"), service(name, spec)).await;
     }
-    patch(&world, &format!("{bank}/services/balanced/status"), assigned(NODE)).await;
+    world
+        .patch(&format!("{bank}/services/balanced/status"), assigned(NODE))
+        .await;
     let account = json!({"metadata": {"name": "default"}});
     world.create(&format!("{bank}/serviceaccounts"), account).await;
     let container = json!({"name": "c", "image": "i", "ports": [{"containerPort": 1, "hostPort": 83}]});
@@ -176,7 +173,7 @@ async fn tenant_gets_only_free_frontends_of_nodes_the_pool_and_grants() {
     );
     let own_grant = send_as(&world, "all", "PATCH", TEAM, grant.clone()).await;
     assert_outcome(&own_grant, "ask an administrator", &grant);
-    patch(&world, TEAM, grant).await;
+    world.patch(TEAM, grant).await;
     let cases = [
         (external("192.0.2.200", 80), ""),
         (external("192.0.2.201", 90), "address is in use"),
@@ -204,7 +201,9 @@ async fn tenant_keeps_but_cannot_extend_what_others_wrote() {
     for (name, spec) in [("web", external(LAN, 80)), ("dormant", dormant), ("shared", shared)] {
         world.create(&format!("{TEAM}/services"), service(name, spec)).await;
     }
-    patch(&world, &format!("{TEAM}/services/shared/status"), assigned("192.0.2.9")).await;
+    world
+        .patch(&format!("{TEAM}/services/shared/status"), assigned("192.0.2.9"))
+        .await;
     let neighbour = service("web", external("192.0.2.9", 443));
     world.create("/api/v1/namespaces/bank/services", neighbour).await;
     let port = |port: u16, protocol: &str| json!({"spec": {"ports": [{"port": port, "protocol": protocol}]}});
@@ -258,7 +257,7 @@ async fn endpoints_of_a_tenant_lead_into_no_other_namespace() {
     let pod = service("p", json!({"containers": [{"name": "c", "image": "i"}]}));
     world.create(&format!("{TEAM}/pods"), pod).await;
     let status = json!({"status": {"podIP": "10.244.0.2", "podIPs": [{"ip": "10.244.0.2"}]}});
-    patch(&world, &format!("{TEAM}/pods/p/status"), status).await;
+    world.patch(&format!("{TEAM}/pods/p/status"), status).await;
     for (user, ip, expected) in [
         ("admin", LAN, "cannot create"),
         ("all", LAN, ""),
@@ -289,7 +288,7 @@ async fn endpoints_of_a_tenant_lead_into_no_other_namespace() {
 async fn upgrade_grants_exactly_the_frontends_in_use() {
     let world = cluster().await;
     let pending = annotated(pod_grants::STATE, pod_grants::PENDING);
-    patch(&world, "/api/v1/namespaces/kube-system", pending).await;
+    world.patch("/api/v1/namespaces/kube-system", pending).await;
     let mut ignored = balanced(32_400);
     ignored["loadBalancerIP"] = "192.0.2.54".into();
     for (name, spec) in [
@@ -301,7 +300,9 @@ async fn upgrade_grants_exactly_the_frontends_in_use() {
         let path = format!("{TEAM}/services");
         assert_eq!(send_as(&world, "edit", "POST", &path, service(name, spec)).await, "");
     }
-    patch(&world, &format!("{TEAM}/services/plex/status"), assigned(NODE)).await;
+    world
+        .patch(&format!("{TEAM}/services/plex/status"), assigned(NODE))
+        .await;
     let server = world.api.loopback();
     let missing = missing_address_grants(&server, false).unwrap();
     assert_eq!(
@@ -324,7 +325,7 @@ async fn upgrade_grants_exactly_the_frontends_in_use() {
 async fn import_grants_the_addresses_that_services_request() {
     let world = cluster().await;
     let pending = annotated(pod_grants::STATE, pod_grants::PENDING);
-    patch(&world, "/api/v1/namespaces/kube-system", pending).await;
+    world.patch("/api/v1/namespaces/kube-system", pending).await;
     let mut spec = balanced(80);
     spec["loadBalancerIP"] = "192.0.2.54".into();
     let mut web = service("web", spec);
@@ -346,7 +347,9 @@ async fn import_grants_the_addresses_that_services_request() {
 async fn choice_of_the_built_in_balancer_hides_no_request_to_the_administrators() {
     let world = cluster().await;
     let built_in = "engenho.io/node-load-balancer";
-    patch(&world, "/api/v1/namespaces/kube-system", annotated(built_in, "false")).await;
+    world
+        .patch("/api/v1/namespaces/kube-system", annotated(built_in, "false"))
+        .await;
     let path = format!("{TEAM}/services?dryRun=All");
     for (address, expected) in [("", ""), (LAN, "no Node")] {
         let mut sent = service("new", balanced(8080));

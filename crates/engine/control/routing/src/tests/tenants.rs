@@ -4,7 +4,7 @@ use engenho_apiserver::grants;
 use engenho_controller_testing::World;
 use serde_json::{Value, json};
 
-use super::service_addresses::{annotated, cluster, patch, send_as};
+use super::service_addresses::{annotated, cluster, send_as};
 use super::{ingress, ingresses};
 use crate::acme::wildcards;
 use crate::missing_grants::missing_route_grants;
@@ -89,6 +89,6 @@ async fn wildcard_over_another_namespace_needs_a_grant_only_with_tenants() {
     );
     assert_eq!(refusals(), [""; 0]);
     let revoked = annotated("engenho.io/wildcard-certificates", "*.z.example");
-    patch(&world, "/api/v1/namespaces/team", revoked).await;
+    world.patch("/api/v1/namespaces/team", revoked).await;
     assert_eq!(refusals(), refused);
 }

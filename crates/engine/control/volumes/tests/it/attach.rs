@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::it::{CLAIMS, PODS, VOLUMES, claim, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
+use crate::it::{CLAIMS, PODS, VOLUMES, claim, cluster, delete, event, node, pod};
 use engenho_controller_testing::{World, until};
 
 const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
@@ -27,7 +27,7 @@ async fn a_volume_follows_its_pod() {
     for name in ["n1", "n2"] {
         world.create("/api/v1/nodes", node(name)).await;
         let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-        patch(&world, &format!("/api/v1/nodes/{name}/status"), ready).await;
+        world.patch(&format!("/api/v1/nodes/{name}/status"), ready).await;
     }
     let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {
         "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "storageClassName": "manual",
@@ -39,12 +39,12 @@ async fn a_volume_follows_its_pod() {
 
     let first = attachment(&world, "n1").await;
     let attached = json!({"status": {"attached": true}});
-    patch(&world, &format!("{first}/status"), attached.clone()).await;
+    world.patch(&format!("{first}/status"), attached.clone()).await;
     let has = |node: &Value| node["status"]["volumesAttached"][0]["name"] == UNIQUE;
-    wait(&world, "/api/v1/nodes/n1", "the node to know", has).await;
+    world.wait_for("/api/v1/nodes/n1", "the node to know", has).await;
     event(&world, "SuccessfulAttachVolume", "a").await;
     let mounts = |volumes: Value| json!({"status": {"volumesInUse": volumes}});
-    patch(&world, "/api/v1/nodes/n1/status", mounts(json!([UNIQUE]))).await;
+    world.patch("/api/v1/nodes/n1/status", mounts(json!([UNIQUE]))).await;
 
     // The volume can be attached to only one node at a time.
     world.create(PODS, pod("b", Some("n2"), &source)).await;
@@ -54,10 +54,10 @@ async fn a_volume_follows_its_pod() {
         "Multi-Attach error for volume \"v\" Volume is already used by pod(s) a"
     );
     delete(&world, &format!("{PODS}/a")).await;
-    wait_until_idle(&world).await;
+    world.idle().await;
     let kept = world.get(&first).await.expect("mounted volumes stay attached");
     assert!(kept["metadata"]["deletionTimestamp"].is_null());
-    patch(&world, "/api/v1/nodes/n1/status", mounts(Value::Null)).await;
+    world.patch("/api/v1/nodes/n1/status", mounts(Value::Null)).await;
     until("the volume to be detached", || async {
         world.get(&first).await.is_none().then_some(())
     })
@@ -65,7 +65,7 @@ async fn a_volume_follows_its_pod() {
     let node = world.get("/api/v1/nodes/n1").await.expect("the node");
     assert!(node["status"]["volumesAttached"].is_null(), "{node}");
     let second = attachment(&world, "n2").await;
-    patch(&world, &format!("{second}/status"), attached).await;
-    wait(&world, "/api/v1/nodes/n2", "the other node to know", has).await;
+    world.patch(&format!("{second}/status"), attached).await;
+    world.wait_for("/api/v1/nodes/n2", "the other node to know", has).await;
     running.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::it::{CLAIMS, CLASSES, VOLUMES, claim, cluster, delete, event, patch, wait, wait_until_idle};
+use crate::it::{CLAIMS, CLASSES, VOLUMES, claim, cluster, delete, event};
 
 fn volume(name: &str, size: &str, policy: &str) -> serde_json::Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
@@ -17,10 +17,11 @@ async fn a_claim_gets_the_smallest_volume_and_leaves_it_released() {
     event(&world, "ProvisioningFailed", "c").await;
     world.create(VOLUMES, volume("large", "20Gi", "Retain")).await;
     let path = format!("{CLAIMS}/c");
-    let bound = wait(&world, &path, "the claim to be bound", |claim| {
-        claim["status"]["phase"] == "Bound"
-    })
-    .await;
+    let bound = world
+        .wait_for(&path, "the claim to be bound", |claim| {
+            claim["status"]["phase"] == "Bound"
+        })
+        .await;
     assert_eq!(bound["spec"]["volumeName"], "large");
     assert_eq!(bound["status"]["capacity"]["storage"], "20Gi");
     assert_eq!(
@@ -35,43 +36,45 @@ async fn a_claim_gets_the_smallest_volume_and_leaves_it_released() {
     world.create(VOLUMES, volume("medium", "3Gi", "Retain")).await;
     for name in ["small", "medium"] {
         let path = format!("{VOLUMES}/{name}");
-        wait(&world, &path, "a free volume", |volume| {
-            volume["status"]["phase"] == "Available"
-        })
-        .await;
+        world
+            .wait_for(&path, "a free volume", |volume| {
+                volume["status"]["phase"] == "Available"
+            })
+            .await;
     }
     world.create(CLAIMS, claim("d", Some("manual"))).await;
     let path_d = format!("{CLAIMS}/d");
-    let second = wait(&world, &path_d, "the claim to be bound", |claim| {
-        claim["status"]["phase"] == "Bound"
-    })
-    .await;
+    let second = world
+        .wait_for(&path_d, "the claim to be bound", |claim| {
+            claim["status"]["phase"] == "Bound"
+        })
+        .await;
     assert_eq!(second["spec"]["volumeName"], "small");
 
     delete(&world, &path).await;
     let released = |volume: &serde_json::Value| volume["status"]["phase"] == "Released";
-    wait(
-        &world,
-        &format!("{VOLUMES}/large"),
-        "the volume to be released",
-        released,
-    )
-    .await;
+    world
+        .wait_for(&format!("{VOLUMES}/large"), "the volume to be released", released)
+        .await;
     delete(&world, &path_d).await;
     let failed = |volume: &serde_json::Value| volume["status"]["phase"] == "Failed";
-    wait(
-        &world,
-        &format!("{VOLUMES}/small"),
-        "the volume to fail for lack of a deleter",
-        failed,
-    )
-    .await;
+    world
+        .wait_for(
+            &format!("{VOLUMES}/small"),
+            "the volume to fail for lack of a deleter",
+            failed,
+        )
+        .await;
     // Clearing the `claimRef` makes the volume Available again.
-    patch(&world, &format!("{VOLUMES}/large"), json!({"spec": {"claimRef": null}})).await;
+    world
+        .patch(&format!("{VOLUMES}/large"), json!({"spec": {"claimRef": null}}))
+        .await;
     let free = |volume: &serde_json::Value| volume["status"]["phase"] == "Available";
-    wait(&world, &format!("{VOLUMES}/large"), "the volume to be free", free).await;
-    let revision = wait_until_idle(&world).await;
-    assert_eq!(wait_until_idle(&world).await, revision, "at rest nothing is written");
+    world
+        .wait_for(&format!("{VOLUMES}/large"), "the volume to be free", free)
+        .await;
+    let revision = world.idle().await;
+    assert_eq!(world.idle().await, revision, "at rest nothing is written");
     running.stop().await;
 }
 
@@ -85,10 +88,11 @@ async fn concurrent_claims_bind_distinct_volumes() {
     let mut taken = std::collections::BTreeSet::new();
     for n in 0..12 {
         let path = format!("{CLAIMS}/c{n}");
-        let bound = wait(&world, &path, "the claim to be bound", |claim| {
-            claim["status"]["phase"] == "Bound"
-        })
-        .await;
+        let bound = world
+            .wait_for(&path, "the claim to be bound", |claim| {
+                claim["status"]["phase"] == "Bound"
+            })
+            .await;
         assert!(
             taken.insert(bound["spec"]["volumeName"].to_string()),
             "two claims have one volume"
@@ -101,7 +105,7 @@ async fn concurrent_claims_bind_distinct_volumes() {
 async fn a_claim_without_a_class_gets_the_default_when_there_is_one() {
     let (world, running) = cluster().await;
     let first = format!("{CLASSES}/local-path");
-    wait(&world, &first, "the first class", |_| true).await;
+    world.wait_for(&first, "the first class", |_| true).await;
     // The initial class is not recreated after deletion, so the claim gets no class.
     delete(&world, &first).await;
     world.create(CLAIMS, claim("c", None)).await;
@@ -114,7 +118,9 @@ async fn a_claim_without_a_class_gets_the_default_when_there_is_one() {
     let asked = |claim: &serde_json::Value| {
         claim["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] == "d.example.com"
     };
-    let claim = wait(&world, &format!("{CLAIMS}/c"), "the provisioner to be asked", asked).await;
+    let claim = world
+        .wait_for(&format!("{CLAIMS}/c"), "the provisioner to be asked", asked)
+        .await;
     assert_eq!(claim["spec"]["storageClassName"], "late");
     running.stop().await;
 }

@@ -5,15 +5,10 @@ mod attach;
 mod bind;
 mod local;
 
-use std::time::Duration;
-
 use engenho_controller_testing::{Term, World, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
-/// The store counts as idle after this long without a new revision.
-const REST: Duration = Duration::from_millis(200);
 pub(crate) const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 pub(crate) const VOLUMES: &str = "/api/v1/persistentvolumes";
 pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -33,38 +28,12 @@ pub(crate) async fn cluster() -> (World, Term) {
     (world, running)
 }
 
-/// Waits until the object at `path` satisfies `is_so`.
-pub(crate) async fn wait(world: &World, path: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-    until(what, || async { world.get(path).await.filter(&is_so) }).await
-}
-
-/// Waits until writes have stopped. Returns the store's revision.
-pub(crate) async fn wait_until_idle(world: &World) -> u64 {
-    let mut last = (0, Instant::now());
-    until("writes to stop", || {
-        let revision = world.store.store.revision();
-        if revision != last.0 {
-            last = (revision, Instant::now());
-        }
-        let is_at_rest = last.1.elapsed() >= REST;
-        async move { is_at_rest.then_some(revision) }
-    })
-    .await
-}
-
-/// Patches an object as an administrator.
-pub(crate) async fn patch(world: &World, path: &str, patch: Value) -> Value {
-    let (code, answer) = world.send("PATCH", path, patch).await;
-    assert_eq!(code, 200, "{answer}");
-    answer
-}
-
 /// Deletes an object and removes its finalizers, as the protection controllers would.
 pub(crate) async fn delete(world: &World, path: &str) {
     let (code, answer) = world.send("DELETE", path, Value::Null).await;
     assert!(code < 300, "{answer}");
     if world.get(path).await.is_some() {
-        patch(world, path, json!({"metadata": {"finalizers": null}})).await;
+        world.patch(path, json!({"metadata": {"finalizers": null}})).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::it::{PODS, list, patch, pods, ready_node, template, wait_until_idle, wait_with_kubelet, world};
+use crate::it::{PODS, pods, ready_node, template, wait_with_kubelet, world};
 
 const PATH: &str = "/apis/apps/v1/namespaces/ns/daemonsets/log";
 
@@ -38,24 +38,24 @@ async fn each_node_that_fits_has_a_pod() {
     };
     wait_with_kubelet(&world, PATH, "two available Pods", is_done).await;
 
-    patch(&world, PATH, json!({"spec": {"template": template("log:2")}})).await;
+    world
+        .patch(PATH, json!({"spec": {"template": template("log:2")}}))
+        .await;
     wait_with_kubelet(&world, PATH, "an update", |set| {
         set["status"]["observedGeneration"] == 2 && is_done(set)
     })
     .await;
-    let all = list(&world, PODS).await;
+    let all = world.list(PODS).await;
     assert!(all.iter().all(|pod| pod["spec"]["containers"][0]["image"] == "log:2"));
 
     let taint = json!({"key": "own", "effect": "NoExecute"});
-    patch(&world, "/api/v1/nodes/n1", json!({"spec": {"taints": [taint]}})).await;
+    world
+        .patch("/api/v1/nodes/n1", json!({"spec": {"taints": [taint]}}))
+        .await;
     pods(&world, "one node to be left", |all| nodes(all) == ["n2"]).await;
     ready_node(&world, "n3").await;
     pods(&world, "a new node to be served", |all| nodes(all) == ["n2", "n3"]).await;
-    let at = wait_until_idle(&world).await;
-    assert_eq!(
-        wait_until_idle(&world).await,
-        at,
-        "a DaemonSet that is done writes nothing"
-    );
+    let at = world.idle().await;
+    assert_eq!(world.idle().await, at, "a DaemonSet that is done writes nothing");
     term.stop().await;
 }

@@ -3,7 +3,7 @@
 use engenho_controller_testing::{condition, until};
 use serde_json::json;
 
-use crate::it::{events, kubelet, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};
+use crate::it::{events, kubelet, name, template, wait_with_kubelet, world};
 
 const PATH: &str = "/apis/apps/v1/namespaces/ns/deployments/web";
 const SETS: &str = "/apis/apps/v1/namespaces/ns/replicasets";
@@ -35,13 +35,15 @@ async fn a_deployment_rolls_out_scales_and_rolls_back() {
     );
     assert_eq!(condition(&first, "Available")["reason"], "MinimumReplicasAvailable");
 
-    patch(&world, PATH, json!({"spec": {"template": template("web:2")}})).await;
+    world
+        .patch(PATH, json!({"spec": {"template": template("web:2")}}))
+        .await;
     let second = wait_with_kubelet(&world, PATH, "the second rollout", |web| is_done(web, 3)).await;
     assert_eq!(
         second["metadata"]["annotations"]["deployment.kubernetes.io/revision"],
         "2"
     );
-    let sets = list(&world, SETS).await;
+    let sets = world.list(SETS).await;
     let mut sizes: Vec<_> = sets
         .iter()
         .map(|set| set["spec"]["replicas"].as_i64().unwrap())
@@ -49,28 +51,26 @@ async fn a_deployment_rolls_out_scales_and_rolls_back() {
     sizes.sort_unstable();
     assert_eq!(sizes, [0, 3]);
 
-    patch(&world, PATH, json!({"spec": {"replicas": 5}})).await;
+    world.patch(PATH, json!({"spec": {"replicas": 5}})).await;
     wait_with_kubelet(&world, PATH, "five Pods", |web| is_done(web, 5)).await;
 
-    patch(&world, PATH, json!({"spec": {"template": template("web:1")}})).await;
+    world
+        .patch(PATH, json!({"spec": {"template": template("web:1")}}))
+        .await;
     let third = wait_with_kubelet(&world, PATH, "the way back", |web| is_done(web, 5)).await;
     assert_eq!(
         third["metadata"]["annotations"]["deployment.kubernetes.io/revision"],
         "3"
     );
-    assert_eq!(list(&world, SETS).await.len(), 2, "the first ReplicaSet is used again");
+    assert_eq!(world.list(SETS).await.len(), 2, "the first ReplicaSet is used again");
 
     until("all old Pods to be gone", || async {
         kubelet(&world).await;
-        (list(&world, crate::it::PODS).await.len() == 5).then_some(())
+        (world.list(crate::it::PODS).await.len() == 5).then_some(())
     })
     .await;
-    let at = wait_until_idle(&world).await;
-    assert_eq!(
-        wait_until_idle(&world).await,
-        at,
-        "a Deployment that is done writes nothing"
-    );
+    let at = world.idle().await;
+    assert_eq!(world.idle().await, at, "a Deployment that is done writes nothing");
     let scaled = events(&world, "ScalingReplicaSet").await;
     assert!(
         scaled.iter().any(|message| message.ends_with("from 0 to 3")),
@@ -114,10 +114,10 @@ async fn a_paused_deployment_waits() {
         condition(web, "Progressing")["reason"] == "DeploymentPaused"
     })
     .await;
-    assert!(list(&world, SETS).await.is_empty());
-    patch(&world, PATH, json!({"spec": {"paused": false}})).await;
+    assert!(world.list(SETS).await.is_empty());
+    world.patch(PATH, json!({"spec": {"paused": false}})).await;
     wait_with_kubelet(&world, PATH, "the rollout", |web| is_done(web, 1)).await;
-    let sets = list(&world, SETS).await;
+    let sets = world.list(SETS).await;
     assert!(name(&sets[0]).starts_with("web-"));
     term.stop().await;
 }
@@ -126,18 +126,18 @@ async fn a_paused_deployment_waits() {
 async fn a_large_deployment_costs_few_writes() {
     const PODS: i32 = 200;
     let (world, term) = world().await;
-    wait_until_idle(&world).await;
+    world.idle().await;
     let before = world.store.store.revision();
     world
         .create("/apis/apps/v1/namespaces/ns/deployments", deployment(PODS))
         .await;
     until("all Pods to be created", || async {
-        (list(&world, crate::it::PODS).await.len() == PODS as usize).then_some(())
+        (world.list(crate::it::PODS).await.len() == PODS as usize).then_some(())
     })
     .await;
     wait_with_kubelet(&world, PATH, "all Pods to be available", |web| is_done(web, PODS)).await;
     // Two writes per Pod: creation and readiness. The rest are status updates and rate-limited Events.
-    let writes = wait_until_idle(&world).await - before;
+    let writes = world.idle().await - before;
     let others = writes - 2 * u64::from(PODS.unsigned_abs());
     assert!(others < 150, "{others} writes besides those for Pods");
     term.stop().await;

@@ -4,7 +4,7 @@ use engenho_controller_testing::until;
 use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
-use crate::it::{PODS, events, list, name, patch, pods, template, wait_with_kubelet, world, world_with};
+use crate::it::{PODS, events, name, pods, template, wait_with_kubelet, world, world_with};
 
 fn owner(pod: &Value) -> &Value {
     &pod["metadata"]["ownerReferences"][0]["name"]
@@ -30,16 +30,16 @@ async fn a_replicaset_adopts_releases_and_shrinks() {
     let owners = world.get(&path).await.expect("the Pod")["metadata"]["ownerReferences"].take();
     let mut weak = owners.clone();
     weak[0]["controller"] = json!(false);
-    patch(&world, &path, json!({"metadata": {"ownerReferences": weak}})).await;
+    world.patch(&path, json!({"metadata": {"ownerReferences": weak}})).await;
     let restored = |all: &[Value]| all.iter().all(|pod| pod["metadata"]["ownerReferences"] == owners);
     pods(&world, "one owner reference", restored).await;
 
-    patch(
-        &world,
-        &format!("{PODS}/stray"),
-        json!({"metadata": {"labels": {"app": "other"}}}),
-    )
-    .await;
+    world
+        .patch(
+            &format!("{PODS}/stray"),
+            json!({"metadata": {"labels": {"app": "other"}}}),
+        )
+        .await;
     let three = |all: &[Value]| {
         let stray = all.iter().find(|pod| name(pod) == "stray");
         all.len() == 3 && stray.is_some_and(|stray| owner(stray).is_null())
@@ -53,7 +53,7 @@ async fn a_replicaset_adopts_releases_and_shrinks() {
     .await;
     assert_eq!(set["status"]["fullyLabeledReplicas"], 2);
     assert!(set["status"]["terminatingReplicas"].is_null());
-    patch(&world, &path, json!({"spec": {"replicas": 0}})).await;
+    world.patch(&path, json!({"spec": {"replicas": 0}})).await;
     wait_with_kubelet(&world, &path, "no Pods", |set| set["status"]["replicas"] == 0).await;
     until("the Event", || async { events(&world, "SuccessfulDelete").await.pop() }).await;
     term.stop().await;
@@ -72,7 +72,7 @@ async fn a_replicationcontroller_keeps_its_pods() {
         web["status"]["readyReplicas"] == 2
     })
     .await;
-    let first = list(&world, PODS).await[0].clone();
+    let first = world.list(PODS).await[0].clone();
     world
         .send("DELETE", &format!("{PODS}/{}", name(&first)), json!({}))
         .await;
@@ -100,11 +100,11 @@ async fn terminating_pods_are_reported_until_they_finish_or_go() {
         })
     };
     counts(2, 0).await;
-    patch(world, path, json!({"spec": {"replicas": 0}})).await;
+    world.patch(path, json!({"spec": {"replicas": 0}})).await;
     counts(0, 2).await;
-    let all = list(world, PODS).await;
+    let all = world.list(PODS).await;
     let failed = json!({"status": {"phase": "Failed"}});
-    patch(world, &format!("{PODS}/{}/status", name(&all[0])), failed).await;
+    world.patch(&format!("{PODS}/{}/status", name(&all[0])), failed).await;
     counts(0, 1).await;
     pods(world, "the Pods to go", <[Value]>::is_empty).await;
     counts(0, 0).await;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::it::{PODS, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};
+use crate::it::{PODS, name, template, wait_with_kubelet, world};
 
 const SETS: &str = "/apis/apps/v1/namespaces/ns/statefulsets";
 const PATH: &str = "/apis/apps/v1/namespaces/ns/statefulsets/db";
@@ -24,7 +24,7 @@ async fn pods_have_names_and_claims_and_are_updated_from_the_last() {
     let set = wait_with_kubelet(&world, PATH, "two Pods", |set| set["status"]["availableReplicas"] == 2).await;
     let first = set["status"]["currentRevision"].clone();
     assert_eq!(first, set["status"]["updateRevision"]);
-    let pods = list(&world, PODS).await;
+    let pods = world.list(PODS).await;
     assert_eq!(pods.iter().map(name).collect::<Vec<_>>(), ["db-0", "db-1"]);
     assert_eq!(pods[1]["metadata"]["labels"]["controller-revision-hash"], first);
     assert_eq!(pods[1]["spec"]["hostname"], "db-1");
@@ -32,34 +32,30 @@ async fn pods_have_names_and_claims_and_are_updated_from_the_last() {
         pods[1]["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"],
         "data-db-1"
     );
-    let claims = list(&world, CLAIMS).await;
+    let claims = world.list(CLAIMS).await;
     assert_eq!(claims.iter().map(name).collect::<Vec<_>>(), ["data-db-0", "data-db-1"]);
 
-    patch(&world, PATH, json!({"spec": {"template": template("db:2")}})).await;
+    world.patch(PATH, json!({"spec": {"template": template("db:2")}})).await;
     let is_updated = |set: &Value| {
         let status = &set["status"];
         status["currentRevision"] != first && status["currentRevision"] == status["updateRevision"]
     };
     wait_with_kubelet(&world, PATH, "an update", is_updated).await;
-    let pods = list(&world, PODS).await;
+    let pods = world.list(PODS).await;
     assert!(pods.iter().all(|pod| pod["spec"]["containers"][0]["image"] == "db:2"));
 
-    patch(&world, PATH, json!({"spec": {"replicas": 1}})).await;
+    world.patch(PATH, json!({"spec": {"replicas": 1}})).await;
     wait_with_kubelet(&world, PATH, "one Pod", |set| set["status"]["replicas"] == 1).await;
-    let claims = list(&world, CLAIMS).await;
+    let claims = world.list(CLAIMS).await;
     assert!(claims[0]["metadata"]["ownerReferences"].is_null());
     assert_eq!(
         claims[1]["metadata"]["ownerReferences"][0]["name"], "db-1",
         "the claim goes with its Pod"
     );
 
-    let revisions = list(&world, "/apis/apps/v1/namespaces/ns/controllerrevisions").await;
+    let revisions = world.list("/apis/apps/v1/namespaces/ns/controllerrevisions").await;
     assert_eq!(revisions.len(), 2);
-    let at = wait_until_idle(&world).await;
-    assert_eq!(
-        wait_until_idle(&world).await,
-        at,
-        "a StatefulSet that is done writes nothing"
-    );
+    let at = world.idle().await;
+    assert_eq!(world.idle().await, at, "a StatefulSet that is done writes nothing");
     term.stop().await;
 }
