@@ -15,7 +15,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::it::harness::{World, admin, request};
+use crate::it::harness::{World, admin, create, request};
 use crate::it::tls_server::TlsServer;
 use crate::it::webhooks::base64;
 
@@ -116,14 +116,10 @@ async fn world(server: &TlsServer) -> World {
 async fn register(world: World, server: &TlsServer) -> World {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "pets"},
         "spec": {"type": "ExternalName", "externalName": "localhost", "ports": [{"port": 443}]}});
-    let (code, response) = world
-        .call("POST", "/api/v1/namespaces/default/services", Some(service))
-        .await;
-    assert_eq!(code, 201, "{response}");
+    create(&world, "/api/v1/namespaces/default/services", service).await;
     let mut api = api_service(server);
     api["spec"]["service"]["port"] = server.port.into();
-    let (code, response) = world.call("POST", SERVICES, Some(api)).await;
-    assert_eq!(code, 201, "{response}");
+    create(&world, SERVICES, api).await;
     world
 }
 

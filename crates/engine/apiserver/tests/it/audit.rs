@@ -3,13 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use engenho_apiserver::{
-    AuditLog, AuditPolicy, BearerToken, Body, Identity, Observers, Options, Rotation, audit_chain,
-};
+use engenho_apiserver::{AuditLog, AuditPolicy, BearerToken, Body, Observers, Options, Rotation, audit_chain};
 use http::Request;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, create, request, user};
 use crate::it::listener::{NoReplica, observed_listener};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
@@ -64,9 +62,9 @@ async fn admission_annotations_have_the_field_order_of_upstream() {
     for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
         let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{plural}");
         let object = json!({"metadata": {"name": "p"}, "spec": spec});
-        assert_eq!(w.call("POST", &path, Some(object)).await.0, 201);
+        create(&w, &path, object).await;
     }
-    assert_eq!(w.call("POST", CMS, Some(config_map("a"))).await.0, 201);
+    create(&w, CMS, config_map("a")).await;
     let event = events(dir.path(), &log).pop().expect("an event");
     assert_eq!(
         event["annotations"]["validation.policy.admission.k8s.io/validation_failure"],
@@ -78,14 +76,9 @@ async fn admission_annotations_have_the_field_order_of_upstream() {
 async fn events_have_the_level_that_the_policy_selects() {
     let dir = tempfile::tempdir().expect("a directory");
     let (w, log) = audited(dir.path()).await;
-    assert_eq!(w.call("POST", CMS, Some(config_map("a"))).await.0, 201);
+    create(&w, CMS, config_map("a")).await;
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "data": {"k": "c2VjcmV0"}});
-    assert_eq!(
-        w.call("POST", "/api/v1/namespaces/default/secrets", Some(secret))
-            .await
-            .0,
-        201
-    );
+    create(&w, "/api/v1/namespaces/default/secrets", secret).await;
     let patch = json!({"data": {"k": "w"}});
     let kind = "application/merge-patch+json";
     assert_eq!(
@@ -97,10 +90,7 @@ async fn events_have_the_level_that_the_policy_selects() {
     w.call("GET", "/version", None).await;
     assert_eq!(w.call("GET", &format!("{CMS}/none"), None).await.0, 404);
     let mut eve = request("GET", &format!("{CMS}/a"), "", None);
-    eve.extensions_mut().insert(Identity {
-        user: "eve".into(),
-        ..Identity::default()
-    });
+    eve.extensions_mut().insert(user("eve", &[]));
     eve.headers_mut().insert("audit-id", "chosen".parse().expect("a value"));
     let response = w.send(eve).await;
     assert_eq!(

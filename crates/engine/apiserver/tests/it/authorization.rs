@@ -16,7 +16,7 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::it::harness::{Counting, Fixed, World, config_map, deps, request};
+use crate::it::harness::{Counting, Fixed, World, config_map, create, deps, read, request, user};
 use crate::it::tls_server::TlsServer;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -130,22 +130,10 @@ fn server(world: &World, chain: &Arc<AuthorizerChain>) -> ApiServer {
     })
 }
 
-fn user(name: &str, groups: &[&str]) -> Identity {
-    Identity {
-        user: name.to_owned(),
-        groups: groups.iter().map(|group| (*group).to_owned()).collect(),
-        ..Identity::default()
-    }
-}
-
 async fn send_request(api: &ApiServer, user: Identity, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
     let mut request = request(method, path, "application/json", body);
     request.extensions_mut().insert(user);
-    let response = api.handle(request).await;
-    let code = response.status().as_u16();
-    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
-    let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
-    (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| text()))
+    read(api.handle(request).await).await
 }
 
 fn review(user: &str, resource: &str) -> Value {
@@ -405,7 +393,7 @@ async fn kubelet_reads_only_the_objects_of_its_current_pods() {
         ),
     ] {
         let path = format!("/api/v1/namespaces/default/{plural}");
-        assert_eq!(world.call("POST", &path, Some(object)).await.0, 201);
+        create(&world, &path, object).await;
     }
     assert_eq!(get("n1", "secrets/s").await, 403);
     let pod = json!({
@@ -419,8 +407,7 @@ async fn kubelet_reads_only_the_objects_of_its_current_pods() {
             ],
         },
     });
-    let (code, made) = world.call("POST", PODS, Some(pod)).await;
-    assert_eq!(code, 201, "{made}");
+    let made = create(&world, PODS, pod).await;
     for path in ["secrets/s", "configmaps/settings", "pods/p"] {
         assert_eq!(get("n1", path).await, 200, "{path}");
         assert_eq!(get("n2", path).await, 403, "{path}");
@@ -470,7 +457,7 @@ async fn bootstrap_reconciles_default_roles_and_bindings() {
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
     });
     let bindings = format!("{group}/clusterrolebindings");
-    assert_eq!(world.call("POST", &bindings, Some(other)).await.0, 201);
+    create(&world, &bindings, other).await;
     assert_eq!(restored().await, 1);
     let (_, again) = world.call("GET", &binding, None).await;
     assert_eq!(again["roleRef"]["name"], "system:basic-user");

@@ -8,8 +8,8 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, request};
-use crate::it::mutating_policies::{bind, create, policy};
+use crate::it::harness::{World, create, merge_patch, request};
+use crate::it::mutating_policies::{bind, policy};
 use crate::it::tls_server::TlsServer;
 use crate::it::webhooks::base64;
 use crate::it::write_path::{MERGE, apply};
@@ -78,8 +78,7 @@ async fn post_in(world: World, server: &TlsServer) -> World {
             "conversion": {"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": {
                 "url": format!("https://127.0.0.1:{}/convert", server.port),
                 "caBundle": base64(server.ca_pem.as_bytes())}}}}});
-    let (code, response) = world.call("POST", DEFINITIONS, Some(definition)).await;
-    assert_eq!(code, 201, "{response}");
+    let response = create(&world, DEFINITIONS, definition).await;
     let path = format!("{DEFINITIONS}/letters.post.example.org");
     let claimed = engenho_crd::conditions::UsedNames::of("post.example.org", [&response]);
     let settled =
@@ -110,10 +109,7 @@ async fn webhook_converts_reads_writes_and_watches() {
     let world = post(&server).await;
     let (code, made) = world.call("POST", V2, Some(letter("v2", "a", "receiver", "Ann"))).await;
     assert_eq!((code, &made["spec"]), (201, &json!({"receiver": "Ann"})), "{made}");
-    assert_eq!(
-        world.call("POST", V1, Some(letter("v1", "b", "to", "Bob"))).await.0,
-        201
-    );
+    create(&world, V1, letter("v1", "b", "to", "Bob")).await;
     let stored = stored_letter(&world, "a");
     assert_eq!(
         (&stored["apiVersion"], &stored["spec"]["to"]),
@@ -130,9 +126,7 @@ async fn webhook_converts_reads_writes_and_watches() {
         .collect();
     assert_eq!(names, ["Ann", "Bob"]);
     let patch = json!({"spec": {"receiver": "Cid"}});
-    let (code, patched) = world
-        .call_typed("PATCH", &format!("{V2}/b"), "application/merge-patch+json", Some(patch))
-        .await;
+    let (code, patched) = merge_patch(&world, &format!("{V2}/b"), patch).await;
     assert_eq!(
         (code, &patched["spec"]),
         (200, &json!({"receiver": "Cid"})),
@@ -174,13 +168,7 @@ async fn apply_follows_a_renamed_field_across_versions() {
     first["metadata"]["labels"] = json!({"old": "yes"});
     assert_eq!(apply(&world, V1, "tool", first.clone()).await.0, 201);
     let finalizer = json!({"metadata": {"finalizers": ["example.org/f"]}});
-    assert_eq!(
-        world
-            .call_typed("PATCH", &format!("{V2}/a"), MERGE, Some(finalizer))
-            .await
-            .0,
-        200
-    );
+    assert_eq!(merge_patch(&world, &format!("{V2}/a"), finalizer).await.0, 200);
     assert_eq!(apply(&world, V1, "tool", first).await.1["spec"], json!({"to": "Ann"}));
 
     let mut second = letter("v2", "a", "receiver", "Bob");
@@ -198,13 +186,7 @@ async fn apply_follows_a_renamed_field_across_versions() {
 
     // An update in v1 takes the field from its manager in v2, which then cannot remove it.
     let patch = json!({"spec": {"to": "Cid"}});
-    assert_eq!(
-        world
-            .call_typed("PATCH", &format!("{V1}/a"), MERGE, Some(patch))
-            .await
-            .0,
-        200
-    );
+    assert_eq!(merge_patch(&world, &format!("{V1}/a"), patch).await.0, 200);
     assert_eq!(apply(&world, V2, "tool", second.clone()).await.0, 409);
     second["spec"] = json!({});
     assert_eq!(
@@ -262,7 +244,7 @@ async fn unchanged_write_migrates_to_the_storage_version_once() {
     ];
     redefine(&world, "", &storage).await;
     let path = format!("{V2}/a");
-    let (_, migrated) = world.call_typed("PATCH", &path, MERGE, Some(json!({}))).await;
+    let (_, migrated) = merge_patch(&world, &path, json!({})).await;
     let stored = stored_letter(&world, "a");
     assert_eq!(stored["spec"], json!({"receiver": "Ann"}));
     assert_eq!(world.call("PUT", &path, Some(migrated.clone())).await, (200, migrated));
@@ -289,7 +271,7 @@ async fn response_lacks_the_fields_that_the_storage_version_prunes() {
             json!({})
         );
     }
-    let (_, patched) = world.call_typed("PATCH", &format!("{V2}/a"), MERGE, Some(sent)).await;
+    let (_, patched) = merge_patch(&world, &format!("{V2}/a"), sent).await;
     assert_eq!(patched, world.call("GET", &format!("{V2}/a"), None).await.1);
 }
 

@@ -5,7 +5,7 @@ use http::Response;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, request};
+use crate::it::harness::{World, create, merge_patch, request};
 use crate::it::tls_server::TlsServer;
 use crate::it::webhooks::base64;
 
@@ -55,8 +55,7 @@ pub(crate) async fn settle_definition(world: &World, group: &str, plural: &str) 
 
 async fn with_lamps() -> World {
     let world = World::new().await;
-    let (code, response) = world.call("POST", DEFINITIONS, Some(definition())).await;
-    assert_eq!(code, 201, "{response}");
+    let response = create(&world, DEFINITIONS, definition()).await;
     assert_eq!(
         response["status"],
         json!({"conditions": null, "acceptedNames": {"plural": "", "kind": ""}, "storedVersions": ["v1"]})
@@ -136,15 +135,12 @@ async fn status_and_scale_subresources_write_only_their_fields() {
     let (_, made) = world.call("POST", LAMPS, Some(first)).await;
     assert!(made.get("status").is_none());
     let path = format!("{LAMPS}/a");
-    let merge = "application/merge-patch+json";
-    let (_, patched) = world
-        .call_typed(
-            "PATCH",
-            &format!("{path}/status"),
-            merge,
-            Some(json!({"status": {"lit": 2}, "spec": {"watts": 9}})),
-        )
-        .await;
+    let (_, patched) = merge_patch(
+        &world,
+        &format!("{path}/status"),
+        json!({"status": {"lit": 2}, "spec": {"watts": 9}}),
+    )
+    .await;
     assert_eq!(
         (&patched["status"], &patched["spec"]["watts"]),
         (&json!({"lit": 2}), &json!(5))
@@ -155,32 +151,16 @@ async fn status_and_scale_subresources_write_only_their_fields() {
         (&scale["spec"], &scale["status"]),
         (&json!({"replicas": 5}), &json!({"replicas": 2}))
     );
-    let (_, scale) = world
-        .call_typed(
-            "PATCH",
-            &format!("{path}/scale"),
-            merge,
-            Some(json!({"apiVersion": "", "spec": {"replicas": 7}})),
-        )
-        .await;
+    let (_, scale) = merge_patch(
+        &world,
+        &format!("{path}/scale"),
+        json!({"apiVersion": "", "spec": {"replicas": 7}}),
+    )
+    .await;
     assert_eq!(scale["spec"], json!({"replicas": 7}));
-    let (code, wrong) = world
-        .call_typed(
-            "PATCH",
-            &format!("{path}/scale"),
-            merge,
-            Some(json!({"spec": {"replicas": -1}})),
-        )
-        .await;
+    let (code, wrong) = merge_patch(&world, &format!("{path}/scale"), json!({"spec": {"replicas": -1}})).await;
     assert_eq!(code, 422, "{wrong}");
-    let (code, wrong) = world
-        .call_typed(
-            "PATCH",
-            &format!("{path}/status"),
-            merge,
-            Some(json!({"status": {"lit": "x"}})),
-        )
-        .await;
+    let (code, wrong) = merge_patch(&world, &format!("{path}/status"), json!({"status": {"lit": "x"}})).await;
     assert_eq!(code, 422, "{wrong}");
     let (_, read) = world.call("GET", &path, None).await;
     assert_eq!(
@@ -215,8 +195,7 @@ async fn with_rules() -> World {
     second["name"] = json!("v2");
     second["storage"] = json!(false);
     crd["spec"]["versions"] = json!([crd["spec"]["versions"][0], second]);
-    let (code, response) = world.call("POST", DEFINITIONS, Some(crd)).await;
-    assert_eq!(code, 201, "{response}");
+    create(&world, DEFINITIONS, crd).await;
     settle(&world).await;
     world
 }
@@ -232,13 +211,10 @@ async fn cel_validation_rules_are_enforced() {
             &json!("Lamp.light.example.org \"a\" is invalid: spec.watts: Invalid value: \"object\": too bright")
         )
     );
-    let (code, _) = world.call("POST", LAMPS, Some(lamp("a", json!({"room": "x"})))).await;
-    assert_eq!(code, 201);
+    create(&world, LAMPS, lamp("a", json!({"room": "x"}))).await;
     let merge = "application/merge-patch+json";
     let path = format!("{LAMPS}/a");
-    let (code, wrong) = world
-        .call_typed("PATCH", &path, merge, Some(json!({"spec": {"room": "y"}})))
-        .await;
+    let (code, wrong) = merge_patch(&world, &path, json!({"spec": {"room": "y"}})).await;
     assert_eq!(
         (code, &wrong["details"]["causes"][0]["message"]),
         (422, &json!("Forbidden: lamps stay"))
@@ -263,9 +239,7 @@ async fn cel_validation_rules_are_enforced() {
         warning,
         Some("299 - \"spec: Invalid value: \\\"object\\\": not there\"")
     );
-    let (code, _) = world
-        .call_typed("PATCH", &path, merge, Some(json!({"spec": {"watts": 7}})))
-        .await;
+    let (code, _) = merge_patch(&world, &path, json!({"spec": {"watts": 7}})).await;
     assert_eq!(code, 422);
     let (code, wrong) = world
         .call(
@@ -340,20 +314,10 @@ async fn openapi_documents_include_crds() {
     let (_, swagger) = world.call("GET", "/openapi/v2", None).await;
     assert!(swagger["definitions"]["org.example.light.v1.Lamp"]["properties"]["spec"].is_object());
     let crd = format!("{DEFINITIONS}/lamps.light.example.org");
-    let merge = "application/merge-patch+json";
-    let (_, _) = world
-        .call_typed(
-            "PATCH",
-            &crd,
-            merge,
-            Some(json!({"spec": {"names": {"shortNames": ["lmp"]}}})),
-        )
-        .await;
+    merge_patch(&world, &crd, json!({"spec": {"names": {"shortNames": ["lmp"]}}})).await;
     let mut served = definition()["spec"]["versions"].clone();
     served[0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["watts"]["maximum"] = json!(50);
-    world
-        .call_typed("PATCH", &crd, merge, Some(json!({"spec": {"versions": served}})))
-        .await;
+    merge_patch(&world, &crd, json!({"spec": {"versions": served}})).await;
     let (_, index) = world.call("GET", "/openapi/v3", None).await;
     assert_ne!(
         index["paths"]["apis/light.example.org/v1"]["serverRelativeURL"],
@@ -417,17 +381,12 @@ async fn watch_ends_when_the_crd_spec_changes() {
     assert_eq!(response.status(), 200);
     world.call("POST", LAMPS, Some(lamp("a", json!({})))).await;
     let crd = format!("{DEFINITIONS}/lamps.light.example.org");
-    let merge = "application/merge-patch+json";
     // A change of the CRD's labels or conditions does not end the watch.
-    world
-        .call_typed("PATCH", &crd, merge, Some(json!({"metadata": {"labels": {"a": "b"}}})))
-        .await;
+    merge_patch(&world, &crd, json!({"metadata": {"labels": {"a": "b"}}})).await;
     world.call("POST", LAMPS, Some(lamp("b", json!({})))).await;
     let mut versions = definition()["spec"]["versions"].clone();
     versions[0]["deprecated"] = json!(true);
-    world
-        .call_typed("PATCH", &crd, merge, Some(json!({"spec": {"versions": versions}})))
-        .await;
+    merge_patch(&world, &crd, json!({"spec": {"versions": versions}})).await;
     let rest = tokio::time::timeout(std::time::Duration::from_secs(10), response.into_body().collect()).await;
     let lines = rest.expect("an end").expect("a body").to_bytes();
     assert_eq!(String::from_utf8_lossy(&lines).lines().count(), 2);
@@ -501,8 +460,7 @@ async fn create_fails_if_the_crd_is_deleted_concurrently() {
             "rules": [{"operations": ["CREATE"], "apiGroups": ["light.example.org"], "apiVersions": ["*"],
                 "resources": ["lamps"]}]}]});
     let hooks = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
-    let (code, response) = world.call("POST", hooks, Some(hook)).await;
-    assert_eq!(code, 201, "{response}");
+    create(&world, hooks, hook).await;
     let (code, refused) = world.call("POST", LAMPS, Some(lamp("late", json!({})))).await;
     let message = "lamps.light.example.org \"late\" is forbidden: create not allowed while custom resource definition is \
                    terminating";
@@ -514,7 +472,7 @@ async fn create_fails_if_the_crd_is_deleted_concurrently() {
 #[tokio::test]
 async fn patched_status_needs_a_well_formed_api_version() {
     let world = with_lamps().await;
-    assert_eq!(world.call("POST", LAMPS, Some(lamp("a", json!({})))).await.0, 201);
+    create(&world, LAMPS, lamp("a", json!({}))).await;
     let path = format!("{LAMPS}/a/status");
     for (version, wanted) in [
         (Value::Null, 422),

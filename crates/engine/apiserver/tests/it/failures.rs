@@ -6,7 +6,7 @@ use revoada_core::MemberId;
 use revoada_core::consensus::ProposeError;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, create, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -45,7 +45,7 @@ async fn without_quorum_writes_name_missing_voters_and_reads_are_stale() {
     assert_eq!(w.call("GET", "/readyz", None).await.0, 500);
 
     w.consensus.fail_with(None);
-    assert_eq!(w.call("POST", CMS, Some(config_map("b"))).await.0, 201);
+    create(&w, CMS, config_map("b")).await;
     let response = w
         .send(request("GET", &format!("{CMS}/a"), "application/json", None))
         .await;
@@ -63,7 +63,7 @@ async fn only_logs_reach_a_pod_without_quorum() {
     )
     .await;
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-    assert_eq!(w.call("POST", &format!("{base}/pods"), Some(pod)).await.0, 201);
+    create(&w, &format!("{base}/pods"), pod).await;
     let missing = vec![MemberId([7; 32])];
     w.consensus
         .fail_with(Some(ProposeError::NoQuorum { missing, voters: 3 }));

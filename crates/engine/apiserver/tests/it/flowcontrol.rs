@@ -10,7 +10,7 @@ use http::Response;
 use http_body_util::{BodyExt, StreamBody};
 use serde_json::{Value, json};
 
-use crate::it::harness::{self, World, request};
+use crate::it::harness::{self, World, request, user};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const FLOW: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
@@ -77,11 +77,7 @@ fn queue() -> Value {
 
 fn bob(method: &str, path: &str) -> http::Request<Body> {
     let mut request = request(method, path, "application/json", None);
-    request.extensions_mut().insert(Identity {
-        user: "bob".into(),
-        groups: vec!["system:authenticated".into()],
-        ..Identity::default()
-    });
+    request.extensions_mut().insert(user("bob", &["system:authenticated"]));
     request
 }
 

@@ -30,6 +30,15 @@ impl Clock for Fixed {
     }
 }
 
+/// A clock that the test sets, in Unix milliseconds.
+pub(crate) struct ManualClock(pub AtomicU64);
+
+impl Clock for ManualClock {
+    fn unix_ms(&self) -> u64 {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Counting(AtomicU64);
 
@@ -102,7 +111,7 @@ impl World {
     }
 
     pub(crate) async fn with_features(features: Features) -> Self {
-        Self::with(options_with(features)).await
+        Self::with(Options::new(features)).await
     }
 
     pub(crate) async fn with(options: Options) -> Self {
@@ -139,7 +148,7 @@ impl World {
     pub(crate) fn server(&self, consensus: Arc<dyn Consensus>) -> ApiServer {
         ApiServer::new(deps(
             StoreClient::new(self.store.clone(), consensus),
-            options_with(self.api.options().features),
+            Options::new(self.api.options().features),
         ))
     }
 
@@ -153,11 +162,7 @@ impl World {
     }
 
     pub(crate) async fn call_typed(&self, method: &str, path: &str, kind: &str, body: Option<Value>) -> (u16, Value) {
-        let response = self.send(request(method, path, kind, body)).await;
-        let code = response.status().as_u16();
-        let bytes = response.into_body().collect().await.expect("a body").to_bytes();
-        let reply = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
-        (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| reply()))
+        read(self.send(request(method, path, kind, body)).await).await
     }
 }
 
@@ -166,10 +171,6 @@ pub(crate) fn issuer() -> Issuer {
     static KEYS: OnceLock<TokenKeys> = OnceLock::new();
     let keys = KEYS.get_or_init(|| TokenKeys::generate().expect("keys"));
     Issuer::new(keys.clone(), ISSUER)
-}
-
-pub(crate) fn options_with(features: Features) -> Options {
-    Options::new(features)
 }
 
 pub(crate) fn deps(store: StoreClient, options: Options) -> Deps {
@@ -197,11 +198,42 @@ pub(crate) fn deps(store: StoreClient, options: Options) -> Deps {
 }
 
 pub(crate) fn admin() -> Identity {
+    user("admin", &["system:masters"])
+}
+
+pub(crate) fn user(name: &str, groups: &[&str]) -> Identity {
     Identity {
-        user: "admin".into(),
-        groups: vec!["system:masters".into()],
+        user: name.to_owned(),
+        groups: groups.iter().map(|group| (*group).to_owned()).collect(),
         ..Identity::default()
     }
+}
+
+/// Returns a response's status code and its body: JSON, or else a string.
+pub(crate) async fn read(response: Response<Body>) -> (u16, Value) {
+    let code = response.status().as_u16();
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
+    let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
+    (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| text()))
+}
+
+/// Creates an object as an administrator, which must succeed.
+pub(crate) async fn create(world: &World, path: &str, object: Value) -> Value {
+    let (code, created) = world.call("POST", path, Some(object)).await;
+    assert_eq!(code, 201, "{path}: {created}");
+    created
+}
+
+/// Sends a JSON merge patch as an administrator.
+pub(crate) async fn merge_patch(world: &World, path: &str, patch: Value) -> (u16, Value) {
+    let kind = "application/merge-patch+json";
+    world.call_typed("PATCH", path, kind, Some(patch)).await
+}
+
+#[track_caller]
+pub(crate) fn assert_refused((code, status): (u16, Value), expected: u16, part: &str) {
+    assert_eq!(code, expected, "{status}");
+    assert!(status["message"].as_str().unwrap().contains(part), "{status}");
 }
 
 pub(crate) fn request(method: &str, path: &str, kind: &str, body: Option<Value>) -> Request<Body> {

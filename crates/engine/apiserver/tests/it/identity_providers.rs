@@ -16,22 +16,13 @@ use futures_util::FutureExt as _;
 use http::Response;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
-use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
-use crate::it::harness::{self, World};
+use crate::it::harness::{self, ManualClock, World};
 use crate::it::tls_server::TlsServer;
 use crate::it::versions::VERSIONS;
 
 const NOW_S: u64 = 1_700_000_000;
-
-struct ManualClock(AtomicU64);
-
-impl Clock for ManualClock {
-    fn unix_ms(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
-    }
-}
 
 fn clock() -> Arc<ManualClock> {
     Arc::new(ManualClock(AtomicU64::new(NOW_S * 1000)))
@@ -146,7 +137,7 @@ async fn jwks_is_cached_and_refetched_after_key_rotation() {
     let (w, tokens) = (World::new().await, Arc::new(tokens));
     for (version, is_new) in VERSIONS {
         let store = StoreClient::new(w.store.clone(), w.consensus.clone());
-        let mut deps = harness::deps(store, harness::options_with(Features::for_version(version)));
+        let mut deps = harness::deps(store, engenho_apiserver::Options::new(Features::for_version(version)));
         deps.further_tokens.push(tokens.clone());
         let api = engenho_apiserver::ApiServer::new(deps);
         let response = api.handle(harness::request("GET", "/metrics", "", None)).await;

@@ -9,14 +9,12 @@ use http_body_util::BodyExt;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
-use crate::it::harness::codec;
-use crate::it::harness::{Fixed, World, deps, request};
+use crate::it::harness::{Fixed, World, codec, create, deps, merge_patch, request};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const JSON: &str = "application/json";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const METADATA: &str = ";as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
-const MERGE: &str = "application/merge-patch+json";
 
 async fn create_pod(w: &World, path: &str, number: usize) {
     let pod = json!({
@@ -28,14 +26,11 @@ async fn create_pod(w: &World, path: &str, number: usize) {
             "readinessGates": [{"conditionType": "example.com/gate"}],
         },
     });
-    let (code, status) = w.call("POST", path, Some(pod)).await;
-    assert_eq!(code, 201, "{status}");
+    create(w, path, pod).await;
 }
 
 async fn patch(w: &World, path: &str, patch: Value) {
-    let (code, status) = w
-        .call_typed("PATCH", &format!("{PODS}/{path}"), MERGE, Some(patch))
-        .await;
+    let (code, status) = merge_patch(w, &format!("{PODS}/{path}"), patch).await;
     assert_eq!(code, 200, "{status}");
 }
 
@@ -133,10 +128,7 @@ async fn cached_encodings_follow_writes_and_the_clock() {
     // A list of this size is encoded in several chunks.
     for number in 0..260 {
         let account = json!({"metadata": {"name": format!("s{number}")}});
-        let (code, _) = w
-            .call("POST", "/api/v1/namespaces/default/serviceaccounts", Some(account))
-            .await;
-        assert_eq!(code, 201);
+        create(&w, "/api/v1/namespaces/default/serviceaccounts", account).await;
     }
     for number in 0..3 {
         create_pod(&w, PODS, number).await;

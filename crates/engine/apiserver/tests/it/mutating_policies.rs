@@ -1,11 +1,10 @@
 //! MutatingAdmissionPolicies: patches, parameters, failures and reinvocation.
 
-use engenho_authz::Identity;
 use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use crate::it::custom::settle_definition;
-use crate::it::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, create, merge_patch, request, user};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies";
 const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings";
@@ -28,12 +27,6 @@ pub(crate) fn policy(expressions: &[&str]) -> Value {
 fn binding() -> Value {
     let reference = json!({"name": "params", "parameterNotFoundAction": "Deny"});
     json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "paramRef": reference}})
-}
-
-pub(crate) async fn create(world: &World, path: &str, object: Value) -> Value {
-    let (code, created) = world.call("POST", path, Some(object)).await;
-    assert_eq!(code, 201, "{created}");
-    created
 }
 
 pub(crate) async fn bind(world: &World, policy: Value) {
@@ -113,8 +106,7 @@ async fn failed_mutation_follows_the_failure_policy() {
         );
         // The policy matches itself, but is exempt.
         let (path, ignore) = (format!("{POLICIES}/p"), json!({"spec": {"failurePolicy": "Ignore"}}));
-        let merge = "application/merge-patch+json";
-        assert_eq!(world.call_typed("PATCH", &path, merge, Some(ignore)).await.0, 200);
+        assert_eq!(merge_patch(&world, &path, ignore).await.0, 200);
         let (ignoring, _) = world.call("POST", TEMPLATES, Some(template())).await;
         assert_eq!([failing, ignoring], codes, "{expression}");
     }
@@ -172,10 +164,7 @@ async fn author_must_be_allowed_to_read_the_params() {
         (BINDINGS, binding(), 201),
     ] {
         let mut request = request("POST", path, "application/json", Some(object));
-        request.extensions_mut().insert(Identity {
-            user: "jane".into(),
-            ..Identity::default()
-        });
+        request.extensions_mut().insert(user("jane", &[]));
         assert_eq!(world.send(request).await.status().as_u16(), code, "{path}");
     }
 }

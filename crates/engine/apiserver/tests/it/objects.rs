@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::it::harness::{World, config_map};
+use crate::it::harness::{World, config_map, create, merge_patch};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -53,9 +53,7 @@ async fn every_patch_type_applies() {
         .await;
     assert_eq!(code, 200);
     let merge = json!({"data": {"k": null, "b": "2"}});
-    let (code, merged) = w
-        .call_typed("PATCH", &path, "application/merge-patch+json", Some(merge))
-        .await;
+    let (code, merged) = merge_patch(&w, &path, merge).await;
     assert_eq!((code, &merged["data"]), (200, &json!({"a": "1", "b": "2"})));
     let strategic = json!({"metadata": {"labels": {"x": "y"}}});
     let (code, _) = w
@@ -145,19 +143,9 @@ async fn object_is_deleted_when_its_last_finalizer_is_removed() {
     let (code, marked) = w.call("DELETE", &path, None).await;
     assert_eq!((code, marked["metadata"]["deletionTimestamp"].is_string()), (200, true));
     let add = json!({"metadata": {"finalizers": ["e.com/x", "e.com/y"]}});
-    assert_eq!(
-        w.call_typed("PATCH", &path, "application/merge-patch+json", Some(add))
-            .await
-            .0,
-        422
-    );
+    assert_eq!(merge_patch(&w, &path, add).await.0, 422);
     let none = json!({"metadata": {"finalizers": null}});
-    assert_eq!(
-        w.call_typed("PATCH", &path, "application/merge-patch+json", Some(none))
-            .await
-            .0,
-        200
-    );
+    assert_eq!(merge_patch(&w, &path, none).await.0, 200);
     assert_eq!(w.call("GET", &path, None).await.0, 404);
 }
 
@@ -172,7 +160,7 @@ async fn create_needs_an_active_namespace() {
         (404, &json!("namespaces \"nope\" not found"))
     );
     let ns = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}});
-    assert_eq!(w.call("POST", "/api/v1/namespaces", Some(ns)).await.0, 201);
+    create(&w, "/api/v1/namespaces", ns).await;
     assert_eq!(
         w.call("DELETE", "/api/v1/namespaces/n", None).await.1["status"]["phase"],
         "Terminating"
@@ -203,19 +191,14 @@ async fn status_and_scale_subresources_write_only_their_fields() {
         (code, &made["metadata"]["generation"], made["status"].get("replicas")),
         (201, &json!(1), None)
     );
-    let merge = "application/merge-patch+json";
     let both = json!({"spec": {"replicas": 5}, "status": {"replicas": 1}});
-    let (_, status) = w
-        .call_typed("PATCH", &format!("{base}/d/status"), merge, Some(both))
-        .await;
+    let (_, status) = merge_patch(&w, &format!("{base}/d/status"), both).await;
     assert_eq!(
         (&status["spec"]["replicas"], &status["status"]["replicas"]),
         (&json!(1), &json!(1))
     );
     let scale = json!({"spec": {"replicas": 3}});
-    let (code, scaled) = w
-        .call_typed("PATCH", &format!("{base}/d/scale"), merge, Some(scale))
-        .await;
+    let (code, scaled) = merge_patch(&w, &format!("{base}/d/scale"), scale).await;
     assert_eq!(
         (code, &scaled["kind"], &scaled["spec"]["replicas"]),
         (200, &json!("Scale"), &json!(3))
@@ -233,7 +216,7 @@ async fn secrets_are_encrypted_at_rest() {
     let base = "/api/v1/namespaces/default/secrets";
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "data": {"p": "c2VjcmV0dmFsdWU="}});
-    assert_eq!(w.call("POST", base, Some(secret)).await.0, 201);
+    create(&w, base, secret).await;
     let kv = w.store.get(b"/registry/core/secrets/default/s").expect("stored");
     let needle = b"c2VjcmV0dmFsdWU=";
     assert!(!kv.value.windows(needle.len()).any(|w| w == needle));
@@ -248,12 +231,7 @@ async fn secrets_are_encrypted_at_rest() {
 async fn dry_runs_change_nothing() {
     let w = World::new().await;
     let before = w.store.revision();
-    assert_eq!(
-        w.call("POST", &format!("{CMS}?dryRun=All"), Some(config_map("c")))
-            .await
-            .0,
-        201
-    );
+    create(&w, &format!("{CMS}?dryRun=All"), config_map("c")).await;
     assert_eq!(
         w.call("POST", &format!("{CMS}?dryRun=Some"), Some(config_map("c")))
             .await

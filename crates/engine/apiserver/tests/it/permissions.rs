@@ -6,7 +6,7 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, request};
+use crate::it::harness::{World, assert_refused, request};
 use crate::it::versions::VERSIONS;
 use crate::it::webhooks::base64;
 
@@ -54,12 +54,6 @@ async fn who_am_i(w: &World, user: &str, groups: &[&str]) -> (u16, Value) {
         review.headers_mut().append("impersonate-group", group.parse().unwrap());
     }
     as_agent(w, review).await
-}
-
-#[track_caller]
-fn assert_refused((code, status): (u16, Value), expected: u16, part: &str) {
-    assert_eq!(code, expected, "{status}");
-    assert!(status["message"].as_str().unwrap().contains(part), "{status}");
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::it::custom::{DEFINITIONS, settle_definition};
-use crate::it::harness::{World, request};
+use crate::it::harness::{World, create, merge_patch, request};
 
 const GROUP: &str = "gateway.networking.k8s.io";
 const MARK: &str = "engenho.io/bundled";
@@ -63,11 +63,7 @@ async fn placeholder_without_objects_gives_way_once() {
         let (code, crd) = match verb {
             "apply" => apply(&world, "helm", older.clone()).await,
             "create" => world.call("POST", DEFINITIONS, Some(older.clone())).await,
-            _ => {
-                world
-                    .call_typed("PATCH", &path(), "application/merge-patch+json", Some(older.clone()))
-                    .await
-            }
+            _ => merge_patch(&world, &path(), older.clone()).await,
         };
         assert_eq!(code, if verb == "create" { 201 } else { 200 }, "{verb}: {crd}");
         assert_eq!(crd["metadata"]["annotations"], older["metadata"]["annotations"]);
@@ -83,7 +79,7 @@ async fn placeholder_with_objects_is_not_adopted_and_keeps_its_stored_version() 
     let world = with_placeholder().await;
     let routes = format!("/apis/{GROUP}/v1/namespaces/default/tcproutes");
     let route = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "TCPRoute", "metadata": {"name": "db"}});
-    assert_eq!(world.call("POST", &routes, Some(route)).await.0, 201);
+    create(&world, &routes, route).await;
     assert_eq!(get_as(&world, "Helm/4.1.4").await, 200);
     let newer = definition("v1", "v1.7.0");
     assert_eq!(world.call("POST", DEFINITIONS, Some(newer.clone())).await.0, 409);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, merge_patch, request};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
@@ -90,14 +90,13 @@ async fn policy_is_enforced_exactly_while_it_is_bound() {
     );
     assert_eq!(create(&w, config_map("c")).await.0, 201);
     let patch = json!({"data": {"bad": "1"}});
-    let merge = "application/merge-patch+json";
     let path = format!("{CMS}/c");
-    assert_eq!(w.call_typed("PATCH", &path, merge, Some(patch)).await.0, 422);
+    assert_eq!(merge_patch(&w, &path, patch).await.0, 422);
     assert_eq!(w.call("DELETE", &path, None).await.0, 200);
 
     let changed = json!({"spec": {"validations": [{"expression": "object.metadata.name != 'd'"}]}});
     let at = format!("{POLICIES}/p");
-    assert_eq!(w.call_typed("PATCH", &at, merge, Some(changed)).await.0, 200);
+    assert_eq!(merge_patch(&w, &at, changed).await.0, 200);
     assert_eq!(create(&w, bad("c")).await.0, 201);
     assert_eq!(create(&w, bad("d")).await.0, 422);
     assert_eq!(w.call("DELETE", &format!("{BINDINGS}/b"), None).await.0, 200);

@@ -7,8 +7,7 @@ use http::Request;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::it::harness::codec;
-use crate::it::harness::{World, admin, config_map};
+use crate::it::harness::{World, admin, codec, config_map, create};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const ACCEPT: &str = "application/vnd.kubernetes.protobuf,application/json";
@@ -110,8 +109,7 @@ async fn deployment_is_the_same_in_protobuf_and_json() {
     };
     let wire = call(&w, "POST", path, Some(deployment("a"))).await;
     assert_eq!(wire.code, 201);
-    let (code, text) = w.call("POST", path, Some(deployment("b"))).await;
-    assert_eq!(code, 201);
+    let text = create(&w, path, deployment("b")).await;
     assert_eq!(wire.object()["spec"], text["spec"]);
 }
 

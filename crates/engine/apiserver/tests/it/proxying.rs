@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use engenho_apiserver::body::{Body, empty, full};
 use engenho_apiserver::outbound::{ClientCertificate, Destination, Https, Outbound, OutboundError};
-use engenho_apiserver::{ApiServer, Deps, Identity, Options, Peer, ProxyCertificate, ServeOptions, serve_stream};
+use engenho_apiserver::{ApiServer, Deps, Options, Peer, ProxyCertificate, ServeOptions, serve_stream};
 use engenho_store::StoreClient;
 use futures_util::StreamExt as _;
 use http::{Request, Response, StatusCode};
@@ -25,7 +25,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::it::aggregation::AsAdmin;
-use crate::it::harness::{World, deps, request};
+use crate::it::harness::{World, create, deps, request, user};
 use crate::it::tls_server::{PresentedCertificate, TlsServer, authority};
 use crate::it::webhooks::base64;
 
@@ -170,11 +170,6 @@ async fn set_status(world: &World, path: &str, status: Value) {
     object["status"] = status;
     let (code, response) = world.call("PUT", &format!("{path}/status"), Some(object)).await;
     assert_eq!(code, 200, "{response}");
-}
-
-async fn create(world: &World, path: &str, object: Value) {
-    let (code, response) = world.call("POST", path, Some(object)).await;
-    assert_eq!(code, 201, "{response}");
 }
 
 /// Creates a running pod with this IP and container port 8080.
@@ -534,10 +529,7 @@ async fn proxy_method_is_authorized_as_its_verb() {
     let api = reaching(&world, &[("10.1.0.5", 8080, plain(web).await)]);
     let code = async |method: &str, path: &str| {
         let mut request = request(method, path, "text/plain", None);
-        request.extensions_mut().insert(Identity {
-            user: "ann".into(),
-            ..Identity::default()
-        });
+        request.extensions_mut().insert(user("ann", &[]));
         api.handle(request).await.status().as_u16()
     };
     assert_eq!(code("GET", &format!("{PODS}/p/proxy/")).await, 200);

@@ -3,7 +3,7 @@
 use engenho_apiserver::{Identity, Options, StoreQuota};
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, create, request};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -37,10 +37,7 @@ async fn world() -> (World, StoreQuota) {
     let binding = json!({"metadata": {"name": "ana"}, "subjects": [{"kind": "User", "name": "ana"}],
         "roleRef": {"kind": "ClusterRole", "name": "maps"}});
     for (plural, object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
-        assert_eq!(
-            world.call("POST", &format!("{rbac}/{plural}"), Some(object)).await.0,
-            201
-        );
+        create(&world, &format!("{rbac}/{plural}"), object).await;
     }
     (world, quota)
 }
@@ -69,7 +66,7 @@ async fn users_can_only_shrink_a_full_store() {
         200
     );
     assert_eq!(as_ana(&world, "GET", &path, None).await, 404);
-    assert_eq!(world.call("POST", MAPS, Some(config_map("admin"))).await.0, 201);
+    create(&world, MAPS, config_map("admin")).await;
 
     quota.set(1 << 30);
     assert_eq!(as_ana(&world, "POST", MAPS, Some(config_map("more"))).await, 201);
@@ -100,7 +97,7 @@ async fn one_namespace_and_its_controllers_leave_room_for_others() {
         ("system:engenho:control", "system:masters"),
     );
     let other = json!({"metadata": {"name": "other"}});
-    assert_eq!(world.call("POST", "/api/v1/namespaces", Some(other)).await.0, 201);
+    create(&world, "/api/v1/namespaces", other).await;
     quota.set(4 << 20);
 
     assert!((35..42).contains(&fill(&world, ana, MAPS).await));

@@ -3,7 +3,7 @@
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, config_map, request};
+use crate::it::harness::{World, config_map, create, read, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -76,10 +76,7 @@ async fn accept(w: &World, path: &str, accept: &'static str) -> (u16, Value) {
     request
         .headers_mut()
         .insert("accept", http::HeaderValue::from_static(accept));
-    let response = w.send(request).await;
-    let code = response.status().as_u16();
-    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
-    (code, serde_json::from_slice(&bytes).unwrap_or(Value::Null))
+    read(w.send(request).await).await
 }
 
 #[tokio::test]
@@ -189,7 +186,7 @@ async fn rbac_denies_with_a_reason_until_access_is_granted() {
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": "b"},
         "roleRef": {"kind": "ClusterRole", "name": "view"}, "subjects": [{"kind": "User", "name": "alice"}]});
     let path = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
-    assert_eq!(w.call("POST", path, Some(binding)).await.0, 201);
+    create(&w, path, binding).await;
     assert_eq!(w.send(as_user(CMS)).await.status(), 200);
     assert_eq!(
         w.send(as_user("/api/v1/namespaces/default/secrets")).await.status(),

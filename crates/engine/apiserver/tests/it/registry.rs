@@ -2,19 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, config_map};
+use crate::it::harness::{World, assert_refused, config_map, create};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
-
-async fn create(w: &World, path: &str, object: Value) -> Value {
-    let (code, created) = w.call("POST", path, Some(object)).await;
-    assert_eq!(code, 201, "{created}");
-    created
-}
 
 /// Creates the pod `p` with these additional spec fields.
 async fn pod(w: &World, mut spec: Value) -> Value {
@@ -28,11 +22,6 @@ async fn get(w: &World, path: &str) -> Value {
 
 async fn patch(w: &World, path: &str, kind: &str, body: Value) -> (u16, Value) {
     w.call_typed("PATCH", path, kind, Some(body)).await
-}
-
-fn assert_refused((code, status): (u16, Value), expected: u16, text: &str) {
-    let message = status["message"].as_str().unwrap_or_default();
-    assert!(code == expected && message.contains(text), "{code} {status}");
 }
 
 #[tokio::test]
@@ -392,7 +381,7 @@ async fn pod_waits_for_the_default_service_account_only_if_admission_needs_it() 
 
     let mut w = World::new().await;
     let namespace = json!({"metadata": {"name": "new"}});
-    assert_eq!(w.call("POST", "/api/v1/namespaces", Some(namespace)).await.0, 201);
+    create(&w, "/api/v1/namespaces", namespace).await;
     for (is_enabled, code) in [(true, 403), (false, 201)] {
         let store = engenho_store::StoreClient::new(w.store.clone(), w.consensus.clone());
         let mut deps = crate::it::harness::deps(store, Options::new(engenho_features::Features::V1_34));

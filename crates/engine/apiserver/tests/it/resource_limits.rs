@@ -11,7 +11,7 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
 use crate::it::custom::{DEFINITIONS, settle_definition};
-use crate::it::harness::{World, request};
+use crate::it::harness::{World, create, request};
 
 const BODY_BYTES: usize = (1 << 20) - 4096;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -197,8 +197,7 @@ fn definition(schema: &Value) -> Value {
 /// Returns a server with a Thing CRD whose `spec` has this schema.
 async fn with_things(schema: Value) -> World {
     let world = World::new().await;
-    let (code, response) = world.call("POST", DEFINITIONS, Some(definition(&schema))).await;
-    assert_eq!(code, 201, "{response}");
+    create(&world, DEFINITIONS, definition(&schema)).await;
     settle_definition(&world, "bounds.example.org", "things").await;
     world
 }

@@ -8,11 +8,10 @@ use engenho_apiserver::outbound::{Destination, Outbound, OutboundError};
 use engenho_apiserver::{ApiServer, Deps, Identity, Options};
 use engenho_store::StoreClient;
 use http::{Request, Response};
-use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, deps, request};
+use crate::it::harness::{World, create, deps, read, request};
 
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
@@ -57,7 +56,7 @@ impl Cluster {
         for name in ["n1", "n2", "deaf", "silent"] {
             let node =
                 json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"which": name}}});
-            assert_eq!(world.call("POST", "/api/v1/nodes", Some(node)).await.0, 201);
+            create(&world, "/api/v1/nodes", node).await;
             let path = format!("/api/v1/nodes/{name}");
             let (_, mut node) = world.call("GET", &path, None).await;
             let ready = if name == "silent" { "Unknown" } else { "True" };
@@ -74,8 +73,7 @@ impl Cluster {
         ] {
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"on": node}},
                 "spec": {"nodeName": node, "containers": [{"name": "a", "image": "i"}]}});
-            let (code, response) = world.call("POST", "/api/v1/namespaces/default/pods", Some(pod)).await;
-            assert_eq!(code, 201, "{response}");
+            create(&world, "/api/v1/namespaces/default/pods", pod).await;
         }
         let kubelets = Arc::new(Kubelets::default());
         let client = StoreClient::new(world.store.clone(), world.consensus.clone());
@@ -97,11 +95,7 @@ impl Cluster {
         if let Some(user) = user {
             request.extensions_mut().insert(user);
         }
-        let response = self.api.handle(request).await;
-        let code = response.status().as_u16();
-        let bytes = response.into_body().collect().await.expect("a body").to_bytes();
-        let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
-        (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| text()))
+        read(self.api.handle(request).await).await
     }
 
     /// Returns the names in a list response.

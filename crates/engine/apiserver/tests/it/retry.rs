@@ -15,7 +15,7 @@ use revoada_core::consensus::{Applied, BoxFuture, Consensus, ConsensusStatus, Pr
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use crate::it::harness::{World, admin, config_map, request};
+use crate::it::harness::{World, admin, config_map, create, merge_patch, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const UNCLEAR: &str = "x-engenho-unclear";
@@ -114,8 +114,7 @@ async fn later_writes_do_not_change_the_replayed_response() {
     let created = send(&w.api, first, "POST", CMS, Some(config_map("a"))).await;
     let patch = json!({"data": {"k": "later"}});
     let path = format!("{CMS}/a");
-    w.call_typed("PATCH", &path, "application/merge-patch+json", Some(patch))
-        .await;
+    merge_patch(&w, &path, patch).await;
     let again = send(&w.api, second, "POST", CMS, Some(config_map("a"))).await;
     assert_eq!((again.code, again.body), (201, created.body.clone()));
     w.call("DELETE", &path, None).await;
@@ -187,7 +186,7 @@ fn forced_removals() -> [(&'static str, String, Value); 2] {
 async fn retry_completes_a_pod_deletion_and_spares_the_successor() {
     let w = World::new().await;
     for (n, (method, path, body)) in (0..).zip(forced_removals()) {
-        assert_eq!(w.call("POST", PODS, Some(bound_pod())).await.0, 201);
+        create(&w, PODS, bound_pod()).await;
         let [first, second, third] = attempts(n);
         // The replica loses its quorum after the first write.
         let (api, held) = slow(&w);
@@ -256,7 +255,7 @@ async fn forwarded_write_outlasts_any_number_of_conflicts() {
         for n in 1..=CONFLICTS {
             until_waiting(&held, n).await;
             let patch = json!({"data": {"other": n.to_string()}});
-            w.call_typed("PATCH", &path, merge, Some(patch)).await;
+            merge_patch(&w, &path, patch).await;
             held.gate.add_permits(1);
         }
         held.gate.add_permits(1);
@@ -482,8 +481,7 @@ async fn retry_voids_an_attempt_between_its_conflicts() {
     until_waiting(&held, 1).await;
     for (n, conflicts) in [(1, 2), (2, 3)] {
         let patch = json!({"data": {"other": n.to_string()}});
-        w.call_typed("PATCH", &path, "application/merge-patch+json", Some(patch))
-            .await;
+        merge_patch(&w, &path, patch).await;
         // The attempt hits a conflict and moves to its next slot.
         held.gate.add_permits(1);
         until_waiting(&held, conflicts).await;

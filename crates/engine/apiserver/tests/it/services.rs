@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::it::harness::World;
+use crate::it::harness::{World, create, merge_patch};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
@@ -57,7 +57,7 @@ async fn service_can_take_and_release_the_whole_node_port_range() {
 async fn cluster_ip_and_node_port_are_released() {
     let w = World::new().await;
     let spec = json!({"type": "NodePort", "clusterIP": "10.96.0.77", "ports": [{"port": 80, "nodePort": 30077}]});
-    assert_eq!(w.call("POST", SERVICES, Some(service("a", spec.clone()))).await.0, 201);
+    create(&w, SERVICES, service("a", spec.clone())).await;
     let address = "/apis/networking.k8s.io/v1/ipaddresses/10.96.0.77";
     let (code, ip) = w.call("GET", address, None).await;
     assert_eq!((code, &ip["spec"]["parentRef"]["name"]), (200, &json!("a")));
@@ -79,9 +79,9 @@ async fn cluster_ip_and_node_port_are_released() {
     let (code, changed) = w.call("PUT", &format!("{SERVICES}/a"), Some(a)).await;
     assert_eq!((code, &changed["spec"]["clusterIP"]), (200, &Value::Null), "{changed}");
     assert_eq!(w.call("GET", address, None).await.0, 404);
-    assert_eq!(w.call("POST", SERVICES, Some(service("b", spec.clone()))).await.0, 201);
+    create(&w, SERVICES, service("b", spec.clone())).await;
     assert_eq!(w.call("DELETE", &format!("{SERVICES}/b"), None).await.0, 200);
-    assert_eq!(w.call("POST", SERVICES, Some(service("c", spec))).await.0, 201);
+    create(&w, SERVICES, service("c", spec)).await;
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn service_cidr_is_used_once_it_is_ready() {
     assert!(!is_from_more("b").await);
     let default = json!({"metadata": {"name": "kubernetes", "finalizers": ["networking.k8s.io/service-cidr-finalizer"]},
         "spec": {"cidrs": [engenho_apiserver::Options::new(engenho_features::Features::V1_34).service_cidr]}});
-    assert_eq!(w.call("POST", ranges, Some(default)).await.0, 201);
+    create(&w, ranges, default).await;
     assert_eq!(w.call("DELETE", &format!("{ranges}/kubernetes"), None).await.0, 200);
     assert!(is_from_more("c").await);
 }
@@ -196,15 +196,14 @@ async fn pods_pass_service_account_and_pod_security_admission() {
         code == 403 && message(&refused).contains("violates PodSecurity \"baseline:latest\": privileged"),
         "{refused}"
     );
-    assert_eq!(w.call("POST", pods, Some(pod("b", false))).await.0, 201);
+    create(&w, pods, pod("b", false)).await;
 
     let labels = json!({"metadata": {"labels": {
         "pod-security.kubernetes.io/warn": "restricted", "pod-security.kubernetes.io/warn-version": "v1.999",
         "pod-security.kubernetes.io/audit": "restricted", "pod-security.kubernetes.io/audit-version": "v1.30",
     }}});
-    w.call_typed("PATCH", namespace, "application/merge-patch+json", Some(labels))
-        .await;
-    assert_eq!(w.call("POST", pods, Some(pod("c", false))).await.0, 201);
+    merge_patch(&w, namespace, labels).await;
+    create(&w, pods, pod("c", false)).await;
     let (_, metrics) = w.call("GET", "/metrics", None).await;
     for (decision, mode, level, version, count) in [
         ("allow", "enforce", "privileged", "latest", 1),
@@ -231,7 +230,7 @@ async fn update_that_removes_the_last_finalizer_releases_the_old_allocations() {
         json!({"type": "NodePort", "clusterIP": "10.96.0.78", "ports": [{"port": 80, "nodePort": 30078}]}),
     );
     held["metadata"]["finalizers"] = json!(["example.com/held"]);
-    assert_eq!(w.call("POST", SERVICES, Some(held)).await.0, 201);
+    create(&w, SERVICES, held).await;
     let path = format!("{SERVICES}/a");
     assert_eq!(w.call("DELETE", &path, None).await.0, 200);
     let (_, mut a) = w.call("GET", &path, None).await;

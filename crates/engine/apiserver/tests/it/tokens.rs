@@ -5,24 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use engenho_apiserver::{ApiServer, BearerToken, Options};
 use engenho_store::StoreClient;
-use http::{Request, Response};
-use http_body_util::BodyExt as _;
-use revoada_core::env::Clock;
+use http::Request;
 use serde_json::{Value, json};
 
-use crate::it::harness::{ISSUER, World, deps, issuer, request};
+use crate::it::harness::{ISSUER, ManualClock, World, create, deps, issuer, read, request};
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 const NOW_MS: u64 = 1_700_000_000_000;
-
-struct ManualClock(AtomicU64);
-
-impl Clock for ManualClock {
-    fn unix_ms(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
-    }
-}
 
 struct Tokens {
     world: World,
@@ -40,7 +30,7 @@ impl Tokens {
         deps.clock = clock.clone();
         let later = ApiServer::new(deps);
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "bot"}});
-        assert_eq!(world.call("POST", ACCOUNTS, Some(account)).await.0, 201);
+        create(&world, ACCOUNTS, account).await;
         Self { world, later, clock }
     }
 
@@ -89,12 +79,6 @@ impl Tokens {
     async fn delete(&self, path: &str) {
         assert_eq!(self.world.call("DELETE", path, None).await.0, 200, "{path}");
     }
-}
-
-async fn read(response: Response<engenho_apiserver::Body>) -> (u16, Value) {
-    let code = response.status().as_u16();
-    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
-    (code, serde_json::from_slice(&bytes).unwrap_or(Value::Null))
 }
 
 fn pod(name: &str, account: &str) -> Value {

@@ -8,7 +8,7 @@ use http_body_util::BodyExt as _;
 use serde_json::json;
 
 use crate::it::custom::settle_definition;
-use crate::it::harness::{World, deps, options_with, request};
+use crate::it::harness::{World, deps, merge_patch, request};
 
 /// The versions, and whether each has the behaviour of 1.36.
 pub(crate) const VERSIONS: [(KubernetesVersion, bool); 2] =
@@ -76,11 +76,9 @@ async fn raised_version_reconciles_roles_once() {
     let w = World::new().await;
     let role = |name: &str| format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/system:{name}");
     let pin = json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}}});
-    let (code, pinned) = w
-        .call_typed("PATCH", &role("monitoring"), "application/merge-patch+json", Some(pin))
-        .await;
+    let (code, pinned) = merge_patch(&w, &role("monitoring"), pin).await;
     assert_eq!(code, 200);
-    let options = options_with(Features::for_version(KubernetesVersion::V1_36));
+    let options = engenho_apiserver::Options::new(Features::for_version(KubernetesVersion::V1_36));
     let raised = ApiServer::new(deps(StoreClient::new(w.store.clone(), w.consensus.clone()), options));
     assert!(bootstrap(&raised, None).await.unwrap() > 0);
     assert_eq!(bootstrap(&w.api, None).await, Ok(0), "a lagging server undoes nothing");
@@ -101,14 +99,7 @@ async fn binding_clears_the_nomination_and_copies_labels() {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
         assert_eq!(w.call("POST", pods, Some(pod)).await.0, 201);
         let nominate = json!({"status": {"nominatedNodeName": "n1"}});
-        let (code, _) = w
-            .call_typed(
-                "PATCH",
-                &format!("{pods}/p/status"),
-                "application/merge-patch+json",
-                Some(nominate),
-            )
-            .await;
+        let (code, _) = merge_patch(&w, &format!("{pods}/p/status"), nominate).await;
         assert_eq!(code, 200);
         let binding = json!({"metadata": {"name": "p", "labels": {"a.io/b": "c"}}, "target": {"name": "n1"}});
         assert_eq!(w.call("POST", &format!("{pods}/p/binding"), Some(binding)).await.0, 201);

@@ -9,7 +9,7 @@ use engenho_store::StoreClient;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::it::harness::{OneNode, World, config_map, deps, request};
+use crate::it::harness::{OneNode, World, config_map, create, deps, merge_patch, request};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -69,13 +69,7 @@ async fn events_arrive_in_order() {
     from_state.expect("ADDED", "a").await;
     w.call("POST", CMS, Some(config_map("b"))).await;
     let change = json!({"data": {"k": "2"}});
-    w.call_typed(
-        "PATCH",
-        &format!("{CMS}/a"),
-        "application/merge-patch+json",
-        Some(change),
-    )
-    .await;
+    merge_patch(&w, &format!("{CMS}/a"), change).await;
     w.call("DELETE", &format!("{CMS}/b"), None).await;
     for watch in [&mut from_state, &mut from_revision] {
         watch.expect("ADDED", "b").await;
@@ -94,15 +88,11 @@ async fn label_change_is_added_or_deleted_for_a_selector() {
     w.call("POST", CMS, Some(config_map("a"))).await;
     let mut watch = Lines::open(&w, &format!("{CMS}?watch=1&labelSelector=on=yes")).await;
     let label = |value: Value| json!({"metadata": {"labels": {"on": value}}});
-    let merge = "application/merge-patch+json";
-    w.call_typed("PATCH", &format!("{CMS}/a"), merge, Some(label(json!("yes"))))
-        .await;
+    merge_patch(&w, &format!("{CMS}/a"), label(json!("yes"))).await;
     watch.expect("ADDED", "a").await;
-    w.call_typed("PATCH", &format!("{CMS}/a"), merge, Some(json!({"data": {"k": "2"}})))
-        .await;
+    merge_patch(&w, &format!("{CMS}/a"), json!({"data": {"k": "2"}})).await;
     watch.expect("MODIFIED", "a").await;
-    w.call_typed("PATCH", &format!("{CMS}/a"), merge, Some(label(Value::Null)))
-        .await;
+    merge_patch(&w, &format!("{CMS}/a"), label(Value::Null)).await;
     watch.expect("DELETED", "a").await;
 }
 
@@ -240,7 +230,7 @@ async fn standalone_server_keeps_a_terminating_pod_until_a_watcher_can_react() {
     let one = format!("{PODS}/p");
     for path in [&*one, PODS] {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-        assert_eq!(w.call("POST", PODS, Some(pod)).await.0, 201);
+        create(&w, PODS, pod).await;
         watch.expect("ADDED", "p").await;
         let react = async {
             watch.expect("MODIFIED", "p").await;
@@ -287,7 +277,7 @@ async fn resumed_lease_watch_replays_deletions_or_expires() {
     node.0.store(true, Ordering::Relaxed);
     let stored = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "lock"}});
     for namespace in ["default", "kube-system"] {
-        assert_eq!(w.call("POST", &leases(namespace), Some(stored.clone())).await.0, 201);
+        create(&w, &leases(namespace), stored.clone()).await;
     }
     let mut watch = Lines::open(&w, &resumed("kube-node-lease")).await;
     let deleted = watch.expect("DELETED", "n1").await;

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::it::audit;
-use crate::it::harness::{World, request};
-use crate::it::mutating_policies::{bind, create, policy};
+use crate::it::harness::{World, create, request};
+use crate::it::mutating_policies::{bind, policy};
 use crate::it::tls_server::TlsServer;
 
 pub(crate) fn base64(bytes: &[u8]) -> String {

@@ -6,8 +6,8 @@ use engenho_features::KubernetesVersion;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, config_map, request};
-use crate::it::mutating_policies::{bind, create, policy};
+use crate::it::harness::{World, config_map, create, request};
+use crate::it::mutating_policies::{bind, policy};
 use crate::it::node_access::Lagging;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

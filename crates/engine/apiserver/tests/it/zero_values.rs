@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::it::harness::World;
+use crate::it::harness::{World, create};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
@@ -25,8 +25,7 @@ fn owned(object: &Value) -> &Value {
 #[tokio::test]
 async fn omitempty_zero_values_are_omitted() {
     let w = World::new().await;
-    let (code, made) = w.call("POST", DEPLOYMENTS, Some(deployment())).await;
-    assert_eq!(code, 201, "{made}");
+    let made = create(&w, DEPLOYMENTS, deployment()).await;
     let spec = &made["spec"];
     assert_eq!(spec["replicas"], 0);
     for field in ["paused", "minReadySeconds"] {
@@ -68,8 +67,7 @@ async fn fields_without_omitempty_are_always_written() {
 
     let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "reason": "Tried",
         "reportingInstance": "", "involvedObject": {"kind": "Pod", "name": "p", "namespace": "default"}});
-    let (code, event) = w.call("POST", EVENTS, Some(event)).await;
-    assert_eq!(code, 201, "{event}");
+    let event = create(&w, EVENTS, event).await;
     assert_eq!(
         (&event["reportingComponent"], &event["reportingInstance"]),
         (&json!(""), &json!(""))
