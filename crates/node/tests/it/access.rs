@@ -7,16 +7,10 @@ use anyhow::{Context, Result, ensure};
 use engenho_harness::{Access, ApiClient, Cluster, MemberProcess, eventually};
 use serde_json::{Value, json};
 
-use crate::support::{binary, side_by_side};
+use crate::support::{binary, cli_json, side_by_side};
 
 const SOON: Duration = Duration::from_secs(60);
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
-
-async fn json_of(member: &MemberProcess, args: &[&str]) -> Result<Value> {
-    Ok(serde_json::from_str(
-        &member.cli(&[args, &["-o", "json"]].concat()).await?.ok()?,
-    )?)
-}
 
 async fn join(cluster: &mut Cluster, ticket_flag: &str, flags: &[&str]) -> Result<()> {
     let ticket = cluster.member("n1")?.ticket_with(&[ticket_flag]).await?;
@@ -31,7 +25,7 @@ async fn join(cluster: &mut Cluster, ticket_flag: &str, flags: &[&str]) -> Resul
 /// Issues an administrator's kubeconfig at `issuer`, for the API of the member `server`.
 async fn kubeconfig(issuer: &MemberProcess, server: &str, path: &Path) -> Result<ApiClient> {
     let url = eventually("the member's API is known", SOON, async || {
-        let status = json_of(issuer, &["status"]).await?;
+        let status = cli_json(issuer, &["status"]).await?;
         let found = status["members"]
             .as_array()
             .into_iter()
@@ -127,7 +121,7 @@ fn node_class_serves_kubectl_but_rejects_admin_commands_until_changed() {
         control.cli(&["class", "n2", "control"]).await?.ok()?;
         until_secrets_answer(&node.kubeconfig(), 200).await?;
         eventually("the member becomes a standby", SOON, async || {
-            let status = json_of(control, &["status"]).await?;
+            let status = cli_json(control, &["status"]).await?;
             let mut members = status["members"].as_array().into_iter().flatten();
             ensure!(members.any(|member| member["role"] == "standby"), "{status}");
             keys.exists().then_some(()).context("no keys")
@@ -208,7 +202,7 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
         cluster.member_mut("n2")?.kill().await?;
 
         let founder = cluster.member("n1")?;
-        let expelled = json_of(founder, &["expel", "n2", "--disk-is-safe"]).await?;
+        let expelled = cli_json(founder, &["expel", "n2", "--disk-is-safe"]).await?;
         let again = founder.cli(&["expel", "n2"]).await?.refused(2)?;
         ensure!(again.contains("n2 is already expelled"), "{again}");
         assert_eq!(expelled["hadKeys"], false);
@@ -241,7 +235,7 @@ fn format_level_is_raised_while_a_member_is_down() {
         for way_out in ["engenho expel n2", "engenho upgrade finalize --force"] {
             ensure!(refusal.contains(way_out), "{refusal}");
         }
-        let finalized = json_of(founder, &["upgrade", "finalize", "--force", "--yes"]).await?;
+        let finalized = cli_json(founder, &["upgrade", "finalize", "--force", "--yes"]).await?;
         assert_eq!(finalized["formatLevel"], revoada_core::format::SUPPORTED.max);
         assert_eq!(founder.status().await?.names_of("worker"), ["n2"]);
         cluster.finish().await
@@ -254,8 +248,8 @@ fn tickets_and_kubeconfigs_are_listed_and_revoked_one_by_one() {
         let cluster = Cluster::found(binary()).await?;
         let member = cluster.member("n1")?;
         let (first, second) = (
-            json_of(member, &["ticket"]).await?,
-            json_of(member, &["ticket", "--node"]).await?,
+            cli_json(member, &["ticket"]).await?,
+            cli_json(member, &["ticket", "--node"]).await?,
         );
         let id = first["id"].as_str().context("no id")?;
         assert!(member.cli(&["ticket", "list"]).await?.ok()?.contains(&id[..10]));
@@ -268,14 +262,14 @@ fn tickets_and_kubeconfigs_are_listed_and_revoked_one_by_one() {
         );
         member.cli(&["ticket", "revoke", &id[..10]]).await?.ok()?;
         let left = json!([{"id": second["id"], "class": "node", "expiresMs": second["expiresMs"], "usesLeft": 1, "issuer": "n1"}]);
-        assert_eq!(json_of(member, &["ticket", "list"]).await?, left);
+        assert_eq!(cli_json(member, &["ticket", "list"]).await?, left);
         until_refused(&cluster, first["ticket"].as_str().context("no ticket")?, "was revoked").await?;
 
         let paths = ["revoked", "kept"].map(|name| cluster.root().join(name));
         for path in &paths {
             kubeconfig(member, "n1", path).await?;
         }
-        let listed = json_of(member, &["kubeconfig", "list"]).await?;
+        let listed = cli_json(member, &["kubeconfig", "list"]).await?;
         member
             .cli(&[
                 "kubeconfig",
@@ -286,7 +280,7 @@ fn tickets_and_kubeconfigs_are_listed_and_revoked_one_by_one() {
             .ok()?;
         until_secrets_answer(&paths[0], 401).await?;
         until_secrets_answer(&paths[1], 200).await?;
-        let listed = json_of(member, &["kubeconfig", "list"]).await?;
+        let listed = cli_json(member, &["kubeconfig", "list"]).await?;
         assert_eq!([&listed[0]["revoked"], &listed[1]["revoked"]], [true, false]);
         cluster.finish().await
     });
@@ -299,7 +293,7 @@ fn status_warns_while_the_member_file_cannot_be_saved() {
         let member = cluster.member("n1")?;
         let until_warns = async |expected: bool| {
             eventually("the warning changes", SOON, async || {
-                let warnings = json_of(member, &["status"]).await?["warnings"].to_string();
+                let warnings = cli_json(member, &["status"]).await?["warnings"].to_string();
                 ensure!(warnings.contains("failed to save") == expected, "{warnings}");
                 Ok(())
             })

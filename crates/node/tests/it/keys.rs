@@ -9,14 +9,12 @@ use engenho_etcd_wire::etcdserverpb::kv_client::KvClient;
 use engenho_harness::{Access, ApiClient, Cluster, MemberProcess, eventually};
 use serde_json::{Value, json};
 
-use crate::support::{READY, SETTLED, binary, config_maps, create, set_config, side_by_side, value};
+use crate::support::{READY, SETTLED, binary, cli_json, config_maps, create, set_config, side_by_side, value};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 async fn status(member: &MemberProcess) -> Result<Value> {
-    Ok(serde_json::from_str(
-        &member.cli(&["keys", "status", "-o", "json"]).await?.ok()?,
-    )?)
+    cli_json(member, &["keys", "status"]).await
 }
 
 /// Returns the IDs of the keys that encrypt a resource's stored objects. An empty ID stands for plaintext.

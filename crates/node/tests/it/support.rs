@@ -25,6 +25,12 @@ pub(crate) async fn set_config(member: &engenho_harness::MemberProcess, settings
     member.cli(&args).await?.ok().map(drop)
 }
 
+/// Runs a command with `-o json`, which must succeed.
+pub(crate) async fn cli_json(member: &engenho_harness::MemberProcess, args: &[&str]) -> anyhow::Result<Value> {
+    let printed = member.cli(&[args, &["-o", "json"]].concat()).await?.ok()?;
+    Ok(serde_json::from_str(&printed)?)
+}
+
 /// Maximum time from start to ready, for a debug build with seven other members starting concurrently.
 pub(crate) const READY: Duration = Duration::from_secs(60);
 

@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use engenho_harness::{ApiClient, Cluster, Kubectl, MemberProcess, eventually, prepare};
+use engenho_harness::{ApiClient, Cluster, Kubectl, eventually, prepare};
 use serde_json::{Value, json};
 
-use crate::support::{READY, SETTLED, binary, side_by_side, until_node_is_ready};
+use crate::pods::Session;
+use crate::support::{SETTLED, binary, side_by_side, until_node_is_ready};
 
 /// Maximum time for a change to a few pods in a debug build.
 const SOON: Duration = Duration::from_secs(60);
@@ -14,70 +15,21 @@ const SOON: Duration = Duration::from_secs(60);
 const ROLLED_OUT: usize = 200;
 const RUN_ONCE: usize = 500;
 const DELETED: usize = 1000;
+const QUICKLY_READY: &str = "--fake-ready-after-ms=100";
 const ON_FAKE: &str = r#"{"spec":{"template":{"spec":{"nodeSelector":{"engenho.io/fake":"true"}}}}}"#;
-
-async fn with_fake_nodes(cluster: &mut Cluster, count: u32) -> anyhow::Result<()> {
-    let mut member = cluster.next_member();
-    member.flags.extend([
-        "--fake-nodes".into(),
-        count.to_string(),
-        "--fake-ready-after-ms".into(),
-        "100".into(),
-    ]);
-    member.up()?;
-    member.ready(READY).await?;
-    cluster.members.push(member);
-    Ok(())
-}
-
-struct Session<'a> {
-    kubectl: &'a Kubectl,
-    member: &'a MemberProcess,
-}
-
-impl Session<'_> {
-    async fn ok(&self, line: &str) -> anyhow::Result<String> {
-        let args: Vec<&str> = line.split_whitespace().collect();
-        self.kubectl
-            .ok(&self.member.kubeconfig(), &args)
-            .await
-            .with_context(|| format!("kubectl {line}"))
-    }
-
-    async fn apply(&self, manifest: &Value) -> anyhow::Result<()> {
-        let args = ["apply", "-f", "-"];
-        self.kubectl
-            .with_input(&self.member.kubeconfig(), &args, &manifest.to_string())
-            .await?;
-        Ok(())
-    }
-
-    /// Waits until a kubectl command prints `wanted`.
-    async fn until(&self, line: &str, wanted: &str) -> anyhow::Result<()> {
-        eventually(&format!("{wanted:?} of kubectl {line}"), SOON, async || {
-            let told = self.ok(line).await?;
-            ensure!(told.trim() == wanted, "kubectl printed {:?}", told.trim());
-            Ok(())
-        })
-        .await
-    }
-}
 
 #[test]
 fn workload_controllers_work_with_kubectl() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
-        with_fake_nodes(&mut cluster, 4).await?;
+        cluster.add(&["--fake-nodes=4", QUICKLY_READY]).await?;
         let Some(kubectl) = Kubectl::all(&cluster.root().join("kubectl-cache")).into_iter().next() else {
             eprintln!(
                 "skipped: there is no kubectl in PATH or ENGENHO_KUBECTL; scripts/install-test-tools.sh gets one"
             );
             return cluster.finish().await;
         };
-        let session = Session {
-            kubectl: &kubectl,
-            member: &cluster.members[0],
-        };
+        let session = Session::new(&kubectl, &cluster.members[0]);
         rollouts(&session).await.context("rollouts")?;
         others(&session).await.context("other workloads")?;
         drains(&session).await.context("drains")?;
@@ -90,7 +42,7 @@ fn workload_controllers_work_with_kubectl() {
 async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
     session.ok("create deployment web --image=app:1 --replicas=3").await?;
     let patch = ["patch", "deployment", "web", "-p", ON_FAKE];
-    session.kubectl.ok(&session.member.kubeconfig(), &patch).await?;
+    session.ok_all(&patch).await?;
     let done = session.ok("rollout status deployment/web --timeout=60s").await?;
     ensure!(done.contains("successfully rolled out"), "{done}");
     session.ok("set image deployment/web app=app:2").await?;
@@ -181,7 +133,7 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
     let mut early = ordered["spec"]["volumeClaimTemplates"][0].clone();
     (early["apiVersion"], early["kind"], early["metadata"]["name"]) =
         ("v1".into(), "PersistentVolumeClaim".into(), "data-db-2".into());
-    session.apply(&early).await?;
+    session.apply(&[early]).await?;
     session
         .until(
             "get events --field-selector involvedObject.name=data-db-2 -o jsonpath={.items[*].reason}",
@@ -190,7 +142,7 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
         .await?;
     let api = ApiClient::from_kubeconfig(&session.member.kubeconfig())?;
     let mut changes = api.lines("/api/v1/pods?watch=1&labelSelector=app=x").await?;
-    session.apply(&ordered).await?;
+    session.apply(&[ordered]).await?;
     let mut seen = Vec::new();
     while seen.len() < 6 {
         let pod = &changes.next(SOON).await?.context("the watch ended")?["object"];
@@ -209,10 +161,10 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
     session.ok("delete statefulset db").await?;
 
     session
-        .apply(&json!({
+        .apply(&[json!({
             "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "agent"},
             "spec": {"selector": selector, "template": template("Always")},
-        }))
+        })])
         .await?;
     session.ok("rollout status daemonset/agent --timeout=60s").await?;
     session
@@ -221,10 +173,10 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
     session.ok("delete daemonset agent").await?;
 
     session
-        .apply(&json!({
+        .apply(&[json!({
             "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "sum"},
             "spec": {"completions": 5, "parallelism": 2, "completionMode": "Indexed", "template": template("Never")},
-        }))
+        })])
         .await?;
     session
         .ok("wait --for=condition=complete job/sum --timeout=60s")
@@ -236,7 +188,7 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
         )
         .await?;
     let tick = ["create", "cronjob", "tick", "--image=i", "--schedule=@every 2s"];
-    session.kubectl.ok(&session.member.kubeconfig(), &tick).await?;
+    session.ok_all(&tick).await?;
     session
         .ok("wait cronjob/tick --for=jsonpath={.status.lastSuccessfulTime} --timeout=60s")
         .await?;
@@ -249,12 +201,7 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
         .until("get quota q -n small -o jsonpath={.status.used.pods}", "0")
         .await?;
     session.ok("run a --image=i -n small").await?;
-    let second = ["run", "b", "--image=i", "-n", "small"];
-    let refused = session
-        .kubectl
-        .run(&session.member.kubeconfig(), &second)
-        .await?
-        .refused(1)?;
+    let refused = session.run("run b --image=i -n small").await?.refused(1)?;
     ensure!(refused.contains("exceeded quota"), "{refused}");
     session.ok("create deployment more --image=i -n small").await?;
     session
@@ -354,7 +301,7 @@ async fn cascades(session: &Session<'_>) -> anyhow::Result<()> {
 fn new_leader_completes_rollouts_jobs_and_namespace_deletion() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
-        with_fake_nodes(&mut cluster, 20).await?;
+        cluster.add(&["--fake-nodes=20", QUICKLY_READY]).await?;
         cluster.grow(2).await?;
         cluster.settled(SETTLED).await?;
         let client = cluster.members[0].api()?;

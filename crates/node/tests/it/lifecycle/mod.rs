@@ -13,9 +13,9 @@ mod upgrades;
 use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::{MemberProcess, eventually};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::support::READY;
+use crate::support::{READY, cli_json};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const WIDGETS: &str = "/apis/example.test/v1/widgets";
@@ -76,12 +76,6 @@ async fn verify(member: &MemberProcess) -> anyhow::Result<()> {
     let kv = found.kvs.first().context("the etcd key is gone")?;
     ensure!((&kv.value[..], kv.lease) == (b"kept", LEASE), "{kv:?}");
     member.cli(&["chain", "verify"]).await?.ok().map(drop)
-}
-
-/// Runs a command with `-o json`.
-async fn cli_json(member: &MemberProcess, args: &[&str]) -> anyhow::Result<Value> {
-    let printed = member.cli(&[args, &["-o", "json"]].concat()).await?.ok()?;
-    Ok(serde_json::from_str(&printed)?)
 }
 
 async fn start(member: &mut MemberProcess) -> anyhow::Result<()> {

@@ -44,6 +44,7 @@ mod world;
 
 use std::time::Duration;
 
+pub(crate) use session::Session;
 pub(crate) use world::missing;
 use world::{HostKind, Parts, World, on_hosts};
 

@@ -16,7 +16,7 @@ pub(crate) struct Session<'a> {
     config: PathBuf,
     /// The namespace of the current context in `config`.
     namespace: &'a str,
-    member: &'a MemberProcess,
+    pub member: &'a MemberProcess,
 }
 
 /// A test server's response to a probe, or the probe's error.
@@ -93,6 +93,16 @@ impl<'a> Session<'a> {
     /// Runs a kubectl command that must succeed.
     pub(crate) async fn ok(&self, line: &str) -> anyhow::Result<String> {
         self.kubectl.ok(&self.config, &words(line)).await
+    }
+
+    /// Waits until a kubectl command prints `wanted`.
+    pub(crate) async fn until(&self, line: &str, wanted: &str) -> anyhow::Result<()> {
+        eventually(&format!("{wanted:?} of kubectl {line}"), SOON, async || {
+            let told = self.ok(line).await?;
+            ensure!(told.trim() == wanted, "kubectl printed {:?}", told.trim());
+            Ok(())
+        })
+        .await
     }
 
     pub(crate) async fn ok_all(&self, args: &[&str]) -> anyhow::Result<String> {
