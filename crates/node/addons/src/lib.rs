@@ -77,7 +77,8 @@ async fn report_if_slow<T>(mut work: impl Future<Output = T> + Unpin, report: im
 /// wrote it ignored subfolders, so they may hold old or disabled files.
 pub fn skip_subfolders(dir: &std::path::Path) -> std::io::Result<()> {
     let folder = Folder(dir.to_owned());
-    let listing = folder.list(false)?;
+    // Nothing is applied from a directory that cannot be listed, and the add-on manager reports it.
+    let listing = folder.list(false).unwrap_or_default();
     let mut subfolders = listing.keys().filter_map(|path| path.strip_suffix('/'));
     subfolders.try_for_each(|subfolder| folder.skip(subfolder))
 }

@@ -1,6 +1,6 @@
 //! Start on a data directory below the base format level, which a release before 0.4.0 may have written.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use engenho_host::address_book::read_book;
 use engenho_member::os::OsClock;
 use engenho_settings::config::RunConfig;
@@ -23,9 +23,18 @@ pub(super) async fn prepare(config: &RunConfig, key: &SecretKey, known: &Members
     let book = read_book(&config.data_dir.join(ADDRESS_BOOK));
     let checked = older_members::check(key, known, &book, &config.peers, VERSION, OsClock.unix_ms());
     checked.await.map_err(|older| refused(older.to_string()))?;
+    // A cluster whose first start was interrupted has no older add-ons.
+    if config.data_dir.join(super::FOUNDING_FILE).exists() {
+        return Ok(());
+    }
     let addons = config.data_dir.join(ADDONS_DIR);
-    engenho_addons::skip_subfolders(&addons)
-        .with_context(|| format!("failed to mark the subfolders of {} as skipped", addons.display()))
+    engenho_addons::skip_subfolders(&addons).map_err(|error| {
+        refused(format!(
+            "the subfolders of {} were ignored so far, and cannot be marked as skipped ({error}): add an empty file \
+             NAME.skip beside each, or move them away",
+            addons.display()
+        ))
+    })
 }
 
 /// Starts the task that raises the format level once every member can.

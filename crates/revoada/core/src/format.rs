@@ -4,6 +4,7 @@
 //! cluster's, so every binary that supports that level can run beside it or replace it.
 //!
 //! Members run at [`BASE`] or above. Data of a lower level still opens, and the members then raise the level themselves.
+//! Meanwhile only the features of [`BASE`] and those that need new blocks wait.
 
 use std::fmt;
 
@@ -41,7 +42,7 @@ pub const BASE: u32 = STORAGE;
 const BASE_RELEASE: (u64, u64) = (0, 4);
 
 /// The remedy in every refusal of an older release.
-pub const UPGRADE_PATHS: &str = "either stop all members, replace every binary and start them again, or upgrade one \
+pub const UPGRADE_PATHS: &str = "stop all members, replace every binary and start them again, or upgrade one \
     member at a time to engenho 0.4.0 first";
 
 /// The levels that this build reads and writes.

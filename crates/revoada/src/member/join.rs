@@ -292,7 +292,7 @@ async fn attempt(
         Some(pb::join_reply::Result::Refused(failure)) if failure.outcome_unknown => Err(silent(failure.message)),
         Some(pb::join_reply::Result::Refused(failure)) => Err(JoinError::Refused {
             reason: failure.message,
-            is_inconclusive: failure.ticket_unknown,
+            is_inconclusive: !failure.conclusive,
         }),
         None => Err(silent("empty response".into())),
     }
@@ -500,7 +500,7 @@ fn refused(message: impl Into<String>) -> pb::Failure {
     pb::Failure {
         message: message.into(),
         outcome_unknown: false,
-        ticket_unknown: false,
+        conclusive: true,
     }
 }
 
@@ -525,7 +525,7 @@ impl JoinService {
         self.shared.require_control().map_err(|_| pb::Failure {
             message: "this is no control member".into(),
             outcome_unknown: true,
-            ticket_unknown: false,
+            conclusive: false,
         })?;
         self.check(peer, &secret, &request)?;
         let mut name = request.name.clone();
@@ -560,7 +560,7 @@ impl JoinService {
                     return Err(pb::Failure {
                         message: error.to_string(),
                         outcome_unknown: !matches!(error, ProposeError::NoQuorum { .. }),
-                        ticket_unknown: false,
+                        conclusive: true,
                     });
                 }
             }
@@ -622,7 +622,7 @@ impl JoinService {
                 return Err(pb::Failure {
                     message: "admitted, but this member has not seen it yet: try again".into(),
                     outcome_unknown: true,
-                    ticket_unknown: false,
+                    conclusive: false,
                 });
             }
         };

@@ -440,7 +440,7 @@ pub(crate) fn reply_of(attempt: Attempt) -> pb::ProposeReply {
         Attempt::Retry(message) => R::Failure(pb::Failure {
             message,
             outcome_unknown: true,
-            ticket_unknown: false,
+            conclusive: false,
         }),
     };
     pb::ProposeReply { result: Some(result) }

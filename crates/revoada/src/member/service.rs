@@ -93,7 +93,7 @@ impl pb::peer_server::Peer for PeerService {
             Err(Attempt::Retry(message)) => R::Failure(pb::Failure {
                 message,
                 outcome_unknown: false,
-                ticket_unknown: false,
+                conclusive: false,
             }),
             Err(Attempt::Done { .. }) => return Err(Status::internal("a read was answered as a write")),
         };

@@ -149,9 +149,9 @@ pub(crate) async fn evict(objects: &TypedClient, pod: &Pod, is_dry_run: bool) ->
     });
     match objects.post_to::<Pod>(&Key::of(pod), "eviction", &eviction).await {
         Ok(_) => Ok(true),
-        Err(ControlError::Api { code, message, .. }) if code == 429 || message.contains("PodDisruptionBudget") => {
-            Ok(false)
-        }
+        Err(ControlError::Api { code: 429, .. }) => Ok(false),
+        // As upstream, the refusal of a pod with several budgets has no reason.
+        Err(ControlError::Api { code: 500, reason, .. }) if reason.is_empty() => Ok(false),
         Err(error) => Err(error),
     }
 }

@@ -234,7 +234,7 @@ impl StatusManager {
         if job.is_last {
             match pods.delete(name, &immediately(uid)).await {
                 // The uid precondition failed: the name now belongs to another pod.
-                Err(Error::Api(status)) if status.code == 409 && status.message.contains("UID") => {}
+                Err(Error::Api(status)) if status.code == 409 => {}
                 deleted => deleted?,
             }
         }

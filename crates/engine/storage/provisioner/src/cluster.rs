@@ -204,6 +204,11 @@ impl Cluster {
         }
     }
 
+    /// Returns false while older data has not reached the base level, below which 0.4.0 ignores DeletedClaims.
+    pub(crate) fn keeps_claims(&self) -> bool {
+        revoada_core::format::has_base(self.context.deps.members.format_level())
+    }
+
     /// Returns whether every node and every leader has the features of format level 7.
     pub(crate) fn has_custody(&self) -> bool {
         revoada_core::format::has_custody(self.context.deps.members.format_level())

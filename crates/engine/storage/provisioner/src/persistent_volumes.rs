@@ -28,6 +28,8 @@ use crate::install::NAMESPACE;
 
 /// Interval between attempts at an expansion that lacks space.
 const EXPANSION_RETRY: Duration = Duration::from_secs(60);
+/// Interval between checks whether the format level has risen.
+const LEVEL_RETRY: Duration = Duration::from_secs(10);
 
 pub(crate) struct PersistentVolumes(pub Arc<Cluster>);
 
@@ -53,6 +55,9 @@ impl PersistentVolumes {
     async fn mark_directory(&self, stored: &PersistentVolume) -> Result<Requeue, ControlError> {
         if !lacks_mark(stored) || keep::configured_period_ms(&self.0, stored) == 0 {
             return Ok(Requeue::OnChange);
+        }
+        if !self.0.keeps_claims() {
+            return Ok(Requeue::After(LEVEL_RETRY));
         }
         let mut next = stored.clone();
         annotate(&mut next.metadata, keep::MARK, "true");
@@ -230,7 +235,7 @@ impl Reconciler for PersistentVolumes {
         let Some(stored) = cluster.cache.get::<PersistentVolume>(key) else {
             return Ok(Requeue::OnChange);
         };
-        if annotation(&stored.metadata, REPLACED_DATA).is_some() {
+        if annotation(&stored.metadata, REPLACED_DATA).is_some() && cluster.keeps_claims() {
             Box::pin(keep::keep_replaced(cluster, &stored)).await?;
             return Ok(Requeue::OnChange);
         }

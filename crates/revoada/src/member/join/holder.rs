@@ -148,7 +148,7 @@ impl Shared {
                 Err(pb::Failure {
                     message: denial.to_string(),
                     outcome_unknown: true,
-                    ticket_unknown: false,
+                    conclusive: false,
                 })
             }
             Err(_) => Err(unknown_ticket()),
@@ -208,7 +208,7 @@ impl Shared {
 
 fn unknown_ticket() -> pb::Failure {
     pb::Failure {
-        ticket_unknown: true,
+        conclusive: false,
         ..refused(INVALID_TICKET)
     }
 }

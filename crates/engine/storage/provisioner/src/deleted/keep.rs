@@ -107,7 +107,7 @@ fn saved_claim(cluster: &Cluster, volume: &PersistentVolume) -> (ClaimRef, Optio
     (reference, claim)
 }
 
-/// Returns the configured period of a volume. An absent or mistyped value keeps the data.
+/// Returns the configured period of a volume, whatever the format level. An absent or mistyped value keeps the data.
 pub(crate) fn configured_period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
     let class = cluster.cache.get::<StorageClass>(&named(volume_class(volume)));
     let namespace = cluster.cache.get::<Namespace>(&named(NAMESPACE));
@@ -132,7 +132,7 @@ fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
 pub(crate) fn period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
     let (_, claim) = saved_claim(cluster, volume);
     let is_replaced = annotation(&volume.metadata, PROTECT).is_some();
-    if !is_replaced && claim.is_some_and(|claim| is_ephemeral(&claim)) {
+    if !cluster.keeps_claims() || !is_replaced && claim.is_some_and(|claim| is_ephemeral(&claim)) {
         return 0;
     }
     configured_period_ms(cluster, volume)

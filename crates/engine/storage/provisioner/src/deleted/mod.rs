@@ -106,7 +106,9 @@ impl DeletedClaims {
         let Some(volume) = self.released.lock().get(name).cloned() else {
             return Ok(());
         };
-        keep::keep(cluster, &volume, keep::period_ms(cluster, &volume)).await?;
+        if cluster.keeps_claims() {
+            keep::keep(cluster, &volume, keep::period_ms(cluster, &volume)).await?;
+        }
         self.released.lock().remove(name);
         Ok(())
     }

@@ -151,7 +151,9 @@ impl Switches {
         let cluster = &*self.cluster;
         match self.volume_of(Some(volume))? {
             Some(stored) if !is_terminating(&stored.metadata) => cluster.delete(&*stored).await,
-            None if keep::directory_of(volume).is_some() => keep::keep(cluster, volume, 0).await,
+            None if keep::directory_of(volume).is_some() && cluster.keeps_claims() => {
+                keep::keep(cluster, volume, 0).await
+            }
             _ => Ok(()),
         }
     }
@@ -232,6 +234,7 @@ impl Switches {
             is_expired: self.is_expired(switch),
             is_rewound: !["", incarnation].contains(&switch.status.incarnation.as_str()),
             is_unattended: self.is_unattended(switch),
+            keeps_claims: cluster.keeps_claims(),
         };
         let mut next = switch.clone();
         next.status = SwitchStatus {

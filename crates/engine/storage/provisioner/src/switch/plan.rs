@@ -61,6 +61,8 @@ pub(super) struct View<'a> {
     pub is_rewound: bool,
     /// Whether a release that ignores switches and holds may have led since the switch was accepted.
     pub is_unattended: bool,
+    /// Whether the cluster has DeletedClaims.
+    pub keeps_claims: bool,
 }
 
 /// A write, or the reason for none.
@@ -349,7 +351,7 @@ fn verdict_on_old_data(view: &View<'_>) -> Verdict {
     } else {
         Copies::Last
     };
-    let custody = if !view.is_rewound {
+    let custody = if view.keeps_claims && !view.is_rewound {
         Custody::Kept(std::time::Duration::ZERO)
     } else {
         Custody::Impossible
@@ -534,6 +536,7 @@ mod tests {
             is_expired: false,
             is_rewound: false,
             is_unattended: true,
+            keeps_claims: true,
         })
     }
 
