@@ -58,7 +58,9 @@ pub(super) fn status(
         ),
         _ => obstacle.map(Obstacle::to_string),
     });
-    for node in record.nodes.keys() {
+    // The record also keeps a removed node for its copies of snapshots, in case it joins again.
+    let is_expected = |node: &&String| presence(node) != Presence::Gone || record.replicas.contains_key(*node);
+    for node in record.nodes.keys().filter(is_expected) {
         if matches!(presence(node), Presence::DiskFaulty(_)) {
             causes.push(format!("node {node} has a faulty disk"));
         } else if presence(node) != Presence::Up {
@@ -203,6 +205,21 @@ mod tests {
             assert_eq!([status.state, status.in_sync], expected);
             assert!(status.message.contains(&format!("node {node}: no disk")));
         }
+    }
+
+    #[test]
+    fn removed_node_is_named_only_while_it_has_a_replica() {
+        let mut record = Record::default();
+        record.nodes.entry("a".into()).or_default();
+        let message =
+            |record: &Record, presence| status(&Volume::default(), record, None, |_| presence, |_| false).message;
+        assert_eq!(
+            message(&record, Presence::Down(std::time::Duration::ZERO)),
+            "node a is down"
+        );
+        assert_eq!(message(&record, Presence::Gone), "");
+        record.replicas.entry("a".into()).or_default();
+        assert_eq!(message(&record, Presence::Gone), "node a is down");
     }
 
     #[test]
