@@ -36,6 +36,7 @@ const CHECKS: &[Check] = &[
     AdminService::switch_findings,
     AdminService::snapshot_findings,
     AdminService::upgrade_findings,
+    |service| Vec::from_iter(engenho_import_target::finding(service.stores.current().as_deref(), &[])),
     |service| {
         let obstacle = service.member.base_level_obstacle();
         Vec::from_iter(obstacle.map(|obstacle| Finding::warning("FormatLevelWaits", obstacle, "").about_cluster()))
@@ -51,6 +52,7 @@ impl AdminService {
         self.findings
             .add_check(self.bind(move |service| service.setting_findings(&control_keys)));
         self.findings.add_own_check(self.bind(Self::own_findings));
+        self.findings.add_own_check(self.bind(Self::leader_findings));
     }
 
     /// The reference is weak, because the service owns the registry.
@@ -70,20 +72,24 @@ impl AdminService {
         let mut findings = self.findings.all();
         findings.retain(|finding| !engenho_survival::is_own(finding));
         findings.extend(of_model);
-        // Controllers cannot start without a quorum, and a restart would not help.
-        findings.extend(controllers::finding(answer).filter(|_| has_quorum));
-        let running = Vec::from_iter(
-            answer
-                .unwrap_or_default()
-                .iter()
-                .map(|controller| controller.name.as_str()),
-        );
-        findings.extend(engenho_import_target::finding(
-            self.stores.current().as_deref(),
-            &running,
-        ));
+        if !self.leads() {
+            findings.extend(controller_findings(answer, || has_quorum));
+        }
+        if self.stores.current().is_none() {
+            let running = Vec::from_iter(answer.unwrap_or_default().iter().map(|it| it.name.as_str()));
+            findings.extend(engenho_import_target::finding(None, &running));
+        }
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         findings
+    }
+
+    fn leads(&self) -> bool {
+        self.member.watch_leadership().borrow().is_some()
+    }
+
+    fn leader_findings(&self) -> Vec<Finding> {
+        let own = self.leads().then(|| controllers::own(&self.local));
+        controller_findings(own.as_deref(), || self.member.status().quorum)
     }
 
     fn membership_findings(&self) -> Vec<Finding> {
@@ -106,7 +112,14 @@ impl AdminService {
     }
 
     fn upgrade_findings(&self) -> Vec<Finding> {
-        let stopped = self.upgrades.status().filter(|upgrade| upgrade.phase == "Stopped");
+        let view = self.member.membership_view();
+        // The level rises only after the members were upgraded in another way.
+        let is_overtaken = |start: u64| {
+            let mut later = view.state().blocks().iter().filter(|block| block.index > start);
+            later.any(|block| matches!(block.event, revoada_core::chain::Event::Level { .. }))
+        };
+        let upgrade = self.upgrades.status();
+        let stopped = upgrade.filter(|upgrade| upgrade.phase == "Stopped" && !is_overtaken(upgrade.block));
         Vec::from_iter(stopped.map(|upgrade| {
             let message = format!("the upgrade has stopped: {}", upgrade.reason.unwrap_or_default());
             Finding::warning("UpgradeStopped", message, "see `engenho upgrade status`").about_cluster()
@@ -130,7 +143,15 @@ impl AdminService {
             let message = format!("clock skew keeps this member from connecting to {skewed}");
             Finding::warning("ClockSkew", message, "correct the clocks, for example with NTP")
         });
-        [snapshot, unsaved, skew].into_iter().flatten().collect()
+        let kubelet = self.announcer.extra().agent.filter(|agent| !agent.starting);
+        let not_ready = kubelet.and_then(|agent| agent.not_ready).map(|reason| {
+            Finding::warning(
+                "NodeNotReady",
+                format!("pods cannot run here: {reason}"),
+                "run `engenho doctor`",
+            )
+        });
+        [snapshot, unsaved, skew, not_ready].into_iter().flatten().collect()
     }
 
     fn setting_findings(&self, control_keys: &BTreeSet<String>) -> Vec<Finding> {
@@ -148,6 +169,14 @@ impl AdminService {
         let is_unused = |name: &str, key: &str| control_keys.contains(key) && nodes.contains(name);
         differences(&settings.collect(), is_unused)
     }
+}
+
+/// Returns the findings about the leader's controllers.
+fn controller_findings(answer: Option<&[ControllerStatus]>, has_quorum: impl FnOnce() -> bool) -> Vec<Finding> {
+    let mut findings = controllers::stuck_findings(answer.unwrap_or_default());
+    // Controllers cannot start without a quorum, and a restart would not help.
+    findings.extend(controllers::finding(answer).filter(|_| has_quorum()));
+    findings
 }
 
 /// Returns a finding for each setting whose digest differs between the members that use it.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use engenho_admin::api::ImagePeers;
-use engenho_admin::images::FindImagePeers;
+use engenho_admin::images::{FindImagePeers, ListBinaries};
 use engenho_admin::{Client, ClientError};
 use engenho_import_plan::{Finding, Severity};
 use foundation::failure::FailureKind;
@@ -30,9 +30,9 @@ async fn holders(members: &Client, image: &str) -> Option<Holders> {
             let names = blobs.iter().take(1).flat_map(|blob| blob.members.keys());
             Some(names.filter(has_all).cloned().collect())
         }
-        // 0.4.0 fails if no member has the image.
+        // 0.4.0 fails alike if no member has the image, and if it cannot ask. Another question tells them apart.
         Err(ClientError::Failed(failure))
-            if failure.kind == FailureKind::Failed && members.is_previous_release().await =>
+            if failure.kind == FailureKind::Failed && members.call(&ListBinaries).await.is_ok() =>
         {
             Some(Holders::new())
         }
