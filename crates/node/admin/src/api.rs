@@ -306,11 +306,12 @@ pub struct Leave(pub Option<LeaveOptions>);
 
 call!(Leave => (), Route::post("/v1/leave", Reach::Member));
 
-/// Fails if a [`Leave`] would be refused now. A drain that precedes it should not begin then.
+/// Fails if a [`Leave`] would be refused now. A drain that precedes it should not begin then. The reply
+/// describes the failover that the cluster would lose.
 #[derive(Serialize, Deserialize)]
 pub struct CheckLeave;
 
-call!(CheckLeave => (), Route::post("/v1/leave/check", Reach::Member));
+call!(CheckLeave => Option<String>, Route::post("/v1/leave/check", Reach::Member));
 
 /// Options of [`Leave`].
 #[derive(Default, Serialize, Deserialize)]

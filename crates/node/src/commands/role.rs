@@ -125,19 +125,22 @@ async fn request_role(args: MemberArgs, request: RoleRequest, done: &str, target
 /// Removes this member from the cluster.
 async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
+    let mut result = json!({ "left": true });
+    let mut words = "this member left the cluster and is shutting down".to_owned();
     if !args.force {
         match client.call(&CheckLeave).await {
             Err(error) if error.is_usage() && client.is_previous_release().await => {}
-            checked => checked?,
+            checked => {
+                if let Some(lost) = checked? {
+                    words += &format!("\nwarning: {}", clean(&lost));
+                    result["lostFailover"] = json!(lost);
+                }
+            }
         }
         super::maintenance::drain_self(&client, args.output.output).await?;
     }
     client.call(&Leave(Some(LeaveOptions { force: args.force }))).await?;
-    print_result(
-        args.output.output,
-        &json!({ "left": true }),
-        "this member left the cluster and is shutting down",
-    )
+    print_result(args.output.output, &result, &words)
 }
 
 pub(super) fn print_result(output: Output, value: &Value, words: &str) -> Result<(), CommandError> {

@@ -33,17 +33,17 @@ pub use machine::{Machine, Presence, SoleRelay, Traffic};
 pub use predict::predict;
 pub use problems::{NamespaceRow, Problem, Workloads, workloads};
 pub use report::{Cause, Effect, Loss, Outcome, Quorum, Report, Verdict};
-pub use risks::risks;
+pub use risks::{risks, unchecked_workloads};
 pub use state::{Controller, State};
 
 /// The codes of the findings that [`risks`] and [`Workloads::findings`] return.
 #[rustfmt::skip]
-const CODES: [&str; 29] = [
+const CODES: [&str; 30] = [
     "ClaimLost", "ClaimPending", "ContainerNotStarted", "CrashLoop", "FailoverUnknown", "ImagePullFailed", "JobFailed",
     "LastCopy", "MoreRisks", "MoreWorkloadProblems", "NoFailover", "NoLoadBalancerAddress", "NoOtherHolder",
     "NoRoomForFailover", "NotReplaced", "PlacementRules", "PodFailed", "PodNotReady", "PodOnDeadMachine",
     "PodsNotCreated", "QuorumAtRisk", "ReplicasOnOneMachine", "RolloutStalled", "SingleCopy", "SoleImage", "SoleRelay",
-    "SoleSnapshot", "SurvivalUnchecked", "Unschedulable",
+    "SoleSnapshot", "SurvivalUnchecked", "Unschedulable", "WorkloadsUnchecked",
 ];
 
 /// Returns whether a finding comes from this crate.

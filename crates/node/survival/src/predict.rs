@@ -13,9 +13,12 @@ const EFFECTS_MIN: usize = 3;
 /// Predicts the loss of each machine that is up. `state` is the reason if the cluster's objects are not known.
 pub fn predict(machines: &[Machine], has_quorum: bool, state: Result<&State, &str>) -> Report {
     let mut unchecked = Vec::from_iter(state.err().map(str::to_owned));
+    let undecodable = state.iter().flat_map(|state| &state.undecodable);
+    unchecked.extend(undecodable.map(|plural| format!("one of the stored {plural} cannot be decoded")));
+    let is_complete = unchecked.is_empty();
     let mut up = Vec::from_iter(machines.iter().filter(|machine| machine.is_up()));
     up.sort_by_key(|machine| &machine.name);
-    let mut known = state.ok().map(|state| (state, Placed::new(state)));
+    let mut known = state.ok().map(|state| (state, Placed::new(state, machines)));
     // An image that a pod needs is on that pod's machine.
     let has_pods = |name: &str| known.as_ref().is_some_and(|(_, placed)| placed.has_pods_on(name));
     let silent = up.iter().filter(|it| it.sole_images.is_none() && has_pods(&it.name));
@@ -49,7 +52,7 @@ pub fn predict(machines: &[Machine], has_quorum: bool, state: Result<&State, &st
         }
         let at_best = match quorum {
             Quorum::Lost => Verdict::No,
-            Quorum::Kept if state.is_ok() && !silent.contains(&lost.name) => Verdict::Yes,
+            Quorum::Kept if is_complete && !silent.contains(&lost.name) => Verdict::Yes,
             _ => Verdict::Unknown,
         };
         let verdict = effects.iter().map(Effect::verdict).fold(at_best, Verdict::min);

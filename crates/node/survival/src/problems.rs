@@ -136,7 +136,7 @@ pub fn workloads(state: &State, machines: &[Machine], now_ms: i64) -> (Workloads
             problems.push(problem(finding, &format!("service/{key}")));
         }
     }
-    problems.sort_by_key(|problem| std::cmp::Reverse(problem.finding.severity));
+    let problems = in_turns(problems);
 
     let mut rows = BTreeMap::<&str, (NamespaceRow, BTreeSet<&str>)>::new();
     for pod in state.pods.values().filter(|pod| !pod.has_ended) {
@@ -167,6 +167,19 @@ pub fn workloads(state: &State, machines: &[Machine], now_ms: i64) -> (Workloads
         omitted: 0,
     };
     (workloads, clock.next_ms)
+}
+
+/// Sorts the worst first, and lets the namespaces take turns, so that one cannot push the others out of a short list.
+fn in_turns(problems: Vec<Problem>) -> Vec<Problem> {
+    let mut counts = BTreeMap::<String, usize>::new();
+    let ranked = problems.into_iter().map(|problem| {
+        let count = counts.entry(problem.namespace.clone()).or_default();
+        *count += 1;
+        (*count, problem)
+    });
+    let mut ranked = Vec::from_iter(ranked);
+    ranked.sort_by_key(|(turn, problem)| (std::cmp::Reverse(problem.finding.severity), *turn));
+    ranked.into_iter().map(|(_, problem)| problem).collect()
 }
 
 fn problem(mut finding: Finding, subject: &str) -> Problem {
@@ -250,7 +263,7 @@ fn of_pod(fault: Fault, key: &str, pod: &PodFacts, count: usize) -> Problem {
         Fault::OnDeadMachine => Finding::warning(
             "PodOnDeadMachine",
             format!("{who} is on the dead machine {}", pod.node),
-            format!("start {}, or expel it if it is gone for good", pod.node),
+            format!("if it is not replaced, start {}, or expel it", pod.node),
         ),
         Fault::NotReady => Finding::warning(
             "PodNotReady",

@@ -41,6 +41,12 @@ pub fn risks(machines: &[Machine], has_quorum: bool, report: &Report) -> Vec<Fin
     findings
 }
 
+/// Returns the finding of a member that should know the cluster's objects, and does not. Silence would look like health.
+pub fn unchecked_workloads(report: &Report) -> Finding {
+    let remedy = "try again, or run `engenho status` on a voter";
+    Finding::warning("WorkloadsUnchecked", report.unchecked.join("; "), remedy).about_cluster()
+}
+
 fn of_quorum(machines: &[Machine], report: &Report) -> Option<Finding> {
     let is_at_risk = |loss: &&Loss| loss.quorum != Quorum::Kept;
     let needed = Vec::from_iter(report.machines.iter().filter(is_at_risk).map(|loss| &loss.name));

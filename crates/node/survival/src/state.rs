@@ -81,6 +81,8 @@ pub struct State {
     pub(crate) volumes: BTreeMap<String, Volume>,
     pub(crate) load_balancers: BTreeMap<String, LoadBalancer>,
     pub(crate) addresses: BTreeMap<String, Address>,
+    /// The plurals of the kinds of which an object is missing here, because it cannot be decoded.
+    pub undecodable: Vec<&'static str>,
 }
 
 fn put<T>(rows: &mut BTreeMap<String, T>, key: &str, row: Option<T>) {
@@ -106,6 +108,7 @@ impl State {
             volumes: BTreeMap::new(),
             load_balancers: BTreeMap::new(),
             addresses: BTreeMap::new(),
+            undecodable: Vec::new(),
         }
     }
 

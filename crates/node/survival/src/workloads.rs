@@ -9,7 +9,7 @@ use engenho_scheduler::Profile;
 use engenho_volume_api::DRIVER;
 
 use crate::data::fails_over;
-use crate::machine::Outage;
+use crate::machine::{Machine, Outage};
 use crate::pod::{Owner, Patience, PodFacts};
 use crate::report::{Cause, Effect, Outcome, Quorum};
 use crate::state::State;
@@ -36,6 +36,8 @@ pub(crate) struct Placed<'a> {
     /// The ready pods of each workload.
     serving: BTreeMap<&'a str, Vec<&'a PodFacts>>,
     by_claim: BTreeMap<&'a str, Vec<&'a PodFacts>>,
+    /// True if pods of a machine that is not up are still to be replaced. They will take room.
+    has_displaced_pods: bool,
     trials: Trials<'a>,
 }
 
@@ -50,12 +52,13 @@ struct Hit<'a> {
 }
 
 impl<'a> Placed<'a> {
-    pub(crate) fn new(state: &'a State) -> Self {
+    pub(crate) fn new(state: &'a State, machines: &[Machine]) -> Self {
         let mut placed = Self {
             state,
             by_node: BTreeMap::new(),
             serving: BTreeMap::new(),
             by_claim: BTreeMap::new(),
+            has_displaced_pods: false,
             trials: Trials::new(state),
         };
         for (key, pod) in &state.pods {
@@ -70,6 +73,10 @@ impl<'a> Placed<'a> {
                 placed.by_claim.entry(claim).or_default().push(pod);
             }
         }
+        let down = machines.iter().filter(|machine| !machine.is_up());
+        let mut displaced = down.filter_map(|it| placed.by_node.get(it.name.as_str())).flatten();
+        placed.has_displaced_pods =
+            displaced.any(|(_, pod)| pod.owner == Owner::Replicas && pod.template.patience != Patience::Endless);
         placed
     }
 
@@ -184,6 +191,9 @@ impl<'a> Placed<'a> {
         }
         if outage.lost.sole_images.is_none() {
             return doubt("no other machine is known to have its images");
+        }
+        if self.has_displaced_pods {
+            return doubt("the pods of a machine that is down may take the room first");
         }
         if outage.survivors.len() * 2 < outage.machines.len() {
             return doubt("evictions stop while most machines are down");

@@ -37,6 +37,8 @@ impl Prediction {
             )?)
         });
         let status = status.await?;
+        let is_older = status["survives"].is_null();
+        ensure!(!is_older || world.previous.is_some(), "the status has no prediction");
         let mut losses = status["survives"]["machines"].as_array().into_iter().flatten();
         let loss = losses.find(|loss| loss["name"] == world.machines[index].name());
         Ok(loss.map(Self::deserialize).transpose()?)
@@ -44,20 +46,22 @@ impl Prediction {
 
     /// Waits until each promise has come true, while the machine is down. If only its member is, its pods still run.
     pub(crate) async fn compare(&self, world: &World, has_lost_pods: bool) -> anyhow::Result<()> {
+        if self.quorum != "kept" {
+            println!("  nothing was promised for {}: quorum {}", self.name, self.quorum);
+            return Ok(());
+        }
         let kept = eventually_every("the model's promises hold", DEADLINE, POLL, async || {
-            if self.quorum == "kept" {
-                accepts_writes(world).await?;
-                for effect in self.promises() {
-                    let checked = effect.check(world, &self.name, has_lost_pods).await;
-                    checked.with_context(|| format!("{} {}", effect.subject, effect.outcome))?;
-                }
+            accepts_writes(world).await?;
+            for effect in self.promises() {
+                let checked = effect.check(world, &self.name, has_lost_pods).await;
+                checked.with_context(|| format!("{} {}", effect.subject, effect.outcome))?;
             }
             Ok(())
         });
         kept.await.with_context(|| format!("a wrong promise in {self:?}"))?;
         world.compared_kills.set(world.compared_kills.get() + 1);
         let promises = Vec::from_iter(self.promises().map(|it| format!("{} {}", it.subject, it.outcome)));
-        println!("  as predicted for {}: quorum {}; {promises:?}", self.name, self.quorum);
+        println!("  as predicted for {}: {}", self.name, promises.join(", "));
         Ok(())
     }
 
@@ -98,7 +102,11 @@ impl Effect {
                 let has_copy = |volume: &Value| {
                     let spec = &volume["spec"];
                     let mut replicas = spec["record"]["replicas"].as_object().into_iter().flatten();
+                    // A volume in use takes writes again only once the lost copy is out of the in-sync set.
+                    let has_failed_over = spec["attachedNode"].is_null()
+                        || is_other(&spec["attachedNode"]) && spec["record"]["replicas"][lost]["state"] != "InSync";
                     spec["claim"]["namespace"] == namespace
+                        && (has_failed_over || !has_lost_pods)
                         && spec["claim"]["name"] == object
                         && volume["status"]["state"] != "Unavailable"
                         && replicas.any(|(node, replica)| node != lost && replica["state"] == "InSync")

@@ -464,7 +464,7 @@ impl AdminService {
             .map_err(|error| self.admin_failure(error))
     }
 
-    async fn check_leave(&self, _: CheckLeave) -> Result<(), Failure> {
+    async fn check_leave(&self, _: CheckLeave) -> Result<Option<String>, Failure> {
         if self.member.membership_view().members().len() == 1 {
             return Err(refused(
                 "the last member of a cluster cannot leave or be expelled".to_owned(),
@@ -472,7 +472,7 @@ impl AdminService {
         }
         self.guard_removal(Removal::Leave).await?;
         self.cancel_departure(self.member.id()).await;
-        Ok(())
+        Ok(survival::failover_lost_by_leaving(&self.member))
     }
 
     async fn leave(&self, Leave(options): Leave) -> Result<(), Failure> {

@@ -291,6 +291,22 @@ fn nothing_fails_over_unless_the_quorum_is_sure_to_stay() {
 }
 
 #[test]
+fn undecodable_object_or_pods_that_wait_for_a_replacement_leave_the_verdict_unknown() {
+    let mut world = World::new("vvvw");
+    world.state.undecodable = vec!["pods"];
+    assert_eq!(world.report().verdict, Verdict::Unknown);
+    world.state.undecodable.clear();
+    world.machines[3].presence = Presence::Dead;
+    world.add(pod("web-1", "a", json!({})));
+    assert_eq!(
+        world.report().summary,
+        "the cluster survives the loss of one more machine"
+    );
+    world.add(pod("old-1", "d", json!({})));
+    assert_eq!(world.effects("a"), ["deployment/shop/web Unknown Unpredictable []"]);
+}
+
+#[test]
 fn shared_claim_follows_its_pod_unless_it_is_a_directory_of_the_host() {
     for (source, expected) in [("nfs", Outcome::Returns), ("hostPath", Outcome::Unknown)] {
         let mut world = World::new("vvv");

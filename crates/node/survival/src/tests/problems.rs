@@ -121,6 +121,16 @@ fn claim_is_pending_only_if_it_does_not_wait_for_a_pod() {
 }
 
 #[test]
+fn namespaces_take_turns_in_the_list() {
+    let mut world = World::new("v");
+    for key in ["a/one", "a/two", "b/one"] {
+        world.state.set_claim(key, decode(json!({})));
+    }
+    let expected = ["a/one", "b/one", "a/two"].map(|key| format!("ClaimPending claim/{key}"));
+    assert_eq!(world.problems(99), expected);
+}
+
+#[test]
 fn stateful_set_without_pods_is_a_problem() {
     let mut world = World::new("v");
     for (name, replicas) in [("shop/db", 1), ("shop/idle", 0)] {

@@ -21,7 +21,7 @@ use engenho_features::Features;
 use engenho_images::{ImageService, ImportedImages};
 use engenho_member::api::{ApiRouter, LocalApi, MeshApi, Stores};
 use engenho_store::Store;
-use engenho_survival::{Machine, Report, State, Workloads, guard, predict, risks, workloads};
+use engenho_survival::{Machine, Report, State, Workloads, guard, predict, risks, unchecked_workloads, workloads};
 use foundation::finding::Finding;
 use revoada::Member;
 use revoada_core::{Class, MemberId};
@@ -37,16 +37,37 @@ const ASK_DEADLINE: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// A result is reused for this multiple of the time that it took, so that polling cannot occupy a core.
 const REST_FACTOR: u32 = 4;
-/// After a look at the registry of findings, they are refreshed this often, at this interval.
-const REFRESHES: usize = 30;
-const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// Numbers of workload problems in a reply, and among the findings.
+/// Time from a look at the registry to a second refresh, which is then recent for a notifier that looks every 10 s.
+const SECOND_REFRESH: Duration = Duration::from_secs(8);
+/// Age at which the registry's findings are no longer shown.
+const STALE: Duration = Duration::from_secs(300);
+/// Numbers of workload problems in a reply and in the registry, and among the findings of the status.
 const PROBLEMS_MAX: usize = 500;
 const PROBLEM_FINDINGS_MAX: usize = 30;
 
 /// Returns the members as the guards see them.
 pub(crate) fn machines(member: &Member) -> Vec<Machine> {
     machines::list(member).into_iter().map(|(_, machine)| machine).collect()
+}
+
+/// Describes the failover that the cluster would lose without this member.
+pub(crate) fn failover_lost_by_leaving(member: &Member) -> Option<String> {
+    let status = member.status();
+    let me = status.members.iter().find(|it| it.is_self)?;
+    let view = member.membership_view();
+    let mut eligible = view.eligible();
+    let kind = match me.class {
+        Class::Control => &mut eligible.voters,
+        Class::Witness => &mut eligible.witnesses,
+        Class::Node => return None,
+    };
+    // A member that is held below voter is not counted.
+    let is_counted = matches!(me.hold.as_deref(), None | Some("voter" | "witness"));
+    *kind = kind.saturating_sub(usize::from(is_counted));
+    guard::lost_failover(
+        status.formation.voters,
+        view.state().formation().resolve(eligible).votes(),
+    )
 }
 
 /// Returns the reason why the member `name` must not restart or reboot yet.
@@ -99,7 +120,7 @@ impl Assessment {
     }
 
     /// `visible` is `None` for all namespaces.
-    fn view(&self, visible: Option<&BTreeSet<String>>) -> View {
+    fn view(&self, visible: Option<&BTreeSet<String>>, findings_max: usize) -> View {
         let mut report = self.report.clone();
         let mut workloads = self.workloads.clone();
         if let Some(visible) = visible {
@@ -111,7 +132,7 @@ impl Assessment {
         let machines = Vec::from_iter(self.members.machines.iter().map(|(_, machine)| machine.clone()));
         let mut findings = risks(&machines, self.members.has_quorum, &report);
         if let Some((workloads, all)) = workloads.as_mut().zip(self.workloads.as_ref()) {
-            findings.extend(workloads.findings(all, PROBLEM_FINDINGS_MAX));
+            findings.extend(workloads.findings(all, findings_max));
             workloads.truncate(PROBLEMS_MAX);
         }
         View {
@@ -139,7 +160,7 @@ struct Last {
 
 impl Cache {
     /// Blocks while it decodes objects.
-    fn assess(&mut self, store: &Store, members: Members, now_ms: i64) -> Arc<Assessment> {
+    fn assess(&mut self, store: &Arc<Store>, members: Members, now_ms: i64) -> Arc<Assessment> {
         let started = Instant::now();
         let last = self.last.take().filter(|last| last.assessment.members == members);
         let is_resting = last.as_ref().is_some_and(|last| started < last.rests_until);
@@ -182,8 +203,8 @@ pub struct Observer {
     images: Arc<ImageService>,
     scheduler: Option<Arc<SchedulerConfig>>,
     cache: Arc<Mutex<Option<Cache>>>,
-    /// The findings for the registry, whose checks cannot wait.
-    latest: watch::Sender<Vec<Finding>>,
+    /// The findings for the registry, whose checks cannot wait, with the time of their refresh.
+    latest: watch::Sender<Option<(Instant, Vec<Finding>)>>,
     demand: Notify,
 }
 
@@ -209,22 +230,45 @@ impl Observer {
         })
     }
 
-    /// Keeps the registry's findings fresh for a minute after each look at them. Never returns.
+    /// Refreshes the registry's findings after each look at them. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.demand.notified().await;
-            for _ in 0..REFRESHES {
-                let assessment = self.assess_locally(self.members()).await;
-                self.latest.send_replace(assessment.view(None).findings);
-                tokio::time::sleep(REFRESH_INTERVAL).await;
+            self.refresh().await;
+            while timeout(SECOND_REFRESH, self.demand.notified()).await.is_ok() {
+                self.refresh().await;
             }
+            self.refresh().await;
         }
+    }
+
+    async fn refresh(&self) {
+        let assessment = self.assess_locally(self.members()).await;
+        let mut findings = assessment.view(None, PROBLEMS_MAX).findings;
+        if assessment.workloads.is_none() && self.is_control() && self.stores.current().is_some() {
+            // A problem that cannot be checked has not ended.
+            let unchecked = unchecked_workloads(&assessment.report);
+            findings = self.latest_findings();
+            findings.retain(|finding| finding.code != unchecked.code);
+            findings.push(unchecked);
+        }
+        self.latest.send_replace(Some((Instant::now(), findings)));
+    }
+
+    fn latest_findings(&self) -> Vec<Finding> {
+        let latest = self.latest.borrow();
+        let recent = latest.as_ref().filter(|(at, _)| at.elapsed() < STALE);
+        recent.map(|(_, findings)| findings.clone()).unwrap_or_default()
     }
 
     /// Returns the latest findings without waiting, and has them refreshed.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         self.demand.notify_one();
-        self.latest.borrow().clone()
+        self.latest_findings()
+    }
+
+    fn is_control(&self) -> bool {
+        self.member.class() == Some(Class::Control)
     }
 
     /// Returns what the caller of the current request may see.
@@ -236,7 +280,12 @@ impl Observer {
         namespaces.extend(rows.map(|row| row.name.clone()));
         namespaces.remove("");
         let visible = viewer::visible(namespaces).await;
-        assessment.view(visible.as_ref())
+        let mut view = assessment.view(visible.as_ref(), PROBLEM_FINDINGS_MAX);
+        if view.workloads.is_none() && self.is_control() {
+            view.findings.retain(|finding| finding.code != "SurvivalUnchecked");
+            view.findings.push(unchecked_workloads(&view.report));
+        }
+        view
     }
 
     fn members(&self) -> Members {
@@ -249,7 +298,7 @@ impl Observer {
 
     async fn assess(&self) -> Arc<Assessment> {
         let members = self.members();
-        let is_worker = self.member.class() == Some(Class::Control) && self.stores.current().is_none();
+        let is_worker = self.is_control() && self.stores.current().is_none();
         // A request that another member has sent here must not be sent on.
         if is_worker
             && members.has_quorum

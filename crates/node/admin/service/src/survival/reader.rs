@@ -1,6 +1,7 @@
 //! The reader of the local replica. It decodes only the objects that have changed since its last pass.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use engenho_apimachinery::storage_key::resource;
 use engenho_client::typed::Kind;
@@ -47,6 +48,7 @@ struct Known {
     revision: u64,
     /// The last pass that found the object.
     pass: u64,
+    is_decoded: bool,
 }
 
 /// The model's state, with the revision of each object in it.
@@ -68,43 +70,51 @@ impl Reader {
         }
     }
 
-    /// Brings the state up to date, and returns whether it may have changed. The error says what is missing from it.
-    pub(super) fn read(&mut self, store: &Store) -> Result<bool, String> {
+    /// Brings the state up to date, and returns whether it may have changed.
+    pub(super) fn read(&mut self, store: &Arc<Store>) -> Result<bool, String> {
         let revision = store.revision();
-        let before = self.revision.take();
+        let before = self.revision.take().filter(|before| *before <= revision);
         let mut is_changed = before.is_none();
         if before != Some(revision) {
             self.pass += 1;
             for index in 0..SOURCES.len() {
-                is_changed |= self.read_kind(store, index)?;
+                is_changed |= self.read_kind(store, index, before)?;
             }
+        }
+        if is_changed {
             self.state.prune();
+            let kinds = SOURCES.iter().zip(&self.known);
+            let incomplete = kinds.filter(|(_, known)| known.values().any(|row| !row.is_decoded));
+            self.state.undecodable = incomplete.map(|((_, plural, ..), _)| *plural).collect();
         }
         self.revision = Some(revision);
         Ok(is_changed)
     }
 
-    fn read_kind(&mut self, store: &Store, index: usize) -> Result<bool, String> {
+    fn read_kind(&mut self, store: &Arc<Store>, index: usize, since: Option<u64>) -> Result<bool, String> {
         let (group, plural, start, apply) = SOURCES[index];
         let prefix = resource(group, plural);
-        let request = RangeRequest::new(KeyRange::prefix(format!("{prefix}{start}").into_bytes()));
-        let read = store.range(&request);
+        let range = KeyRange::prefix(format!("{prefix}{start}").into_bytes());
+        let watcher = since.and_then(|revision| store.watch(range.clone(), revision).ok());
+        if watcher.is_some_and(|mut watcher| watcher.is_unchanged()) {
+            return Ok(false);
+        }
+        let read = store.range(&RangeRequest::new(range));
         let read = read.map_err(|error| format!("failed to read the {plural}: {error}"))?;
         let known = &mut self.known[index];
         let mut is_changed = false;
         for kv in &read.kvs {
             let key = String::from_utf8_lossy(&kv.key[prefix.len()..]);
-            let now = Known {
-                revision: kv.mod_revision,
-                pass: self.pass,
-            };
-            if let Some(row) = known.get_mut(&*key).filter(|row| row.revision == now.revision) {
-                *row = now;
+            if let Some(row) = known.get_mut(&*key).filter(|row| row.revision == kv.mod_revision) {
+                row.pass = self.pass;
                 continue;
             }
-            apply(&mut self.state, &key, Some(&kv.value[..]))
-                .map_err(|_| format!("one of the stored {plural} cannot be decoded"))?;
-            known.insert(key.into_owned(), now);
+            let row = Known {
+                revision: kv.mod_revision,
+                pass: self.pass,
+                is_decoded: apply(&mut self.state, &key, Some(&kv.value[..])).is_ok(),
+            };
+            known.insert(key.into_owned(), row);
             is_changed = true;
         }
         known.retain(|key, row| {

@@ -1,12 +1,13 @@
 //! The namespaces that the caller of a request may see: those in which it may list pods.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::{Attributes, Identity};
 
-/// Number of namespaces for which one request asks the authorizers. The rest stay hidden.
-const NAMESPACES_MAX: usize = 5000;
+/// Time for which one request asks the authorizers, which may be webhooks. The remaining namespaces stay hidden.
+const ASKING: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
     static VIEWER: (Loopback, Identity);
@@ -36,7 +37,8 @@ pub(super) async fn visible(namespaces: BTreeSet<String>) -> Option<BTreeSet<Str
         return None;
     }
     let mut visible = BTreeSet::new();
-    for namespace in namespaces.into_iter().take(NAMESPACES_MAX) {
+    let started = Instant::now();
+    for namespace in namespaces.into_iter().take_while(|_| started.elapsed() < ASKING) {
         request.namespace = namespace;
         if server.allows(&request).await {
             visible.insert(request.namespace.clone());
