@@ -18,7 +18,7 @@ mod robustness;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", about = "Developer commands for this workspace")]
+#[command(bin_name = "cargo xtask", about = "Developer commands for this workspace")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
