@@ -24,7 +24,7 @@ pub(super) async fn prepare(config: &RunConfig, key: &SecretKey, known: &Members
     let checked = older_members::check(key, known, &book, &config.peers, VERSION, OsClock.unix_ms());
     checked.await.map_err(|older| refused(older.to_string()))?;
     // A cluster whose first start was interrupted has no older add-ons.
-    if config.data_dir.join(super::FOUNDING_FILE).exists() {
+    if config.data_dir.join(engenho_host::data_dir::FOUNDING_FILE).exists() {
         return Ok(());
     }
     let addons = config.data_dir.join(ADDONS_DIR);
