@@ -22,6 +22,8 @@ pub(crate) fn key(finding: &Finding) -> Key {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Entry {
     pub finding: Finding,
+    /// The member that alone knew the finding, if the sender could not compute it.
+    pub reporter: Option<String>,
     pub is_firing: bool,
     /// Number of notifications so far. The higher one wins a merge.
     pub version: u64,
@@ -52,6 +54,7 @@ impl Ledger {
         let flapped = before.filter(|entry| now_ms.abs_diff(entry.changed_ms) < FLAP_WINDOW_MS);
         Entry {
             finding,
+            reporter: None,
             is_firing: true,
             version: before.map_or(1, |entry| entry.version.saturating_add(1)),
             since_ms: now_ms,

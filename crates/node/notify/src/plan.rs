@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_host::announce::NotifierReport;
 use foundation::escape::clean;
-use foundation::finding::Finding;
+use foundation::finding::{Finding, Severity};
 use revoada_core::MemberId;
 
 use crate::ledger::{Entry, Key, Ledger, key};
@@ -17,7 +17,9 @@ const CLEAR_MS: u64 = 10_000;
 const FLAPS_MAX: u32 = 3;
 const DAMPED_MS: u64 = 5 * 60 * 1000;
 const DAMPED_MS_MAX: u64 = 60 * 60 * 1000;
-/// Number of findings that fire at once. Further ones wait.
+/// Number of failed deliveries in a row after which another member sends.
+const ATTEMPTS_MAX: u32 = 3;
+/// Number of findings of each severity that fire at once. Further ones wait.
 const FIRING_MAX: usize = 200;
 /// Maximum size of a message or a remedy, and of a code or a subject.
 const TEXT_BYTES_MAX: usize = 500;
@@ -30,10 +32,17 @@ pub(crate) struct Candidate {
     pub report: NotifierReport,
 }
 
-/// Returns the sender. A failed delivery passes the task on, and a member that returns does not take it back.
+/// Returns the sender. Failed deliveries pass the task on, and a member that returns does not take it back.
 pub(crate) fn sender(candidates: &[Candidate]) -> Option<MemberId> {
     // Only a replica knows the findings about objects.
-    let rank = |it: &&Candidate| (!it.is_replica, it.report.failures, it.report.since_ms, it.id);
+    let rank = |it: &&Candidate| {
+        (
+            !it.is_replica,
+            it.report.failures / ATTEMPTS_MAX,
+            it.report.since_ms,
+            it.id,
+        )
+    };
     candidates.iter().min_by_key(rank).map(|it| it.id)
 }
 
@@ -57,11 +66,42 @@ pub(crate) fn bounded(finding: &Finding) -> Finding {
     }
 }
 
+/// Returns true if `finding` may be missing only because of `cause`, which says that a list is cut short or unknown.
+fn may_hide(cause: &Finding, finding: &Finding) -> bool {
+    let is_of_object = finding.subject != "cluster" && finding.member().is_none();
+    let is_of_volume = ["Volume", "SnapshotSchedule"]
+        .iter()
+        .any(|start| finding.code.starts_with(start));
+    match &*cause.code {
+        "WorkloadsUnchecked" => finding.code != "MemberDead" && finding.code != "QuorumLost",
+        "MoreWorkloadProblems" => is_of_object && !is_of_volume,
+        "Omitted" => is_of_object && is_of_volume,
+        "BackupOverdue" | "BackupDamaged" => is_of_object && finding.code == cause.code,
+        _ => false,
+    }
+}
+
+/// Returns true if the planned reboot of a machine explains a finding. One that does not return fails the reboot.
+fn follows_from_reboot(machine: &str, finding: &Finding) -> bool {
+    match &*finding.code {
+        "MemberDead" | "NodeNotReady" => finding.member() == Some(machine),
+        "NoRoomForFailover" | "QuorumAtRisk" | "SoleImage" | "VolumeDegraded" | "VolumeSnapshotsSingle" => true,
+        _ => false,
+    }
+}
+
+/// A finding, with the member that alone knows it.
+pub(crate) type Reported = (Finding, Option<String>);
+
 /// The sender's knowledge at one moment.
 #[derive(Default)]
 pub(crate) struct Observation {
-    findings: BTreeMap<Key, Finding>,
-    /// False if findings may be missing, as without a quorum. None is resolved then.
+    findings: BTreeMap<Key, Reported>,
+    /// The findings about the whole cluster, of every severity.
+    general: Vec<Finding>,
+    /// The machine that is being rebooted.
+    rebooting: Option<String>,
+    /// False if any finding may be missing, as without a quorum. None is resolved then.
     pub is_complete: bool,
     /// The members whose own findings are unknown. Those that were sent are not resolved.
     pub silent: BTreeSet<String>,
@@ -69,33 +109,52 @@ pub(crate) struct Observation {
 
 impl Observation {
     /// Keeps one finding for each code and subject, and counts the others in its message.
-    pub(crate) fn of(findings: impl IntoIterator<Item = Finding>) -> Self {
-        let mut groups: BTreeMap<Key, (Finding, BTreeSet<String>)> = BTreeMap::new();
-        for finding in findings.into_iter().filter(is_sent) {
-            let finding = bounded(&finding);
-            let message = finding.message.clone();
-            let (_, messages) = groups.entry(key(&finding)).or_insert((finding, BTreeSet::new()));
-            messages.insert(message);
+    pub(crate) fn of(all: impl IntoIterator<Item = Reported>) -> Self {
+        let mut seen = Self::default();
+        let mut messages: BTreeMap<Key, BTreeSet<String>> = BTreeMap::new();
+        for (finding, reporter) in all {
+            if finding.code == "MaintenanceRunning" && reporter.is_none() {
+                seen.rebooting = finding.member().map(str::to_owned);
+            }
+            if finding.subject == "cluster" {
+                seen.general.push(finding.clone());
+            }
+            if is_sent(&finding) {
+                let finding = bounded(&finding);
+                let key = key(&finding);
+                messages.entry(key.clone()).or_default().insert(finding.message.clone());
+                let (_, first_reporter) = seen.findings.entry(key).or_insert((finding, None));
+                *first_reporter = first_reporter.take().or(reporter);
+            }
         }
-        let findings = groups.into_iter().map(|(key, (mut finding, messages))| {
+        for ((finding, _), messages) in seen.findings.values_mut().zip(messages.values()) {
             if messages.len() > 1 {
                 finding.message += &format!(" (and {} more)", messages.len() - 1);
             }
-            (key, finding)
-        });
-        Self {
-            findings: findings.collect(),
-            ..Self::default()
         }
+        seen
+    }
+
+    fn unexpected(&self) -> impl Iterator<Item = (&Key, &Reported)> {
+        let machine = self.rebooting.as_deref();
+        let all = self.findings.iter();
+        all.filter(move |(_, (finding, _))| machine.is_none_or(|machine| !follows_from_reboot(machine, finding)))
     }
 
     /// Returns true if the heartbeat may be sent.
     pub(crate) fn is_well(&self) -> bool {
-        self.is_complete && self.findings.is_empty()
+        self.is_complete && self.unexpected().next().is_none()
     }
 
-    fn lacks(&self, key: &str, finding: &Finding) -> bool {
-        let is_unknown = finding.member().is_some_and(|name| self.silent.contains(name));
+    /// Returns true if a sent finding is known to be gone.
+    fn lacks(&self, key: &str, entry: &Entry) -> bool {
+        let finding = &entry.finding;
+        let subject = finding.member().filter(|_| finding.code != "MemberDead");
+        let is_unknown = match &entry.reporter {
+            Some(reporter) => self.silent.contains(reporter),
+            None if subject.is_some_and(|name| self.silent.contains(name)) => true,
+            None => self.general.iter().any(|cause| may_hide(cause, finding)),
+        };
         self.is_complete && !is_unknown && !self.findings.contains_key(key)
     }
 }
@@ -123,18 +182,29 @@ impl Damper {
         self.raising
             .retain(|key, (_, last_ms)| !is_firing(key) && now.uptime_ms <= *last_ms + CLEAR_MS);
         let mut due = Vec::new();
-        for (key, finding) in seen.findings.iter().filter(|(key, _)| !is_firing(key)) {
+        for (key, (finding, reporter)) in seen.unexpected().filter(|(key, _)| !is_firing(key)) {
             let (first_ms, last_ms) = self.raising.entry(key.clone()).or_insert((now.uptime_ms, 0));
             *last_ms = now.uptime_ms;
             if now.uptime_ms >= *first_ms + RAISE_MS {
-                due.push(ledger.fire(finding.clone(), now.unix_ms));
+                due.push(Entry {
+                    reporter: reporter.clone(),
+                    ..ledger.fire(finding.clone(), now.unix_ms)
+                });
             }
         }
         due.sort_by_key(|entry| std::cmp::Reverse(entry.finding.severity));
-        due.truncate(FIRING_MAX.saturating_sub(ledger.firing().count()));
+        let mut counts: BTreeMap<Severity, usize> = BTreeMap::new();
+        for (_, entry) in ledger.firing() {
+            *counts.entry(entry.finding.severity).or_default() += 1;
+        }
+        due.retain(|entry| {
+            let count = counts.entry(entry.finding.severity).or_default();
+            *count += 1;
+            *count <= FIRING_MAX || entry.finding.code == "QuorumLost"
+        });
 
         let earlier = std::mem::take(&mut self.clearing);
-        for (key, entry) in ledger.firing().filter(|(key, entry)| seen.lacks(key, &entry.finding)) {
+        for (key, entry) in ledger.firing().filter(|(key, entry)| seen.lacks(key, entry)) {
             let at_ms = earlier
                 .get(key)
                 .copied()
@@ -196,12 +266,20 @@ mod tests {
     fn seen(findings: &[Finding]) -> Observation {
         Observation {
             is_complete: true,
-            ..Observation::of(findings.to_vec())
+            ..Observation::of(findings.iter().map(|finding| (finding.clone(), None)))
         }
     }
 
     fn disk(message: &str) -> Finding {
         Finding::warning("DiskLow", message, "free space").about_member("n2")
+    }
+
+    fn dead(name: &str) -> Finding {
+        Finding::alarm("MemberDead", "", "").about_member(name)
+    }
+
+    fn quorum_lost() -> Finding {
+        Finding::alarm("QuorumLost", "", "").about_cluster()
     }
 
     const NONE: [&str; 0] = [];
@@ -254,7 +332,7 @@ mod tests {
     fn lost_quorum_is_sent_and_nothing_unknown_is_resolved() {
         let mut world = World::default();
         world.pass(10, &seen(&[disk("")]));
-        let lost = Observation::of([Finding::alarm("QuorumLost", "", "").about_cluster()]);
+        let lost = Observation::of([(quorum_lost(), None)]);
         assert_eq!(world.pass(90, &lost), ["18 +QuorumLost"]);
         let mut without_n2 = seen(&[]);
         without_n2.silent.insert("n2".to_owned());
@@ -263,9 +341,79 @@ mod tests {
     }
 
     #[test]
+    fn finding_is_not_resolved_by_the_death_of_its_reporter() {
+        let mut world = World::default();
+        let full = Finding::warning("ClaimFull", "", "").about("claim", "shop/data");
+        world.pass(
+            10,
+            &Observation::of([(full.clone(), None), (full, Some("n2".to_owned()))]),
+        );
+        let mut without_n2 = seen(&[dead("n2")]);
+        without_n2.silent.insert("n2".to_owned());
+        assert_eq!(world.pass(90, &without_n2), ["18 +MemberDead"]);
+        let warming_up = Observation {
+            silent: without_n2.silent,
+            ..seen(&[])
+        };
+        assert_eq!(world.pass(100, &warming_up), ["110 -MemberDead"]);
+        assert_eq!(world.pass(100, &seen(&[])), ["210 -ClaimFull"]);
+    }
+
+    #[test]
+    fn finding_is_not_resolved_while_its_list_is_cut_short_or_unknown() {
+        let crashing = Finding::warning("CrashLoop", "", "").about("deployment", "shop/web");
+        let degraded = Finding::warning("VolumeDegraded", "", "").about("volume", "shop/data");
+        for (cause, still_firing) in [
+            (Finding::notice("Omitted", "", ""), vec!["VolumeDegraded"]),
+            (Finding::warning("MoreWorkloadProblems", "", ""), vec!["CrashLoop"]),
+            (
+                Finding::warning("WorkloadsUnchecked", "", ""),
+                vec!["CrashLoop", "VolumeDegraded"],
+            ),
+            (Finding::notice("SurvivalUnchecked", "", ""), vec![]),
+        ] {
+            let mut world = World::default();
+            world.pass(10, &seen(&[crashing.clone(), degraded.clone(), dead("n2")]));
+            world.pass(60, &seen(&[cause.clone().about_cluster()]));
+            let firing = world.ledger.firing().map(|(_, entry)| &*entry.finding.code);
+            assert_eq!(Vec::from_iter(firing.filter(|code| *code != cause.code)), still_firing);
+        }
+    }
+
+    #[test]
+    fn many_warnings_hold_back_no_alarm_and_many_alarms_not_the_lost_quorum() {
+        let mut world = World::default();
+        let names = Vec::from_iter((0..300).map(|n| n.to_string()));
+        let mut all = Vec::from_iter(names.iter().map(|name| disk("").about_member(name)));
+        assert_eq!(world.pass(10, &seen(&all)).len(), FIRING_MAX);
+        all.extend(names.iter().map(|name| dead(name)));
+        assert_eq!(world.pass(10, &seen(&all)).len(), FIRING_MAX);
+        all.push(quorum_lost());
+        assert_eq!(world.pass(10, &seen(&all)), ["28 +QuorumLost"]);
+    }
+
+    #[test]
+    fn planned_reboot_is_not_sent_but_the_death_of_another_machine_is() {
+        let mut world = World::default();
+        let mut all = vec![
+            Finding::notice("MaintenanceRunning", "", "").about_member("n2"),
+            Finding::warning("QuorumAtRisk", "", "").about_cluster(),
+            dead("n2"),
+        ];
+        assert!(seen(&all).is_well());
+        assert_eq!(world.pass(100, &seen(&all)), NONE);
+        all.push(dead("n3"));
+        assert_eq!(world.pass(100, &seen(&all)), ["108 +MemberDead"]);
+        assert_eq!(
+            world.pass(100, &seen(&all[1..])),
+            ["208 +MemberDead", "208 +QuorumAtRisk"]
+        );
+    }
+
+    #[test]
     fn copies_count_once_and_only_sent_findings_stop_the_heartbeat() {
         let observation = seen(&[disk("a"), disk("a"), disk("b\n"), disk(&"é".repeat(9000))]);
-        assert_eq!(observation.findings["DiskLow member/n2"].message, "a (and 2 more)");
+        assert_eq!(observation.findings["DiskLow member/n2"].0.message, "a (and 2 more)");
         assert!(!observation.is_well() && !Observation::of([]).is_well());
         assert!(bounded(&disk(&"é".repeat(9000))).message.len() <= TEXT_BYTES_MAX);
         let harmless = [
@@ -286,7 +434,8 @@ mod tests {
             sender(&Vec::from_iter(candidates)).map(|id| id.0[0])
         };
         assert_eq!(of(&[(true, 0, 9), (true, 0, 5), (false, 0, 1)]), Some(1));
-        assert_eq!(of(&[(true, 0, 9), (true, 1, 5)]), Some(0));
+        assert_eq!(of(&[(true, 0, 9), (true, 2, 5)]), Some(1));
+        assert_eq!(of(&[(true, 0, 9), (true, 3, 5)]), Some(0));
         assert_eq!(of(&[(false, 3, 9)]), Some(0));
     }
 }

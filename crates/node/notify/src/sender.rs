@@ -1,17 +1,20 @@
 //! The loop of a control member that has the settings. It sends only while it is the cluster's sender.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_host::announce::{NodeAnnouncement, NotifierReport};
 use foundation::Backoff;
-use foundation::finding::Finding;
+use foundation::finding::{Finding, Severity};
 use futures_util::future::join_all;
 use revoada::PeerStates;
 use revoada_core::view::Liveness;
 use revoada_core::{Class, MemberId};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::ledger::Ledger;
 use crate::message;
 use crate::plan::{self, Candidate, Damper, Now, Observation};
 use crate::receiver::{Kind, Receiver, SecretUrl, Targets};
@@ -27,6 +30,10 @@ const CALL_DEADLINE: Duration = Duration::from_secs(2);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(20));
 /// Time after a member's start in which its findings may still be missing.
 const WARM_UP_MS: u64 = 15_000;
+/// Time for the survival model to produce a first result for a new sender.
+const FIRST_RESULT: Duration = Duration::from_secs(6);
+/// Number of findings that a member of another class than control may report.
+const NODE_FINDINGS_MAX: usize = 8;
 /// Interval of the heartbeat. It is just below a multiple of [`IDLE`].
 const HEARTBEAT: Duration = Duration::from_secs(29);
 /// Interval at which Alertmanager gets the firing alerts again, because it forgets them when it restarts.
@@ -40,12 +47,16 @@ pub(crate) struct Sender<'a> {
     notifier: &'a Notifier,
     report: NotifierReport,
     damper: Damper,
+    /// The time since which this member is the sender.
+    since: Option<Instant>,
     /// The own findings of other members, with the digest that they announced.
     of_peers: BTreeMap<MemberId, (String, Vec<Finding>)>,
     /// The candidates at the last exchange of ledgers that all answered.
     exchanged_with: BTreeSet<MemberId>,
     /// The time of the last failed notification, and of the next attempt.
     failed: Option<(Instant, Instant)>,
+    /// Changes when any member has sent something since that failure.
+    progress: watch::Receiver<Ledger>,
     refreshed: Instant,
     beaten: Option<Instant>,
     /// The time since which the heartbeat fails.
@@ -99,9 +110,11 @@ impl<'a> Sender<'a> {
                 failures: 0,
             },
             damper: Damper::default(),
+            since: None,
             of_peers: BTreeMap::new(),
             exchanged_with: BTreeSet::new(),
             failed: None,
+            progress: notifier.ledger.subscribe(),
             refreshed: Instant::now(),
             beaten: None,
             beat_failing: None,
@@ -139,7 +152,8 @@ impl<'a> Sender<'a> {
                 self.stand_by();
             }
             sleep(PAUSE).await;
-            let is_busy = self.damper.is_busy(self.now());
+            let is_new = self.since.is_some_and(|since| since.elapsed() < FIRST_RESULT + BUSY);
+            let is_busy = is_new || self.damper.is_busy(self.now());
             tokio::select! {
                 () = setup.member.tick(if is_busy { BUSY } else { IDLE }) => {}
                 () = setup.findings.changed(), if is_sender => {}
@@ -177,6 +191,7 @@ impl<'a> Sender<'a> {
 
     fn stand_by(&mut self) {
         self.damper = Damper::default();
+        self.since = None;
         self.of_peers.clear();
         self.exchanged_with.clear();
         self.beat_failing = None;
@@ -185,7 +200,12 @@ impl<'a> Sender<'a> {
     }
 
     fn expire_failure(&mut self) {
-        if self.failed.take_if(|(at, _)| at.elapsed() > FAILURE_SHOWN).is_some() {
+        let has_recovered = self.progress.has_changed().unwrap_or(false);
+        if self
+            .failed
+            .take_if(|(at, _)| has_recovered || at.elapsed() > FAILURE_SHOWN)
+            .is_some()
+        {
             self.notifier.setup.findings.clear("notify");
         }
     }
@@ -214,7 +234,13 @@ impl<'a> Sender<'a> {
 
         let view = member.membership_view();
         let name = |id: &MemberId| view.chain().member(id).map(|admitted| admitted.name.clone());
-        let mut silent = dead_members(&member.watch_peer_states().borrow());
+        let states = member.watch_peer_states().borrow().clone();
+        let is_back =
+            |liveness| matches!(liveness, Liveness::Alive { since_ms } if member.now_ms() >= since_ms + WARM_UP_MS);
+        let silent = states
+            .iter()
+            .filter(|(id, state)| **id != member.id() && !is_back(state.liveness));
+        let mut silent = Vec::from_iter(silent.map(|(id, _)| *id));
         for ((id, digest), answer) in stale.into_iter().zip(answers) {
             let Ok(mut own) = answer else {
                 silent.push(id);
@@ -224,16 +250,31 @@ impl<'a> Sender<'a> {
             // A node is less trusted, and speaks only for itself.
             if view.chain().class(&id) != Some(Class::Control) {
                 let name = name(&id).unwrap_or_default();
-                own = Vec::from_iter(own.into_iter().map(|finding| finding.about_member(&name)));
+                let limit = |finding: Finding| Finding {
+                    severity: finding.severity.min(Severity::Warning),
+                    ..finding.about_member(&name)
+                };
+                own = Vec::from_iter(own.into_iter().take(NODE_FINDINGS_MAX).map(limit));
             }
             self.of_peers.insert(id, (digest, own));
         }
-        let mut findings = setup.findings.all();
-        findings.extend(self.of_peers.values().flat_map(|(_, own)| own).cloned());
+        // The checks decode stored objects.
+        let registry = Arc::clone(&setup.findings);
+        let Ok(all) = tokio::task::spawn_blocking(move || registry.all()).await else {
+            return Observation::default();
+        };
+        let mut findings = Vec::from_iter(all.into_iter().map(|finding| (finding, None)));
+        let own = setup.findings.own().into_iter().filter(plan::is_sent);
+        findings.extend(own.map(|finding| (finding, Some(setup.name.clone()))));
+        for (id, (_, own)) in &self.of_peers {
+            findings.extend(own.iter().map(|finding| (finding.clone(), name(id))));
+        }
         let mut seen = Observation::of(findings);
         seen.silent = silent.iter().filter_map(name).collect();
-        seen.is_complete =
-            member.now_ms() >= WARM_UP_MS && view.replicas().contains(&member.id()) && member.status().quorum;
+        let has_results = self.since.get_or_insert_with(Instant::now).elapsed() >= FIRST_RESULT;
+        let is_warm = has_results && member.now_ms() >= WARM_UP_MS;
+        let has_store = view.replicas().contains(&member.id()) && member.raft_state().is_some();
+        seen.is_complete = is_warm && has_store && member.status().quorum;
         seen
     }
 
@@ -275,6 +316,7 @@ impl<'a> Sender<'a> {
                     TEST_REMEDY,
                 );
                 notifier.setup.findings.set("notify", [finding]);
+                self.progress.mark_unchanged();
                 self.failed = Some((Instant::now(), Instant::now() + RETRY.delay(self.report.failures)));
                 self.report.failures.saturating_add(1)
             }

@@ -56,7 +56,8 @@ pub(crate) fn exceptions(status: &FullStatus) -> Vec<Exception> {
     for member in members.filter(|member| member.state == "dead") {
         add(PROBLEM, &format!("{} is dead", member.name));
     }
-    for controller in &status.controllers {
+    let lacks = |code: &str| status.findings.iter().all(|finding| finding.code != code);
+    for controller in status.controllers.iter().filter(|_| lacks("ControllerFailing")) {
         for stuck in &controller.stuck {
             let (name, key, error) = (&controller.name, &stuck.key, &stuck.error);
             let times = plural(stuck.failures as usize, "time");
@@ -67,7 +68,8 @@ pub(crate) fn exceptions(status: &FullStatus) -> Vec<Exception> {
             add(PROBLEM, &text);
         }
     }
-    if let Some(reason) = &status.pods_not_ready {
+    // A kubelet that is still starting has no finding either.
+    if let Some(reason) = status.pods_not_ready.as_ref().filter(|_| lacks("NodeNotReady")) {
         add(WARNING, &format!("pods cannot run here: {reason}"));
     }
     let findings = status.findings.iter().filter(|finding| finding.code != "QuorumLost");

@@ -49,7 +49,7 @@ const EXPLAIN_DEADLINE: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_millis(800);
 
 /// Returns the status of this member's controllers; empty unless it is the leader.
-fn own(local: &LocalApi) -> Vec<ControllerStatus> {
+pub(crate) fn own(local: &LocalApi) -> Vec<ControllerStatus> {
     local.health().into_iter().map(status).collect()
 }
 
@@ -79,6 +79,30 @@ pub(crate) fn finding(answer: Option<&[ControllerStatus]>) -> Option<Finding> {
         )
         .about_cluster()
     })
+}
+
+/// Returns a finding for each object that a controller keeps failing on.
+pub(crate) fn stuck_findings(controllers: &[ControllerStatus]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for ControllerStatus { name, stuck, .. } in controllers {
+        for StuckKey {
+            key,
+            failures,
+            error,
+            quarantined,
+        } in stuck
+        {
+            let message = match quarantined {
+                true => format!("controller {name} skips {key}: {error}"),
+                false => format!("controller {name} failed to reconcile {key} {failures} times in a row: {error}"),
+            };
+            findings.push(
+                Finding::warning("ControllerFailing", message, "correct or delete that object")
+                    .about("controller", name),
+            );
+        }
+    }
+    findings
 }
 
 /// Returns the scheduler's verdict on each node for a Pod, best node first.
