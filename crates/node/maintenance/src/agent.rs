@@ -1,12 +1,11 @@
 //! A member's side of maintenance: it reports its state, and carries out the orders of control members.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
 use engenho_nft::pause::Pause;
@@ -22,13 +21,21 @@ use crate::Maintenance;
 use crate::api::{Boot, Stage};
 use crate::command::Commands;
 use crate::host::{Host, InstalledService};
+use crate::record::Record;
 
 const REPORT_DEADLINE: Duration = Duration::from_millis(1500);
 const ORDER_DEADLINE: Duration = Duration::from_secs(5);
+/// Interval between attempts to ask systemd.
+const PROOF_RETRY: Duration = Duration::from_secs(5);
+/// Time after which a reboot that has not happened may be ordered again.
+const REBOOT_MAX: Duration = Duration::from_secs(10 * 60);
 /// Time for the reply to an order to leave, before the process restarts.
 const REPLY_GRACE: Duration = Duration::from_millis(300);
-/// Time for which new connections wait for a virtual IP's next holder.
-const PAUSE: Duration = Duration::from_millis(1500);
+/// Longest time for which new connections wait for a virtual IP to leave.
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Time after that for the clients to learn of the next holder.
+const PAUSE_AFTER_MOVE: Duration = Duration::from_secs(1);
+const PAUSE_POLL: Duration = Duration::from_millis(50);
 
 /// A member's state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -38,6 +45,10 @@ pub(crate) struct Report {
     pub stage: Stage,
     /// True if the member is healthy by its own account, and so is its kubelet if it has one.
     pub is_ready: bool,
+    /// True while the member does not know whether it controls its host.
+    pub is_unsure: bool,
+    /// True once it has obeyed an order to reboot.
+    pub is_rebooting: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -66,7 +77,7 @@ mesh_call!(Order as Json => Result<bool, String> as Json<4096>, "maintenance-ord
 
 pub(crate) fn register_calls(table: &mut CallTable, service: &Deferred<Maintenance>) {
     table.add_deferred(service, |service, _, _: GetReport| async move {
-        Ok(service.agent.own_report().await)
+        Ok(service.agent.own_report())
     });
     table.add_deferred(service, |service, _, order: Order| async move {
         Ok(service.agent.carry_out(order).await)
@@ -89,15 +100,16 @@ pub(crate) struct Agent {
     pub stage: Mutex<Stage>,
     /// Cancelled to abort a shutdown.
     pub resumed: CancellationToken,
-    commands: Mutex<Commands>,
+    pub commands: Mutex<Commands>,
+    pub record: Arc<Record>,
     process: u64,
     /// Only for reports. A reboot and a power-off prove it anew.
-    controls_host: AtomicBool,
-    is_rebooting: AtomicBool,
+    controls_host: OnceLock<bool>,
+    rebooting_since: Mutex<Option<Instant>>,
 }
 
 impl Agent {
-    pub(crate) fn new(member: Member, host: Arc<dyn Host>, data_dir: &Path) -> Self {
+    pub(crate) fn new(member: Member, host: Arc<dyn Host>, record: Arc<Record>, data_dir: &Path) -> Self {
         let mut process = [0; 4];
         member.entropy().fill(&mut process);
         Self {
@@ -107,14 +119,30 @@ impl Agent {
             resumed: CancellationToken::new(),
             commands: Mutex::new(Commands::new(data_dir)),
             process: u32::from_le_bytes(process).into(),
-            controls_host: AtomicBool::new(false),
-            is_rebooting: AtomicBool::new(false),
+            record,
+            controls_host: OnceLock::new(),
+            rebooting_since: Mutex::default(),
         }
+    }
+
+    /// Finds out whether this member controls its host. It returns once that is known.
+    pub(crate) async fn learn_host(&self) {
+        loop {
+            if let Ok(service) = InstalledService::prove(&*self.host).await {
+                self.controls_host.get_or_init(|| service.is_some());
+                return;
+            }
+            tokio::time::sleep(PROOF_RETRY).await;
+        }
+    }
+
+    fn is_rebooting(&self) -> bool {
+        (self.rebooting_since.lock()).is_some_and(|since| since.elapsed() < REBOOT_MAX)
     }
 
     pub(crate) async fn report(&self, id: MemberId) -> Result<Report, CallError> {
         match id == self.member.id() {
-            true => Ok(self.own_report().await),
+            true => Ok(self.own_report()),
             false => self.member.request(id, &GetReport, REPORT_DEADLINE).await,
         }
     }
@@ -127,10 +155,7 @@ impl Agent {
         }
     }
 
-    async fn own_report(&self) -> Report {
-        let controls_host =
-            self.controls_host.load(Ordering::Relaxed) || InstalledService::prove(&*self.host).await.is_some();
-        self.controls_host.store(controls_host, Ordering::Relaxed);
+    fn own_report(&self) -> Report {
         let me = self.member.id();
         let states = self.member.watch_peer_states().borrow().clone();
         let kubelet = (states.get(&me)).and_then(|own| NodeAnnouncement::of(&own.announcement).agent);
@@ -141,9 +166,11 @@ impl Agent {
             boot: Boot {
                 kernel: foundation::boot::id().unwrap_or_default(),
                 process: self.process,
-                controls_host,
+                controls_host: self.controls_host.get() == Some(&true),
             },
             stage,
+            is_unsure: self.controls_host.get().is_none(),
+            is_rebooting: self.is_rebooting(),
             is_ready: is_healthy && kubelet.is_none_or(|kubelet| kubelet.not_ready.is_none()),
         }
     }
@@ -156,7 +183,11 @@ impl Agent {
             }
             Order::Resume => self.resume(),
             _ if *self.stage.lock() != Stage::Running => Err(anyhow::anyhow!("it is shutting down")),
-            Order::Pause(addresses) => pause(&addresses),
+            // Control members can run privileged pods on the others, but have no such power over a witness.
+            Order::Pause(_) | Order::Run { .. } if self.member.class() == Some(Class::Witness) => {
+                Err(anyhow::anyhow!("a witness runs no commands, and holds no address"))
+            }
+            Order::Pause(addresses) => pause(addresses),
             Order::Run { id, command } => self.run(id, &command),
             Order::Reboot(boot) => self.reboot(&boot).await,
         };
@@ -164,25 +195,23 @@ impl Agent {
     }
 
     fn run(&self, id: u64, command: &str) -> Result<bool> {
-        // Control members can run privileged pods on the others, but have no such power over a witness.
-        ensure!(
-            self.member.class() != Some(Class::Witness),
-            "a witness runs no commands"
-        );
         let name = member_name(&self.member, &self.member.id());
         let kernel_boot = foundation::boot::id().unwrap_or_default();
         foundation::file::may_hang(|| self.commands.lock().run(id, command, &name, &kernel_boot))
     }
 
     async fn reboot(self: &Arc<Self>, boot: &Boot) -> Result<bool> {
-        if boot.has_ended(&self.own_report().await.boot) {
+        if boot.has_ended(&self.own_report().boot) {
             return Ok(true);
         }
-        if self.is_rebooting.load(Ordering::Relaxed) {
+        if self.is_rebooting() {
             return Ok(false);
         }
+        self.commands.lock().require_idle()?;
         if boot.controls_host {
-            let service = InstalledService::prove(&*self.host).await;
+            let Ok(service) = InstalledService::prove(&*self.host).await else {
+                return Ok(false);
+            };
             tracing::info!("rebooting the host");
             service
                 .context("it is no longer the installed service")?
@@ -192,7 +221,7 @@ impl Agent {
             tracing::info!("restarting only this member, because it is not its host's installed service");
             self.restart();
         }
-        self.is_rebooting.store(true, Ordering::Relaxed);
+        *self.rebooting_since.lock() = Some(Instant::now());
         Ok(false)
     }
 
@@ -206,10 +235,17 @@ impl Agent {
     }
 }
 
-fn pause(addresses: &[IpAddr]) -> Result<bool> {
-    let pause = Pause::begin(addresses)?;
+fn pause(addresses: Vec<IpAddr>) -> Result<bool> {
+    let pause = Pause::begin(&addresses)?;
     let lasting = async move {
-        tokio::time::sleep(PAUSE).await;
+        let moved = async {
+            while addresses.iter().any(|address| UdpSocket::bind((*address, 0)).is_ok()) {
+                tokio::time::sleep(PAUSE_POLL).await;
+            }
+        };
+        if tokio::time::timeout(PAUSE_MAX, moved).await.is_ok() {
+            tokio::time::sleep(PAUSE_AFTER_MOVE).await;
+        }
         drop(pause);
     };
     task::isolated("connection pause", lasting).spawn();

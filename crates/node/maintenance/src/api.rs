@@ -80,11 +80,11 @@ pub struct RebootWithCommand {
 
 call!(RebootWithCommand => Started, Route::post("/v1/reboot/exec", Reach::ClusterAdmin));
 
-/// Reads the latest drain or reboot.
+/// Reads the latest drain or reboot. It names pods of any namespace, so the verb `get` is not enough.
 #[derive(Serialize, Deserialize)]
 pub struct GetOperation;
 
-call!(GetOperation => Option<Operation>, Route::get("/v1/maintenance", Reach::Cluster));
+call!(GetOperation => Option<Operation>, Route::post("/v1/maintenance", Reach::Cluster));
 
 /// Aborts the operation of this kind, or dismisses its failure.
 #[derive(Serialize, Deserialize)]

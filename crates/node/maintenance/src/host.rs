@@ -5,6 +5,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use foundation::input;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -40,16 +41,26 @@ async fn run(program: &str, argument: &str) -> Result<Output> {
 pub(crate) struct InstalledService(());
 
 /// `container` is the output of `systemd-detect-virt --container`. Any doubt counts as a container.
-fn is_proven(service: Option<&str>, has_container_mark: bool, container: Option<&[u8]>) -> bool {
-    service == Some(UNIT) && !has_container_mark && container.is_some_and(|name| name.trim_ascii() == b"none")
+fn is_proven(service: &str, container: &[u8]) -> bool {
+    service == UNIT && container.trim_ascii() == b"none"
 }
 
+/// systemd could not be asked, although this process looks like its service.
+pub(crate) struct Unknown;
+
 impl InstalledService {
-    pub(crate) async fn prove(host: &dyn Host) -> Option<Self> {
-        let service = host.service().await?;
-        let has_mark = CONTAINER_MARKS.iter().any(|mark| Path::new(mark).exists());
-        let container = run("systemd-detect-virt", "--container").await.ok();
-        is_proven(Some(&service), has_mark, container.as_ref().map(|it| &it.stdout[..])).then_some(Self(()))
+    /// Returns `None` if this process is not the installed service.
+    pub(crate) async fn prove(host: &dyn Host) -> Result<Option<Self>, Unknown> {
+        if CONTAINER_MARKS.iter().any(|mark| Path::new(mark).exists()) {
+            return Ok(None);
+        }
+        let Some(service) = host.service().await else {
+            let cgroups = input::read_to_string("/proc/self/cgroup", input::FILE_BYTES_MAX).unwrap_or_default();
+            let is_in_unit = cgroups.contains(&format!("/{UNIT}")) && std::os::unix::process::parent_id() == 1;
+            return if is_in_unit { Err(Unknown) } else { Ok(None) };
+        };
+        let container = run("systemd-detect-virt", "--container").await.map_err(|_| Unknown)?;
+        Ok(is_proven(&service, &container.stdout).then_some(Self(())))
     }
 
     async fn systemctl(&self, verb: &str) -> Result<()> {
@@ -78,17 +89,9 @@ mod tests {
 
     #[test]
     fn only_the_installed_service_outside_a_container_controls_its_host() {
-        let none = Some(&b"none\n"[..]);
-        assert!(is_proven(Some(UNIT), false, none));
-        for (service, has_mark, container) in [
-            (None, false, none),
-            (Some("ci-runner.service"), false, none),
-            (Some(UNIT), true, none),
-            (Some(UNIT), false, Some(&b"lxc\n"[..])),
-            (Some(UNIT), false, Some(&b""[..])),
-            (Some(UNIT), false, None),
-        ] {
-            assert!(!is_proven(service, has_mark, container), "{service:?} {container:?}");
+        assert!(is_proven(UNIT, b"none\n"));
+        for (service, container) in [("ci-runner.service", "none\n"), (UNIT, "lxc\n"), (UNIT, "")] {
+            assert!(!is_proven(service, container.as_bytes()), "{service} {container}");
         }
     }
 }

@@ -51,7 +51,7 @@ pub struct MaintenanceSetup {
 /// The maintenance service of one member. [`Maintenance::lead`] is its task.
 pub struct Maintenance {
     member: Member,
-    record: record::Record,
+    record: Arc<record::Record>,
     objects: objects::Objects,
     agent: Arc<agent::Agent>,
     obstacle: Box<dyn Fn(&str) -> Option<String> + Send + Sync>,
@@ -69,10 +69,11 @@ impl Maintenance {
             groups: vec!["system:masters".into()],
             ..Identity::default()
         };
+        let record = Arc::new(record::Record::new(member.clone(), setup.stores));
         Self {
-            record: record::Record::new(member.clone(), setup.stores),
+            record: Arc::clone(&record),
             objects: objects::Objects::new(member.clone(), Arc::new(router).client(user)),
-            agent: Arc::new(agent::Agent::new(member.clone(), setup.host, &setup.data_dir)),
+            agent: Arc::new(agent::Agent::new(member.clone(), setup.host, record, &setup.data_dir)),
             obstacle: setup.obstacle,
             changed: Notify::new(),
             member,

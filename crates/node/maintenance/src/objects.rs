@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_apimachinery::maintenance::DRAINED;
+use engenho_apimachinery::maintenance::{DRAINED, has};
 use engenho_client::{Client, Kind, Patch, Selector};
 use engenho_lifecycle::replacement::REPLACE;
 use engenho_member::settings::ClusterSettings;
@@ -14,11 +14,11 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use revoada::Member;
 use serde_json::{Value, json};
 
-use crate::pods::{Snapshot, is_cordoned, is_drained};
+use crate::pods::{Snapshot, is_cordoned};
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// The value of [`DRAINED`] on a Node that somebody else had cordoned. A release leaves that cordon.
-const WAS_CORDONED: &str = "was-cordoned";
+/// Annotation of a Node that engenho has cordoned. A release leaves any other cordon.
+const CORDONED: &str = "engenho.io/cordoned";
 
 pub(crate) struct Objects {
     member: Member,
@@ -85,26 +85,31 @@ impl Objects {
         self.patch::<Node>("", node, &patch).await
     }
 
-    /// Cordons a Node, and marks it as drained.
+    /// Cordons a Node, unless it is.
     pub(crate) async fn cordon(&self, node: &Node) -> Result<()> {
-        if is_drained(node) {
+        if is_cordoned(node) {
             return Ok(());
         }
-        let value = if is_cordoned(node) { WAS_CORDONED } else { "true" };
-        let patch = json!({"metadata": {"annotations": {DRAINED: value}}, "spec": {"unschedulable": true}});
+        let patch = json!({"metadata": {"annotations": {CORDONED: "true"}}, "spec": {"unschedulable": true}});
         let name = node.metadata.name.as_deref().unwrap_or_default();
         self.patch::<Node>("", name, &patch).await
     }
 
-    /// Undoes [`Self::cordon`]. Returns whether there was anything to undo.
+    /// Makes the virtual IPs leave a cordoned Node. Unlike a cordon, this takes one write.
+    pub(crate) async fn mark_drained(&self, name: &str) -> Result<()> {
+        let patch = json!({"metadata": {"annotations": {DRAINED: "true"}}});
+        self.patch::<Node>("", name, &patch).await
+    }
+
+    /// Undoes both. Returns whether there was anything to undo.
     pub(crate) async fn uncordon(&self, name: &str) -> Result<bool> {
         let node = bounded(self.client.all::<Node>().get_opt(name)).await?;
-        let Some(value) = node.and_then(|node| node.metadata.annotations?.remove(DRAINED)) else {
-            return Ok(false);
-        };
-        let mut patch = json!({"metadata": {"annotations": {DRAINED: null}}});
-        if value != WAS_CORDONED {
+        let annotations = node.and_then(|node| node.metadata.annotations);
+        let mut patch = json!({"metadata": {"annotations": {DRAINED: null, CORDONED: null}}});
+        if has(&annotations, CORDONED) {
             patch["spec"] = json!({"unschedulable": null});
+        } else if !has(&annotations, DRAINED) {
+            return Ok(false);
         }
         self.patch::<Node>("", name, &patch).await.map(|()| true)
     }
@@ -122,7 +127,7 @@ impl Objects {
     pub(crate) async fn keep_pods(&self, node: &str) -> Result<()> {
         let selector = Selector::fields(&format!("spec.nodeName={node}"));
         for pod in bounded(self.client.all::<Pod>().list(&selector)).await? {
-            if engenho_apimachinery::maintenance::has(&pod.metadata.annotations, REPLACE) {
+            if has(&pod.metadata.annotations, REPLACE) {
                 self.replace(&pod, None).await?;
             }
         }

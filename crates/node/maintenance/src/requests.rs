@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use engenho_admin::{Handlers, caller};
-use engenho_apimachinery::maintenance::SHUT_DOWN;
+use engenho_apimachinery::maintenance::{REBOOTING, SHUT_DOWN};
 use engenho_member::api::member_name;
 use engenho_upgrade::members::candidates;
 use foundation::failure::{Failure, FailureKind, refused as refusal};
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::api::{
     Abort, Drain, GetOperation, Kind, Machine, MachinePlan, Operation, Options, Outcome, Reboot, RebootWithCommand,
-    Release, Released, Started, TIMEOUT_S_MAX,
+    Release, Released, Started, Step, TIMEOUT_S_MAX,
 };
 use crate::pods::plan::Fate;
 use crate::pods::{Snapshot, title};
@@ -240,13 +240,18 @@ impl Maintenance {
             Some(end) if end.outcome == Outcome::Failed && !end.is_dismissed && age_ms < FAILURE_SHOWN_MS => {
                 Finding::warning(
                     "MaintenanceFailed",
-                    format!("the {kind} has failed: {}", end.reason),
-                    format!("run it again, or dismiss this with `engenho {kind} --abort`"),
+                    format!("a {kind} that {by} started has failed"),
+                    format!("`engenho {kind} --watch` shows why, and `engenho {kind} --abort` dismisses this"),
                 )
             }
             Some(_) => return Vec::new(),
         };
-        vec![finding.about_cluster()]
+        // Notifications leave out the absence of the machine that this subject names.
+        let is_away = |step| operation.end.is_none() && matches!(step, Step::Reboot | Step::Recover);
+        match operation.current.as_ref().filter(|current| is_away(current.step)) {
+            Some(current) if *kind == Kind::Reboot => vec![finding.about_member(&current.name)],
+            _ => vec![finding.about_cluster()],
+        }
     }
 }
 
@@ -263,7 +268,8 @@ impl Maintenance {
         };
         let reply = match request {
             Request::Get => self.record.load().await.map(|(operation, _)| {
-                let is_own = |it: &Operation| it.machines.iter().any(|machine| machine.id == peer);
+                let is_own =
+                    |it: &Operation| it.kind == Kind::Drain && it.machines.iter().any(|machine| machine.id == peer);
                 json!(operation.filter(|it| is_control || is_own(it)))
             }),
             Request::Start(start) if is_control || is_own_drain(&start) => {
@@ -336,6 +342,15 @@ impl Maintenance {
             self.check_reboot(&operation).await?;
         }
         if start.options.dry_run {
+            let voters = Vec::from_iter(candidates(&self.member).into_iter().filter(|it| self.may_vote(it.id)));
+            if let (Kind::Drain, [only]) = (start.kind, &voters[..])
+                && start.member == Some(only.id)
+            {
+                return Err(refusal(format!(
+                    "no other member could vote in place of {0}: add a control member, or use `engenho reboot {0}`",
+                    only.name
+                )));
+            }
             return Ok(started);
         }
         if !has_work && let [machine] = &operation.machines[..] {
@@ -343,6 +358,7 @@ impl Maintenance {
                 return Ok(started);
             };
             self.objects.cordon(node).await?;
+            self.objects.mark_drained(&machine.name).await?;
             // A pod may have arrived before the cordon.
             if !self
                 .preview(&operation, machine, &self.objects.snapshot().await?)
@@ -360,6 +376,9 @@ impl Maintenance {
             self.member
                 .change_access(AccessChange::Command { command }, &reason)
                 .await?;
+        }
+        if let (Kind::Drain, [machine]) = (start.kind, &operation.machines[..]) {
+            operation.current = Some(self.current(Kind::Drain, machine.id, &snapshot));
         }
         self.record.save(&mut operation, revision).await?;
         started.operation = Some(operation);
@@ -501,8 +520,15 @@ impl Maintenance {
         if is_awaited {
             self.objects.set_label(&name, SHUT_DOWN, false).await?;
         }
+        if self.objects.labelled(REBOOTING).await?.contains(&name) {
+            self.objects.set_label(&name, REBOOTING, false).await?;
+        }
+        let was_drained = self.objects.uncordon(&name).await?;
+        if was_drained {
+            self.objects.keep_pods(&name).await?;
+        }
         Ok(Released {
-            was_drained: self.objects.uncordon(&name).await? || is_awaited,
+            was_drained: was_drained || is_awaited,
             is_node: self.class_of(id) == Some(Class::Node),
         })
     }

@@ -1,7 +1,9 @@
 //! A trial run of the scheduler for the replacements of a node's pods.
 
+use std::collections::BTreeMap;
+
 use engenho_scheduler::{Cluster, Profile, PvInfo, Verdict, Volumes, explain, key_of};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::{Snapshot, name};
 
@@ -11,6 +13,8 @@ pub(super) enum Misfit {
     NoRoom,
     /// No other node reaches the volume of this claim.
     LocalClaim(String),
+    /// Its devices may exist only on this node.
+    Devices,
     /// It would be scheduled to the cordoned node again.
     ToleratesCordon,
 }
@@ -20,6 +24,8 @@ pub(super) struct Trial<'a> {
     snapshot: &'a Snapshot,
     node: &'a str,
     cluster: Cluster,
+    /// The nodes to which the claims go that attach to one.
+    claims: BTreeMap<String, String>,
 }
 
 impl<'a> Trial<'a> {
@@ -37,6 +43,7 @@ impl<'a> Trial<'a> {
             snapshot,
             node: drained,
             cluster,
+            claims: BTreeMap::new(),
         }
     }
 
@@ -57,13 +64,23 @@ impl<'a> Trial<'a> {
                 return Err(Misfit::LocalClaim(name(&claim.metadata).to_owned()));
             }
         }
+        if pod
+            .spec
+            .iter()
+            .any(|spec| spec.resource_claims.iter().flatten().next().is_some())
+        {
+            return Err(Misfit::Devices);
+        }
+        let exclusive = self.snapshot.exclusive_claims(pod);
+        let taken = Vec::from_iter(exclusive.iter().filter_map(|claim| self.claims.get(claim)));
+        reachable.retain(|node| has_images(node, pod) && taken.iter().all(|it| *it == name(&node.metadata)));
         let mut copy = pod.clone();
         for id in [&mut copy.metadata.name, &mut copy.metadata.uid] {
             id.get_or_insert_default().push('+');
         }
         copy.status = None;
         let spec = copy.spec.get_or_insert_default();
-        (spec.node_name, spec.volumes, spec.resource_claims) = (None, None, None);
+        (spec.node_name, spec.volumes) = (None, None);
         self.cluster.remove_pod(&key_of(pod));
         let mut feasible = explain(&mut self.cluster, &Profile::default(), &copy);
         feasible.retain(|it| matches!(it.verdict, Verdict::Feasible { .. }));
@@ -73,10 +90,32 @@ impl<'a> Trial<'a> {
             None => Misfit::NoRoom,
             Some(best) => {
                 self.cluster.assume(&copy, &best.node, &Volumes::default());
+                (self.claims).extend(exclusive.into_iter().map(|claim| (claim, best.node.clone())));
                 return Ok(());
             }
         };
         self.cluster.upsert_pod(pod);
         Err(misfit)
     }
+}
+
+/// Returns whether a node has the images that a pod never pulls.
+fn has_images(node: &Node, pod: &Pod) -> bool {
+    let containers = pod.spec.iter().flat_map(|spec| {
+        let init = spec.init_containers.iter().flatten();
+        spec.containers.iter().chain(init)
+    });
+    let unpulled = containers.filter(|container| container.image_pull_policy.as_deref() == Some("Never"));
+    unpulled
+        .filter_map(|container| container.image.as_deref())
+        .all(|image| {
+            let listed = node.status.iter().flat_map(|status| status.images.iter().flatten());
+            // The Node has full names.
+            let mut names = listed.flat_map(|listed| listed.names.iter().flatten());
+            names.any(|name| {
+                let mut prefixes = [name.as_str(), name.trim_end_matches(":latest")].into_iter();
+                prefixes
+                    .any(|name| (name.strip_suffix(image)).is_some_and(|rest| rest.is_empty() || rest.ends_with('/')))
+            })
+        })
 }

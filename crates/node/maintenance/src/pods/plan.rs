@@ -30,6 +30,15 @@ pub(crate) enum Fate {
     Stay(String),
 }
 
+/// The limits of a drain's waits.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Patience {
+    /// True if budgets are ignored, and so are replacements once they are overdue.
+    pub force: bool,
+    /// True once the replacements have had their time.
+    pub is_overdue: bool,
+}
+
 /// The next actions of a drain.
 #[derive(Default)]
 pub(crate) struct Moves<'a> {
@@ -40,7 +49,8 @@ pub(crate) struct Moves<'a> {
 }
 
 fn requested(pod: &Pod) -> Option<&str> {
-    pod.metadata.annotations.as_ref()?.get(REPLACE).map(String::as_str)
+    let mode = pod.metadata.annotations.as_ref()?.get(REPLACE)?;
+    [SURGE, EVICT, DELETE].into_iter().find(|known| known == mode)
 }
 
 fn writes_to_host(pod: &Pod) -> bool {
@@ -78,7 +88,7 @@ fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 
 impl Snapshot {
     /// Returns a pod's claims that only one node can mount at a time.
-    fn exclusive_claims(&self, pod: &Pod) -> BTreeSet<String> {
+    pub(super) fn exclusive_claims(&self, pod: &Pod) -> BTreeSet<String> {
         let mut claims = self.claims_of(pod);
         claims.retain(|(claim, volume)| {
             let mut modes = claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
@@ -139,6 +149,14 @@ impl Snapshot {
         if writes_to_host(pod) {
             return stay("it writes to a hostPath volume");
         }
+        // Any other node would mount an empty directory.
+        let mut claims = self.claims_of(pod).into_iter();
+        if let Some((claim, _)) = claims.find(|(_, volume)| {
+            let spec = volume.and_then(|volume| volume.spec.as_ref());
+            spec.is_some_and(|spec| spec.host_path.is_some() && spec.node_affinity.is_none())
+        }) {
+            return Fate::Stay(format!("its claim {} is a hostPath volume", name(&claim.metadata)));
+        }
         if self.was_created_on_its_node(pod) {
             return stay("its workload sets nodeName");
         }
@@ -149,6 +167,7 @@ impl Snapshot {
             Ok(()) => Fate::Evict,
             Err(Misfit::ToleratesCordon) => stay("it tolerates the cordon"),
             Err(_) if !is_shared && owner.kind != "Job" && self.is_served_elsewhere(pod) => Fate::Park,
+            Err(Misfit::Devices) => stay("it has a ResourceClaim"),
             Err(Misfit::NoRoom) => stay("it fits on no other node"),
             Err(Misfit::LocalClaim(claim)) => Fate::Stay(format!("the data of its claim {claim} is only there")),
         }
@@ -273,7 +292,7 @@ impl Snapshot {
         node: &str,
         fates: &[(&'a Pod, Fate)],
         ready_pods: &BTreeMap<String, usize>,
-        force: bool,
+        Patience { force, is_overdue }: Patience,
     ) -> Moves<'a> {
         let mut moves = Moves::default();
         let evict = if force { DELETE } else { EVICT };
@@ -288,13 +307,26 @@ impl Snapshot {
             let siblings = self.pods_of(&owner.uid);
             let wait = match (fate, requested(pod)) {
                 (Fate::Resident | Fate::Stay(_), _) => continue,
-                (Fate::Surge, Some(SURGE)) if siblings.iter().any(|other| is_unschedulable(other)) => {
-                    if force || self.is_served_elsewhere(pod) && is_first(pod, fates) {
+                (Fate::Surge, Some(SURGE)) => {
+                    let lacks_room = siblings.iter().any(|other| is_unschedulable(other));
+                    let is_starting = siblings.iter().any(|it| !is_serving(it) && !is_terminating(it));
+                    let kept = siblings.iter().filter(|it| is_serving(it) && requested(it).is_none());
+                    let is_replaced = kept.count() >= ready_pods.get(&owner.uid).copied().unwrap_or(0);
+                    // A quota allows the replacement only once this pod is gone.
+                    let is_stuck = lacks_room || is_overdue && !is_starting && !is_replaced;
+                    if force && (lacks_room || is_overdue)
+                        || is_stuck && self.is_served_elsewhere(pod) && is_first(pod, fates)
+                    {
                         moves.requests.push((pod, evict));
                     }
-                    format!("room for the replacement of pod {title}")
+                    match self.blocking_budget(pod).filter(|_| is_replaced && is_overdue) {
+                        Some(budget) => {
+                            format!("the PodDisruptionBudget {budget} to allow the eviction of pod {title}")
+                        }
+                        None if lacks_room => format!("room for the replacement of pod {title}"),
+                        None => format!("the replacement of pod {title} to be ready"),
+                    }
                 }
-                (Fate::Surge, Some(SURGE)) => format!("the replacement of pod {title} to be ready"),
                 (Fate::Surge, _) => {
                     moves.requests.push((pod, SURGE));
                     format!("the replacement of pod {title} to be ready")
@@ -313,13 +345,17 @@ impl Snapshot {
                         format!("pod {title} to stop, with the other pods of its claim")
                     }
                 }
+                (Fate::Evict | Fate::Park, Some(EVICT)) if force => {
+                    moves.requests.push((pod, DELETE));
+                    format!("the deletion of pod {title}")
+                }
                 (Fate::Evict | Fate::Park, Some(EVICT | DELETE)) => match self.blocking_budget(pod) {
                     Some(budget) => format!("the PodDisruptionBudget {budget} to allow the eviction of pod {title}"),
                     None => format!("the eviction of pod {title}"),
                 },
                 (Fate::Evict | Fate::Park, _) => {
                     let ready = ready_pods.get(&owner.uid).copied().unwrap_or(0);
-                    let is_whole = self.missing_pod(&owner.uid, ready, false).is_none();
+                    let is_whole = force && is_overdue || self.missing_pod(&owner.uid, ready, false).is_none();
                     if owner.kind == "Job" || !is_serving(pod) || is_whole && busy.insert(&owner.uid) {
                         moves.requests.push((pod, evict));
                     }
@@ -330,7 +366,9 @@ impl Snapshot {
         }
         let stopping = self.pods_on(node).into_iter().filter(|pod| is_terminating(pod));
         (moves.waiting_for).extend(stopping.map(|pod| format!("pod {} to stop", title(&pod.metadata))));
-        moves.waiting_for.extend(self.unready(ready_pods, false));
+        if !(force && is_overdue) {
+            moves.waiting_for.extend(self.unready(ready_pods, false));
+        }
         let kept = BTreeSet::from_iter(fates.iter().flat_map(|(pod, _)| engenho_volumes::users::claims(pod)));
         for volume in &self.volumes {
             let claim = volume.spec.claim.as_ref();

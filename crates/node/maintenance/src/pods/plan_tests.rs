@@ -61,7 +61,7 @@ fn cluster(pods: Vec<Pod>) -> Snapshot {
 }
 
 fn requests(cluster: &Snapshot, ready_pods: &BTreeMap<String, usize>) -> Vec<String> {
-    let moves = cluster.moves("n1", &cluster.fates("n1"), ready_pods, false);
+    let moves = cluster.moves("n1", &cluster.fates("n1"), ready_pods, Patience::default());
     let text = |(pod, mode): &(&Pod, &str)| format!("{} {mode}", name(&pod.metadata));
     moves.requests.iter().map(text).collect()
 }
@@ -170,4 +170,33 @@ fn last_ready_pod_outlasts_a_replacement_without_room() {
     assert!(requests(&cluster, &BTreeMap::new()).is_empty());
     cluster.pods.push(pod("web-c", "n2", "ReplicaSet", &json!({})));
     assert_eq!(requests(&cluster, &BTreeMap::new()), ["web-a evict"]);
+}
+
+#[test]
+fn forced_drain_gives_up_on_an_overdue_replacement() {
+    let mut cluster = cluster(vec![pod("web-a", "n1", "ReplicaSet", &json!({}))]);
+    cluster.pods[0].metadata.annotations = Some([(REPLACE.to_owned(), SURGE.to_owned())].into());
+    for (force, is_overdue, expected) in [(true, false, None), (false, true, None), (true, true, Some(DELETE))] {
+        let patience = Patience { force, is_overdue };
+        let moves = cluster.moves("n1", &cluster.fates("n1"), &cluster.ready_pods("n1"), patience);
+        assert_eq!(moves.requests.first().map(|it| it.1), expected);
+    }
+}
+
+#[test]
+fn pod_whose_data_devices_or_image_cannot_follow_stays() {
+    let never = json!({"containers": [{"name": "a", "image": "app:1", "imagePullPolicy": "Never"}]});
+    let moves = |spec: &Value, change: fn(&mut Snapshot)| {
+        let mut cluster = cluster(vec![pod("db-0", "n1", "StatefulSet", spec)]);
+        change(&mut cluster);
+        cluster.fates("n1")[0].1 == Fate::Evict
+    };
+    assert!(!moves(&json!({"resourceClaims": [{"name": "gpu"}]}), |_| {}));
+    assert!(!moves(&never, |_| {}));
+    assert!(moves(&never, |cluster| {
+        cluster.nodes[1].status.as_mut().unwrap().images = typed(json!([{"names": ["docker.io/library/app:1"]}]));
+    }));
+    assert!(!moves(&claim("local"), |cluster| {
+        cluster.persistent_volumes[0].spec = typed(json!({"hostPath": {"path": "/srv"}}));
+    }));
 }

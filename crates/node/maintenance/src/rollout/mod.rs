@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use engenho_apimachinery::maintenance::{REBOOTING, has};
+use engenho_member::api::member_name;
 use engenho_upgrade::members::candidates;
 use foundation::human;
 use futures_util::future::BoxFuture;
@@ -21,7 +22,7 @@ use self::plan::Next;
 use crate::Maintenance;
 use crate::agent::Order;
 use crate::api::{Current, Kind, Operation, Outcome, Step};
-use crate::pods::plan::Fate;
+use crate::pods::plan::{Fate, Patience};
 use crate::pods::{Snapshot, is_drained, title};
 use crate::shutdown::Awaited;
 
@@ -38,8 +39,11 @@ const ADDRESS_MOVE: Duration = Duration::from_secs(3);
 const SETTLING: Duration = Duration::from_secs(1);
 /// Time for the volumes' primaries to go on without a machine that is about to reboot.
 const DROP_MAX: Duration = Duration::from_secs(10);
+/// Time after which a forced operation stops waiting for pods to be ready.
+const OVERDUE: Duration = Duration::from_secs(60);
 /// Time for the cleanup after a failure or an abort.
 const CLEANUP_MAX: Duration = Duration::from_secs(30);
+const STALE: &str = "no leader continued it for a day";
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 
 /// The result of one tick of a step.
@@ -101,16 +105,20 @@ impl Maintenance {
     /// Drives operations, and the return from a shutdown, whenever this member is the leader. Never returns.
     pub fn lead(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut leadership = self.member.watch_leadership();
-            loop {
-                let term = *leadership.borrow_and_update();
-                tokio::select! {
-                    () = self.lead_term(), if term.is_some() => {}
-                    Ok(()) = leadership.changed() => {}
-                    else => std::future::pending().await,
-                }
-            }
+            tokio::join!(self.agent.learn_host(), self.lead_terms());
         })
+    }
+
+    async fn lead_terms(&self) {
+        let mut leadership = self.member.watch_leadership();
+        loop {
+            let term = *leadership.borrow_and_update();
+            tokio::select! {
+                () = self.lead_term(), if term.is_some() => {}
+                Ok(()) = leadership.changed() => {}
+                else => std::future::pending().await,
+            }
+        }
     }
 
     async fn lead_term(&self) {
@@ -135,6 +143,10 @@ impl Maintenance {
     async fn tick(&self, timers: &mut Option<Timers>) -> Result<bool> {
         let (stored, revision) = self.record.load().await?;
         let Some(stored) = stored.filter(|operation| !operation.is_finished()) else {
+            // A restore or a recovery ends an operation without its cleanup.
+            for name in self.objects.labelled(REBOOTING).await? {
+                self.objects.set_label(&name, REBOOTING, false).await?;
+            }
             return Ok(false);
         };
         let timers = Timers::follow(timers, &stored);
@@ -146,6 +158,8 @@ impl Maintenance {
                 Ok(()) => {}
             }
             operation.current = None;
+        } else if self.agent.commands.lock().was_interrupted(stored.id) {
+            operation.finish(Outcome::Aborted, "the cluster was shut down");
         } else {
             let progress = Box::pin(self.step(&mut operation, timers)).await;
             let progress = progress.unwrap_or_else(|error| Progress::Waiting(vec![format!("a retry ({error:#})")]));
@@ -197,23 +211,19 @@ impl Maintenance {
                 return Ok(Progress::Failed("it is no longer a member".to_owned()));
             }
             if current.step == Step::Recover {
-                return self.recover(current, timers).await;
+                return self.recover(current, operation.force, timers).await;
             }
-            if let Some(boot) = &current.boot
-                && let Ok(report) = self.agent.report(current.id).await
-                && boot.has_ended(&report.boot)
-            {
-                return Ok(Progress::Done);
+            if current.step == Step::Reboot {
+                return self.reboot_step(operation, current, timers).await;
             }
         }
         if operation.is_stale(self.member.clock().unix_ms()) {
-            return Ok(Progress::Failed("no leader continued it for a day".to_owned()));
+            return Ok(Progress::Failed(STALE.to_owned()));
         }
         let Some(current) = current else {
             return self.begin(operation).await;
         };
         match (current.step, &operation.command) {
-            (Step::Drain, _) => self.drain_step(operation, &current, timers).await,
             (Step::Command, Some(command)) => {
                 let order = Order::Run {
                     id: operation.id,
@@ -221,7 +231,7 @@ impl Maintenance {
                 };
                 Ok(self.carry_out(&current, order, "the command to end").await)
             }
-            _ => self.reboot_step(operation, &current, timers).await,
+            _ => self.drain_step(operation, &current, timers).await,
         }
     }
 
@@ -244,13 +254,13 @@ impl Maintenance {
             .or_else(|| (self.obstacle)(name).map(|reason| format!("{name} to be dispensable ({reason})")))
     }
 
+    pub(crate) fn may_vote(&self, id: MemberId) -> bool {
+        let hold = self.member.membership_view().state().hold(&id);
+        self.class_of(id) == Some(Class::Control) && matches!(hold, None | Some(Hold::Pinned(Role::Voter)))
+    }
+
     pub(crate) fn moves_role(&self, id: MemberId) -> bool {
-        let view = self.member.membership_view();
-        let may_vote = |other: MemberId| {
-            self.class_of(other) == Some(Class::Control)
-                && matches!(view.state().hold(&other), None | Some(Hold::Pinned(Role::Voter)))
-        };
-        plan::moves_role(id, &candidates(&self.member), may_vote)
+        plan::moves_role(id, &candidates(&self.member), |other| self.may_vote(other))
     }
 
     /// Chooses the next machine, and records its state.
@@ -272,25 +282,30 @@ impl Maintenance {
                 return Ok(Progress::Waiting(Vec::new()));
             }
         };
-        let name = engenho_member::api::member_name(&self.member, &id);
-        let is_reboot = operation.kind == Kind::Reboot;
-        if is_reboot && let Some(reason) = self.blocker(operation, id, &name) {
+        let name = member_name(&self.member, &id);
+        if let Some(reason) = self.blocker(operation, id, &name) {
             return waiting_for(reason);
         }
         let snapshot = self.objects.snapshot().await?;
         tracing::info!(kind = %operation.kind, member = name, user = operation.by, "draining a member");
         operation.waiting_for.clear();
-        operation.current = Some(Current {
+        operation.current = Some(self.current(operation.kind, id, &snapshot));
+        Ok(Progress::Waiting(Vec::new()))
+    }
+
+    /// Records the state of a machine that is about to be drained.
+    pub(crate) fn current(&self, kind: Kind, id: MemberId, snapshot: &Snapshot) -> Current {
+        let name = member_name(&self.member, &id);
+        Current {
             step: Step::Drain,
             ready_pods: snapshot.ready_pods(&name),
             was_drained: snapshot.node(&name).is_some_and(is_drained),
-            moves_role: is_reboot && self.moves_role(id),
-            hold: view.state().hold(&id),
+            moves_role: kind == Kind::Reboot && self.moves_role(id),
+            hold: self.member.membership_view().state().hold(&id),
             boot: None,
             id,
             name,
-        });
-        Ok(Progress::Waiting(Vec::new()))
+        }
     }
 
     async fn set_hold(&self, id: MemberId, hold: Option<Hold>, reason: &str) -> Result<()> {
@@ -312,6 +327,7 @@ impl Maintenance {
         let snapshot = self.objects.snapshot().await?;
         let addresses = snapshot.addresses_of(name);
         if let Some(node) = snapshot.node(name).filter(|node| !is_drained(node)) {
+            self.objects.cordon(node).await?;
             if !addresses.is_empty() && snapshot.nodes.iter().filter(|node| !is_drained(node)).count() > 1 {
                 match self.agent.order(current.id, Order::Pause(addresses)).await {
                     Ok(Ok(_)) => sleep(IN_FLIGHT).await,
@@ -320,7 +336,7 @@ impl Maintenance {
                 }
                 timers.addresses_until = Instant::now() + ADDRESS_MOVE;
             }
-            self.objects.cordon(node).await?;
+            self.objects.mark_drained(name).await?;
             return Ok(Progress::Waiting(Vec::new()));
         }
         // An address of a Service with local traffic must not be left without a pod.
@@ -328,7 +344,11 @@ impl Maintenance {
             return waiting_for("its virtual IPs to move");
         }
         let fates = snapshot.fates(name);
-        let moves = snapshot.moves(name, &fates, &current.ready_pods, operation.force);
+        let patience = Patience {
+            force: operation.force,
+            is_overdue: timers.began.elapsed() > OVERDUE,
+        };
+        let moves = snapshot.moves(name, &fates, &current.ready_pods, patience);
         for (pod, mode) in moves.requests {
             self.objects.replace(pod, Some(mode)).await?;
         }
@@ -343,12 +363,25 @@ impl Maintenance {
 
     async fn reboot_step(&self, operation: &mut Operation, current: &Current, timers: &mut Timers) -> Result<Progress> {
         let name = current.name.as_str();
+        let report = self.agent.report(current.id).await.ok();
+        let Some(report) = report.filter(|report| !report.is_rebooting) else {
+            return waiting_for("it to come back");
+        };
+        if current.boot.as_ref().is_some_and(|boot| boot.has_ended(&report.boot)) {
+            return Ok(Progress::Done);
+        }
+        if operation.is_stale(self.member.clock().unix_ms()) {
+            return Ok(Progress::Failed(STALE.to_owned()));
+        }
+        // The drain, the command or an election may have taken long.
+        if let Some(reason) = self.blocker(operation, current.id, name) {
+            return waiting_for(reason);
+        }
         let Some(boot) = &current.boot else {
-            // The drain and the command may have taken long.
-            if let Some(reason) = self.blocker(operation, current.id, name) {
-                return waiting_for(reason);
+            if report.is_unsure {
+                return waiting_for("its systemd to answer");
             }
-            let boot = self.agent.report(current.id).await?.boot;
+            let boot = report.boot;
             if boot.controls_host {
                 self.objects.set_label(name, REBOOTING, true).await?;
                 let dropped = async {
@@ -372,7 +405,7 @@ impl Maintenance {
             .await)
     }
 
-    async fn recover(&self, current: &Current, timers: &mut Timers) -> Result<Progress> {
+    async fn recover(&self, current: &Current, force: bool, timers: &mut Timers) -> Result<Progress> {
         let name = current.name.as_str();
         // Gossip may still describe the process that has ended.
         let is_ready = self.agent.report(current.id).await.is_ok_and(|report| report.is_ready);
@@ -382,7 +415,9 @@ impl Maintenance {
         let snapshot = self.objects.snapshot().await?;
         self.return_to_service(current, &snapshot).await?;
         let mut awaited = snapshot.unsynced(name);
-        awaited.extend(snapshot.unready(&current.ready_pods, !current.was_drained));
+        if !force || timers.began.elapsed() < OVERDUE {
+            awaited.extend(snapshot.unready(&current.ready_pods, !current.was_drained));
+        }
         if self.member.membership_view().state().in_flight().is_some() {
             awaited.push("a role change to end".to_owned());
         }

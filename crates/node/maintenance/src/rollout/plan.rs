@@ -29,15 +29,12 @@ pub(crate) fn blocker(operation: &Operation, id: MemberId, all: &[Candidate], in
     }
 }
 
-/// Chooses the next machine, in the order of an upgrade. One that has left the cluster is passed over.
+/// Chooses the next machine of a reboot, in the order of an upgrade. One that has left the cluster is passed over.
 pub(crate) fn next(operation: &Operation, all: &[Candidate], leader: MemberId, in_transition: bool) -> Next {
     let is_pending = |member: &&Candidate| (operation.machines.iter()).any(|it| it.id == member.id && !it.is_done);
     let Some(member) = all.iter().filter(is_pending).min_by_key(|it| it.order(leader)) else {
         return Next::Complete;
     };
-    if operation.kind == Kind::Drain {
-        return Next::Begin(member.id);
-    }
     match blocker(operation, member.id, all, in_transition) {
         Some(reason) => Next::Wait(reason),
         None if members::must_hand_over(all, member.id, leader) => Next::HandOver,

@@ -14,9 +14,11 @@ use engenho_admin::Handlers;
 use engenho_apimachinery::maintenance::SHUT_DOWN;
 use engenho_member::api::member_name;
 use foundation::failure::{Failure, FailureKind};
+use foundation::file::may_hang;
 use foundation::task;
 use futures_util::future::join_all;
 use revoada_core::MemberId;
+use revoada_core::view::Liveness;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::plan::Deadlines;
@@ -28,6 +30,8 @@ use crate::{Maintenance, failure, refused};
 const POLL: Duration = Duration::from_millis(250);
 /// Time for the writes that precede a shutdown. There may be no quorum.
 const PREPARATION_MAX: Duration = Duration::from_secs(3);
+/// Time for an order to reach a member that gossip reports as dead.
+const DEAD_ORDER_MAX: Duration = Duration::from_secs(1);
 /// Time in the last stage for peers and the command to see it.
 const LINGER: Duration = Duration::from_millis(1500);
 
@@ -43,6 +47,11 @@ impl Agent {
         }
         let agent = Arc::clone(self);
         let stopping = async move {
+            if let Some(operation) = agent.record.last_known().0.filter(|it| it.end.is_none())
+                && let Err(error) = may_hang(|| agent.commands.lock().note_interrupted(operation.id))
+            {
+                tracing::warn!(%error, "failed to record the abort of a drain or a reboot");
+            }
             let limit = limit.min(Duration::from_secs(TIMEOUT_S_MAX));
             agent.resumed.run_until_cancelled(agent.shut_down(&peers, limit)).await;
         };
@@ -88,7 +97,11 @@ impl Agent {
             return;
         }
         sleep(LINGER).await;
-        if let Some(service) = InstalledService::prove(&*self.host).await {
+        let mut proof = InstalledService::prove(&*self.host).await;
+        if proof.is_err() {
+            proof = InstalledService::prove(&*self.host).await;
+        }
+        if let Ok(Some(service)) = proof {
             tracing::info!("powering off the host");
             match service.power_off().await {
                 Ok(()) => return,
@@ -144,13 +157,21 @@ impl Maintenance {
         Ok(self.describe(&self.reports().await))
     }
 
-    /// Returns the members as they were before the request.
+    /// A member without a stage in the reply has not obeyed.
     async fn shutdown(&self, request: Shutdown) -> Result<Vec<MemberShutdown>, Failure> {
         self.require_control()?;
         let began = Instant::now();
-        let mut reports = self.reports().await;
-        let answering = reports.iter().filter(|(_, report)| report.is_some());
-        let peers = Vec::from_iter(answering.map(|(id, _)| *id));
+        let outdated = self.outdated();
+        let states = self.member.watch_peer_states().borrow().clone();
+        let mut peers = self.member.membership_view().members();
+        peers.retain(|id| !outdated.contains(id));
+        // A member that seems dead gets the order too, but nobody waits for it.
+        let mut alive = peers.clone();
+        alive.retain(|id| {
+            !states
+                .get(id)
+                .is_some_and(|it| matches!(it.liveness, Liveness::Dead { .. }))
+        });
         let order = match request {
             Shutdown::Abort => Order::Resume,
             Shutdown::Begin { timeout_s } if !(SHUTDOWN_S_MIN..=TIMEOUT_S_MAX).contains(&timeout_s) => {
@@ -159,27 +180,44 @@ impl Maintenance {
             }
             Shutdown::Begin { timeout_s } => {
                 tracing::warn!(user = engenho_admin::caller(), timeout_s, "shutting down the cluster");
-                if !matches!(timeout(PREPARATION_MAX, self.prepare(&peers)).await, Ok(Ok(()))) {
+                if !matches!(timeout(PREPARATION_MAX, self.prepare(&alive)).await, Ok(Ok(()))) {
                     tracing::warn!("failed to record the shutdown; machines that start late may lose their pods");
                 }
                 let left = Duration::from_secs(timeout_s).saturating_sub(began.elapsed());
                 Order::ShutDown {
-                    peers: peers.clone(),
+                    peers: alive.clone(),
                     timeout_ms: left.as_millis() as u64,
                 }
             }
         };
-        let replies = join_all(peers.iter().map(|id| self.agent.order(*id, order.clone()))).await;
-        if matches!(request, Shutdown::Abort) && replies.iter().all(|reply| matches!(reply, Ok(Ok(false)))) {
+        let deliveries = peers.iter().map(|id| self.deliver(*id, &order, alive.contains(id)));
+        let (mut reports, replies) = tokio::join!(self.reports(), join_all(deliveries));
+        if matches!(request, Shutdown::Abort) && !replies.contains(&Some(true)) {
             return Err(refused("no shutdown is in progress"));
         }
-        for (id, reply) in peers.iter().zip(replies) {
-            if !matches!(reply, Ok(Ok(_))) {
-                let row = reports.iter_mut().filter(|(other, _)| other == id);
-                row.for_each(|(_, report)| *report = None);
+        let taken = Vec::from_iter(peers.iter().zip(replies).filter(|it| it.1.is_some()).map(|it| *it.0));
+        for (id, report) in &mut reports {
+            match (taken.contains(id), report.is_some()) {
+                (false, _) => *report = None,
+                (true, false) => *report = self.agent.report(*id).await.ok(),
+                (true, true) => {}
             }
         }
         Ok(self.describe(&reports))
+    }
+
+    /// Gives an order, and repeats it for a member that should answer. Returns `None` if it was not carried out.
+    async fn deliver(&self, id: MemberId, order: &Order, is_alive: bool) -> Option<bool> {
+        let delivering = async {
+            loop {
+                match self.agent.order(id, order.clone()).await {
+                    Err(_) if is_alive => sleep(POLL).await,
+                    reply => return reply.ok()?.ok(),
+                }
+            }
+        };
+        let limit = if is_alive { plan::ORDER_MAX } else { DEAD_ORDER_MAX };
+        timeout(limit, delivering).await.ok().flatten()
     }
 
     /// Labels the Nodes, and aborts a drain or a reboot. An older leader would never remove the labels.

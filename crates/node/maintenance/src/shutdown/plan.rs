@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::api::Stage;
 
 /// Time for the order to reach every member.
-const ORDER_MAX: Duration = Duration::from_secs(5);
+pub(super) const ORDER_MAX: Duration = Duration::from_secs(5);
 /// The last part of the timeout, for the members to stop.
 const STOP: Duration = Duration::from_secs(3);
 /// Number of probes in a row that a member must miss, while its pods may still need this one's volumes.

@@ -10,12 +10,10 @@ use revoada_core::health::Cause;
 use serde_json::{Value, json};
 
 use crate::pods::{is_terminal, phase};
-use crate::replacement::plan as replacement;
+use crate::replacement::plan::{self as replacement, RELEASED};
 
 /// Annotation that is `"true"` on `kube-system` while failover is on. `"false"` exempts a Namespace or a pod.
 const SWITCH: &str = "engenho.io/pod-failover";
-/// Annotation of a pod that serves until its replacement is ready. The value is the reason for its move.
-const RELEASED: &str = "engenho.io/awaits-replacement";
 const INDEX_FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -298,6 +296,9 @@ pub(super) fn release_patch(pod: &Pod, fault: Fault) -> Value {
 pub(super) fn released(pod: &Pod) -> Option<(&OwnerReference, Fault)> {
     let metadata = &pod.metadata;
     let reason = annotation(metadata, RELEASED).filter(|_| metadata.deletion_timestamp.is_none())?;
+    if replacement::is_planned_release(pod) {
+        return None;
+    }
     let cause = Cause::from_name(reason);
     let mut owners = metadata.owner_references.iter().flatten();
     let set = owners.find(|owner| owner.kind == "ReplicaSet" && owner.controller == Some(false))?;

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_apimachinery::maintenance::{RETIRING, has};
+use engenho_apimachinery::maintenance::{DRAINED, RETIRING, has};
 use engenho_controller_runtime::{
     ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches, controller_of,
 };
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -24,6 +24,8 @@ use crate::pods;
 
 /// Interval between checks of a pod that waits for its replacement or its budget.
 const WAITING: Duration = Duration::from_millis(500);
+/// The same after a refused eviction outside a drain. Anyone who may patch a pod can ask for that.
+const REFUSED: Duration = Duration::from_secs(10);
 
 pub(crate) struct PodReplacement {
     context: ControllerContext,
@@ -66,7 +68,7 @@ impl Reconciler for PodReplacement {
     const WORKERS: usize = 1;
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.reads::<ReplicaSet>().reads::<Deployment>();
+        on.reads::<ReplicaSet>().reads::<Deployment>().reads::<Node>();
         let replaced = Arc::clone(&self.replaced);
         on.watches::<Pod>(move |change, _| {
             if !change.after.as_deref().is_some_and(is_being_replaced) {
@@ -87,11 +89,14 @@ impl Reconciler for PodReplacement {
         let deployment = set.as_ref().and_then(|set| controller_of(&set.metadata));
         let deployment = deployment.and_then(|owner| pods::resolve::<Deployment>(cache, &key.namespace, owner));
         let now_unix_ms = self.context.now_unix_ms();
+        let node = cache.get::<Node>(&Key::new("", pods::node_of(&pod)));
+        let is_on_drained_node = node.is_some_and(|node| has(&node.metadata.annotations, DRAINED));
         let step = View {
             pod: &pod,
             set: set.as_deref(),
             deployment: deployment.as_deref(),
             siblings: &self.siblings(&pod),
+            is_on_drained_node,
             now_unix_ms,
         }
         .next();
@@ -108,7 +113,7 @@ impl Reconciler for PodReplacement {
                 if has(&pod.metadata.annotations, RETIRING) {
                     self.patch(key, &plan::retiring_patch(&pod, None)).await?;
                 }
-                Ok(Requeue::After(WAITING))
+                Ok(Requeue::After(if is_on_drained_node { WAITING } else { REFUSED }))
             }
             Step::Retire => self.patch(key, &plan::retiring_patch(&pod, Some(now_unix_ms))).await,
             Step::Delete => {

@@ -16,11 +16,13 @@ pub const REPLACE: &str = "engenho.io/replace";
 pub const SURGE: &str = "surge";
 /// The pod is evicted as soon as its budget allows.
 pub const EVICT: &str = "evict";
-/// The pod is deleted at once, whatever its budget allows.
+/// The pod is deleted at once, whatever its budget allows. That counts only on a drained Node.
 pub const DELETE: &str = "delete";
 
 /// Annotation of a released pod: the number of available pods that its ReplicaSet must have again.
 const AWAITED: &str = "engenho.io/awaits-available-pods";
+/// Annotation of a pod that pod failover has released. A planned release sets it too, so that a leader of 0.4.0 ends it.
+pub(crate) const RELEASED: &str = "engenho.io/awaits-replacement";
 pub(crate) const TEMPLATE_HASH: &str = "pod-template-hash";
 /// Time for Services and gateways to stop sending requests to a pod, before its containers get their stop signal.
 const RETIRING_MS: u64 = 2_000;
@@ -32,6 +34,7 @@ pub(super) struct View<'a> {
     pub deployment: Option<&'a Deployment>,
     /// The other pods of its controller, with those that were released from it.
     pub siblings: &'a [Arc<Pod>],
+    pub is_on_drained_node: bool,
     pub now_unix_ms: u64,
 }
 
@@ -60,6 +63,11 @@ pub fn is_being_replaced(pod: &Pod) -> bool {
     [REPLACE, AWAITED, RETIRING]
         .iter()
         .any(|key| annotation(pod, key).is_some())
+}
+
+/// Returns whether this controller has released a pod, and not pod failover.
+pub(crate) fn is_planned_release(pod: &Pod) -> bool {
+    annotation(pod, AWAITED).is_some()
 }
 
 /// Returns a pod's controller, or the ReplicaSet that it was released from.
@@ -102,7 +110,7 @@ impl View<'_> {
         let Some(mode) = annotation(pod, REPLACE) else {
             return Step::Restore;
         };
-        if mode == DELETE {
+        if mode == DELETE && self.is_on_drained_node {
             return Step::Delete;
         }
         if let Some(since_ms) = annotation(pod, RETIRING) {
@@ -155,7 +163,7 @@ pub(crate) fn release_patch(pod: &Pod, annotations: &Value) -> Value {
 }
 
 pub(super) fn awaiting(available: usize) -> Value {
-    json!({AWAITED: available.to_string()})
+    json!({AWAITED: available.to_string(), RELEASED: "Replaced"})
 }
 
 /// Returns the patch that marks a pod's endpoints as terminating, or ends that.
@@ -177,6 +185,7 @@ pub(super) fn restore_patch(pod: &Pod, set: Option<&ReplicaSet>) -> Value {
                 owner.controller = Some(true);
             }
         }
+        patch["metadata"]["annotations"][RELEASED] = Value::Null;
         patch["metadata"]["ownerReferences"] = json!(owners);
         patch["metadata"]["labels"] = json!({TEMPLATE_HASH: template_hash(set)});
     }
@@ -205,6 +214,7 @@ mod tests {
             set: Some(&serde_json::from_value(set).unwrap()),
             deployment: Some(&serde_json::from_value(deployment).unwrap()),
             siblings,
+            is_on_drained_node: false,
             now_unix_ms: NOW_MS,
         };
         view.next()
@@ -245,6 +255,12 @@ mod tests {
         let asked = pod(Some(1), &json!({REPLACE: EVICT}));
         assert_eq!(step(&asked, &[], 1, &json!({})), Step::Evict);
         assert_eq!(step(&asked, &[pod(Some(1), &json!({}))], 2, &json!({})), Step::Retire);
+    }
+
+    #[test]
+    fn annotation_passes_no_budget_outside_a_drain() {
+        let asked = pod(Some(1), &json!({REPLACE: DELETE}));
+        assert_eq!(step(&asked, &[], 1, &json!({})), Step::Nothing);
     }
 
     #[test]
