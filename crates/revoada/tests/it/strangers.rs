@@ -51,7 +51,7 @@ async fn connect(member: &Node, caller: u8) -> pb::join_client::JoinClient<Chann
     pb::join_client::JoinClient::new(endpoint.connect_with_connector(connector).await.unwrap())
 }
 
-/// Sends a join as 0.3.0 does, without a tag.
+/// Sends a join without a tag.
 async fn join_untagged(member: &Node, caller: u8, secret: [u8; 32]) -> Result<(), pb::Failure> {
     let request = pb::JoinRequest {
         secret: Bytes::copy_from_slice(&secret),
@@ -200,17 +200,15 @@ async fn invalid_ticket_costs_no_log_entry_and_shows_neither_class_nor_quorum() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_release_gets_advice_instead_of_the_chain_and_joins_at_the_issuer() {
+async fn old_release_gets_advice_instead_of_the_chain() {
     let root = tempfile::tempdir().unwrap();
     let issuer = Node::found(root.path(), 238).await;
-    let ticket = issuer.ticket().await;
     let refusal = connect(&issuer, 239)
         .await
         .prove(pb::ProveRequest::default())
         .await
         .unwrap_err();
-    assert!(refusal.message().contains("run `engenho ticket`"), "{refusal}");
-    join_untagged(&issuer, 239, ticket.secret).await.unwrap();
+    assert!(refusal.message().contains("install the cluster's release"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
