@@ -95,7 +95,7 @@ pub use reference::{InvalidReference, Reference, Version};
 pub use registry::credentials::Credentials;
 pub use registry::endpoints::{Registries, RegistryOptions};
 pub use registry::file::read_registries;
-pub use second_copy::{Inventory, InventoryEntry};
+pub use second_copy::{Inventory, InventoryEntry, InventoryVersion};
 pub use signatures::{Signature, SignatureFormat};
 pub use store::index::check_store_format;
 pub use store::records::{Image, Purpose};

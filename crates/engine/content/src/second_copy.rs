@@ -69,6 +69,18 @@ pub struct InventoryEntry {
     pub lineage: Option<u64>,
 }
 
+/// A value that stays equal while the store's [`Inventory`] does, and is much cheaper to get.
+pub struct InventoryVersion {
+    records: Arc<Records>,
+    declined: BTreeSet<Digest>,
+}
+
+impl PartialEq for InventoryVersion {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.records, &other.records) && self.declined == other.declined
+    }
+}
+
 /// The decisions about second copies that are not stored.
 #[derive(Default)]
 pub(crate) struct CopyDecisions {
@@ -120,13 +132,32 @@ impl Images {
             bytes += ENTRY_BYTES + entry.references.iter().map(|text| text.len() + 3).sum::<usize>();
             bytes <= INVENTORY_BYTES_MAX
         });
-        let declined = &mut self.0.second_copies.lock().declined;
-        declined.retain(|_, until| Instant::now() < *until);
         Inventory {
             images: entries.into_iter().map(|(image, it)| (image.id.clone(), it)).collect(),
             tombstones: records.tombstones.iter().cloned().collect(),
-            declined: declined.keys().take(LISTED_MAX).cloned().collect(),
+            declined: self.declined(),
         }
+    }
+
+    /// Returns the version of the inventory.
+    pub fn inventory_version(&self) -> InventoryVersion {
+        InventoryVersion {
+            records: self.0.store.records(),
+            declined: self.declined(),
+        }
+    }
+
+    fn declined(&self) -> BTreeSet<Digest> {
+        let declined = &mut self.0.second_copies.lock().declined;
+        declined.retain(|_, until| Instant::now() < *until);
+        declined.keys().take(LISTED_MAX).cloned().collect()
+    }
+
+    /// Returns true if this member knows that a control member imported the image `id` under a fully qualified tag.
+    pub fn is_vouched(&self, tag: &str, id: &Digest) -> bool {
+        self.0.store.records().tags.get(tag).is_some_and(|latest| {
+            latest.change.is_import && !latest.change.is_untrusted && latest.build.id.as_ref() == Some(id)
+        })
     }
 
     /// Sets the images that garbage collection keeps, although their importer has them too.
@@ -169,7 +200,13 @@ impl Images {
                     pull::from_members(self.0.clone(), reference, resolution).await?;
                 }
             }
-            match self.0.store.records().images.contains_key(id) {
+            // A private image with this ID is no copy that others can use.
+            let records = self.0.store.records();
+            match records
+                .images
+                .get(id)
+                .is_some_and(|image| entry(&records, image).is_some())
+            {
                 true => Ok(()),
                 false => Err(ContentError::NotPresent(id.to_string())),
             }

@@ -207,6 +207,11 @@ async fn ready_pod_of_a_silent_member_is_no_replacement() {
 #[tokio::test(start_paused = true)]
 async fn replica_moves_to_a_node_that_returns_within_its_budget_and_a_lone_pod_stays() {
     let (world, term) = start(&[("web", 2, "100m"), ("lone", 1, "100m")]).await;
+    // A request that nothing carries out holds up no other pod.
+    let metadata =
+        json!({"name": "stuck", "annotations": {"engenho.io/replace": "x", "engenho.io/rebalancing": "true"}});
+    let spec = json!({"containers": [{"name": "c", "image": "i"}], "schedulerName": "other"});
+    world.create(PODS, json!({"metadata": metadata, "spec": spec})).await;
     let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
     let spec = json!({"maxUnavailable": 0, "selector": {"matchLabels": {"app": "web"}}});
     world

@@ -162,7 +162,7 @@ impl Network {
             services: watch::Sender::new(Vec::new()),
             members: watch::Sender::default(),
             settings: watch::Sender::new(settings),
-            is_provisional: AtomicBool::new(false),
+            is_provisional: AtomicBool::new(Settings::provisional_mark(&options.state_dir).exists()),
             status: watch::Sender::new(status),
             options,
         };
@@ -548,6 +548,7 @@ impl Network {
         let Some(settings) = blocking(move || Ok(Settings::recall(&options))).await? else {
             return Ok(());
         };
+        files::replace(&Settings::provisional_mark(&inner.options.state_dir), b"")?;
         inner.is_provisional.store(true, Ordering::Relaxed);
         let own = BTreeSet::from_iter(settings.ranges.iter().copied());
         let kernel = Kernel::open()?;
@@ -628,6 +629,7 @@ impl Network {
             problems.extend(self.guard_encryption(&plan, encrypted.index).await);
         }
         problems.extend(local?);
+        files::remove(&Settings::provisional_mark(&inner.options.state_dir))?;
         inner.is_provisional.store(false, Ordering::Relaxed);
         let settings = plan.settings.clone();
         let all = inner.options.clone();

@@ -34,6 +34,11 @@ impl Settings {
         dir.join("settings.json")
     }
 
+    /// Returns the file that marks the settings in `dir` as [recalled](Self::recall), also for a restarted daemon.
+    pub(crate) fn provisional_mark(dir: &Path) -> PathBuf {
+        dir.join("provisional")
+    }
+
     /// Loads the settings from `dir`, if they exist.
     pub(crate) fn load(dir: &Path) -> Result<Option<Self>, Error> {
         let path = Self::path(dir);
@@ -82,7 +87,7 @@ impl Settings {
 
     /// Removes the settings from `dir`. No pod can be attached afterwards.
     pub(crate) fn remove(dir: &Path) -> Result<(), Error> {
-        files::remove(&Self::path(dir))
+        files::remove(&Self::path(dir)).and(files::remove(&Self::provisional_mark(dir)))
     }
 }
 

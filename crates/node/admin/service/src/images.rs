@@ -56,6 +56,6 @@ impl AdminService {
 
     async fn check_image_removal(&self, CheckImageRemoval(name): CheckImageRemoval) -> Result<(), Failure> {
         let last = self.content.last_copies_in(&name).await.map_err(unchecked)?;
-        check_images("this member", &last, "remove it anyway").map_err(refused)
+        check_images("this member", &last, "remove it with its second copies").map_err(refused)
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use engenho_content::{ContentError, Images, Inventory};
+use engenho_content::{ContentError, Digest, Images, Inventory, InventoryVersion};
 use engenho_member::announce::NodeAnnouncement;
 use engenho_peers::Exchange;
 use foundation::Backoff;
@@ -149,21 +149,24 @@ impl ImageService {
 
     /// Makes the copies that each plan asks for, one at a time.
     async fn fetch_all(&self, images: &Images, mut wanted: watch::Receiver<Vec<Fetch>>) {
-        let mut backoff = DECLINE;
+        let mut failures: BTreeMap<Digest, u32> = BTreeMap::new();
         while wanted.changed().await.is_ok() {
             let fetches = wanted.borrow_and_update().clone();
-            let mut pause = None;
             for fetch in fetches {
-                if !wanted.borrow().contains(&fetch) {
+                let is_credible =
+                    fetch.is_trusted || fetch.references.iter().any(|it| images.is_vouched(it, &fetch.id));
+                if !is_credible || !wanted.borrow().contains(&fetch) {
                     continue;
                 }
                 if let Err(error) = self.fetch(images, &fetch).await {
                     let name = fetch.references.first();
                     let error = format!("{error:#}");
                     tracing::warn!(name, error, "failed to make the second copy of an imported image");
-                    images.decline(fetch.id, *pause.get_or_insert_with(|| backoff.next_delay()));
+                    let count = failures.entry(fetch.id.clone()).or_default();
+                    *count = count.saturating_add(1);
+                    images.decline(fetch.id, DECLINE.delay(*count));
                 } else {
-                    backoff.reset();
+                    failures.remove(&fetch.id);
                 }
             }
         }
@@ -203,7 +206,7 @@ struct Keeper<'a> {
     started_ms: u64,
     peers: BTreeMap<MemberId, Peer>,
     /// The inventory that this member has announced.
-    own: Option<Arc<Inventory>>,
+    own: Option<(InventoryVersion, Arc<Inventory>)>,
 }
 
 impl Keeper<'_> {
@@ -239,15 +242,22 @@ impl Keeper<'_> {
 
     /// Returns this member's inventory, and announces it if it has changed.
     fn announce(&mut self) -> Arc<Inventory> {
-        let inventory = self.images.inventory();
-        if let Some(own) = self.own.as_ref().filter(|own| ***own == inventory) {
-            return Arc::clone(own);
-        }
-        self.service.announcer.update(|_, extra| {
-            extra.image_platform = Some(self.images.platform().to_string());
-            extra.image_inventory = hash(&inventory);
+        let version = self.images.inventory_version();
+        let known = match self.own.take() {
+            Some((before, inventory)) if before == version => Some(inventory),
+            Some((_, inventory)) => Some(inventory).filter(|known| **known == self.images.inventory()),
+            None => None,
+        };
+        let inventory = known.unwrap_or_else(|| {
+            let inventory = self.images.inventory();
+            self.service.announcer.update(|_, extra| {
+                extra.image_platform = Some(self.images.platform().to_string());
+                extra.image_inventory = hash(&inventory);
+            });
+            Arc::new(inventory)
         });
-        Arc::clone(self.own.insert(Arc::new(inventory)))
+        self.own = Some((version, Arc::clone(&inventory)));
+        inventory
     }
 
     fn read_announcements(&mut self) {

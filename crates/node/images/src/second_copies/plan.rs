@@ -39,6 +39,8 @@ pub(super) struct Fetch {
     /// Zero if only references are missing.
     pub bytes: u64,
     pub lineage: u64,
+    /// False if only members of the class node offer it. They can invent any number of images.
+    pub is_trusted: bool,
 }
 
 /// One member's part.
@@ -114,12 +116,13 @@ impl<'a> Copies<'a> {
             let is_missing = |text: &&String| own.is_none_or(|own| !own.references.contains(*text));
             references.extend(entry.references.iter().filter(is_credible).filter(is_missing).cloned());
         }
-        let (_, source) = sources.iter().max_by_key(|(holder, _)| holder.is_trusted)?;
+        let (holder, source) = sources.iter().max_by_key(|(holder, _)| holder.is_trusted)?;
         (!references.is_empty()).then(|| Fetch {
             id: self.id.clone(),
             references,
             bytes: if own.is_some() { 0 } else { source.bytes },
             lineage,
+            is_trusted: holder.is_trusted,
         })
     }
 }

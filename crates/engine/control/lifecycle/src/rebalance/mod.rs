@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::maintenance::has;
 use engenho_controller_runtime::rebalancing::{Availability, Rounds, Turn};
 use engenho_controller_runtime::{
     ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches, controller_of,
@@ -23,14 +24,15 @@ use tokio::time::Instant;
 
 use self::plan::{Replicas, Storage};
 use crate::Placer;
-use crate::pod_failover::plan::{is_active, switch};
+use crate::pod_failover::plan::{is_active, is_serving, switch};
 use crate::pods::{self, node_of};
-use crate::replacement::{EVICT, REPLACE, SURGE, can_surge, is_being_replaced};
+use crate::replacement::{EVICT, REPLACE, SURGE, can_surge};
 
-/// Annotation of a pod whose replacement this controller asked for, with the time in Unix milliseconds.
-const REBALANCING: &str = "engenho.io/rebalancing-since";
+/// Annotation of a pod whose replacement this controller asked for. A new leader takes such a move over.
+const REBALANCING: &str = "engenho.io/rebalancing";
+const ARCHITECTURE: &str = "kubernetes.io/arch";
 /// Time after which a move is cancelled, because the replacement is not ready or the budget does not allow it.
-const MOVE_MS_MAX: u64 = 300_000;
+const MOVE_MAX: Duration = Duration::from_secs(300);
 /// Time between two moves, and between two looks at workloads that cannot move yet.
 const PAUSE: Duration = Duration::from_secs(10);
 /// Interval between checks of a move.
@@ -45,8 +47,8 @@ pub(crate) struct Rebalancer {
     placer: Arc<dyn Placer>,
     rounds: Mutex<Rounds>,
     round: Mutex<Round>,
-    /// The pods that are being replaced, also for a drain.
-    replaced: Arc<Mutex<BTreeSet<Key>>>,
+    /// The moves under way, each with its deadline. `None` until those of an earlier leader have been looked for.
+    moves: Mutex<Option<Vec<(Key, Instant)>>>,
 }
 
 /// The progress of one round. Workloads are identified by their controllers' UIDs.
@@ -72,9 +74,8 @@ fn only_key(is_due: bool) -> Vec<Key> {
     Vec::from_iter(is_due.then(|| Key::new("", Rebalancer::NAME)))
 }
 
-fn rebalancing_since_ms(pod: &Pod) -> Option<u64> {
-    let since = pod.metadata.annotations.as_ref()?.get(REBALANCING)?;
-    Some(since.parse().unwrap_or(0))
+fn is_moving(pod: &Pod) -> bool {
+    is_active(pod) && has(&pod.metadata.annotations, REBALANCING)
 }
 
 impl Rebalancer {
@@ -86,7 +87,7 @@ impl Rebalancer {
             placer,
             rounds: Mutex::default(),
             round: Mutex::default(),
-            replaced: Arc::default(),
+            moves: Mutex::default(),
         }
     }
 
@@ -197,31 +198,57 @@ impl Rebalancer {
         })
     }
 
-    /// Cancels the moves that take too long. Returns true if any pod is being replaced.
+    /// Cancels the moves that take too long. Returns true if one is under way.
+    ///
+    /// Any pod can have the annotation, so it counts only at the start of a term, and only for one deadline.
     async fn watch_moves(&self) -> Result<bool, ControlError> {
-        let replaced = self.replaced.lock().clone();
-        let now_ms = self.context.now_unix_ms();
-        let mut is_moving = false;
-        for key in &replaced {
-            let pod = self.context.cache.get::<Pod>(key);
-            let Some(pod) = pod.filter(|pod| is_active(pod)) else {
+        let cache = &self.context.cache;
+        let known = self.moves.lock().clone();
+        let moves = known.unwrap_or_else(|| {
+            let earlier = cache.all::<Pod>().into_iter().filter(|pod| is_moving(pod));
+            earlier.map(|pod| (Key::of(&*pod), Instant::now() + MOVE_MAX)).collect()
+        });
+        let mut left = Vec::new();
+        let mut result = Ok(());
+        for (key, deadline) in moves {
+            let Some(pod) = cache.get::<Pod>(&key).filter(|pod| is_moving(pod)) else {
                 continue;
             };
-            is_moving = true;
-            if rebalancing_since_ms(&pod).is_some_and(|since_ms| now_ms.abs_diff(since_ms) >= MOVE_MS_MAX) {
-                let mut annotations = json!({REBALANCING: null});
-                let node = self.context.cache.get::<Node>(&Key::new("", node_of(&pod)));
-                // A drain has taken the move over.
-                if node.is_none_or(|node| Availability::of(&node) != Availability::InMaintenance) {
-                    annotations[REPLACE] = json!(null);
-                    let message = "The pod stays, because its replacement or its PodDisruptionBudget took too long";
-                    self.recorder.warning(&*pod, "RebalancingCancelled", message.to_owned());
-                }
-                let patch = json!({"metadata": {"uid": pod.metadata.uid, "annotations": annotations}});
-                self.objects.merge::<Pod>(key, "", &patch).await?;
+            if Instant::now() < deadline {
+                left.push((key, deadline));
+            } else if let Err(error) = self.cancel(&pod).await {
+                // A webhook may refuse the change for good.
+                left.extend((Instant::now() < deadline + MOVE_MAX).then_some((key, deadline)));
+                result = Err(error);
             }
         }
-        Ok(is_moving)
+        let is_under_way = !left.is_empty();
+        *self.moves.lock() = Some(left);
+        result.map(|()| is_under_way)
+    }
+
+    async fn cancel(&self, pod: &Pod) -> Result<(), ControlError> {
+        let mut annotations = json!({REBALANCING: null});
+        let node = self.context.cache.get::<Node>(&Key::new("", node_of(pod)));
+        // Otherwise a drain has taken the move over.
+        if node.is_none_or(|node| Availability::of(&node) != Availability::InMaintenance) {
+            annotations[REPLACE] = json!(null);
+            let message = "The pod stays, because its replacement or its PodDisruptionBudget took too long";
+            self.recorder.warning(pod, "RebalancingCancelled", message);
+        }
+        let patch = json!({"metadata": {"uid": pod.metadata.uid, "annotations": annotations}});
+        self.objects.merge::<Pod>(&Key::of(pod), "", &patch).await.map(drop)
+    }
+
+    /// Returns true if all the nodes have the architecture of the pod's own, for which alone its images may exist.
+    fn have_same_architecture(&self, pod: &Pod, nodes: &[String]) -> bool {
+        let architecture = |name: &str| {
+            let node = self.context.cache.get::<Node>(&Key::new("", name))?;
+            node.metadata.labels.as_ref()?.get(ARCHITECTURE).cloned()
+        };
+        nodes
+            .iter()
+            .all(|node| architecture(node) == architecture(node_of(pod)))
     }
 
     /// Starts a move if there is one. Returns false if the round has nothing left to do.
@@ -249,11 +276,17 @@ impl Rebalancer {
                 None => {}
             }
         }
+        let replicas = workloads.iter().flat_map(|workload| &workload.replicas.pods);
+        let doubtful = BTreeSet::from_iter(replicas.filter(|pod| !is_serving(pod)).map(|pod| node_of(pod)));
         for batch in candidates.chunks(TRIALS_MAX) {
             let trials = Vec::from_iter(batch.iter().map(|(it, pod)| (&***pod, it.replicas.is_sequential)));
             for ((workload, pod), nodes) in batch.iter().zip(self.placer.destinations(&trials)) {
-                let is_improved = workload.replicas.is_improved(pod, &nodes);
-                if is_improved && !pods::evict(&self.objects, pod, true).await? {
+                // Without a surge, the pod is gone before its replacement shows whether it can run there.
+                let is_at_risk = workload.mode == EVICT;
+                let is_improved = workload.replicas.is_improved(pod, &nodes)
+                    && (!is_at_risk || self.have_same_architecture(pod, &nodes));
+                let is_doubtful = is_at_risk && nodes.iter().any(|node| doubtful.contains(node.as_str()));
+                if is_improved && (is_doubtful || !pods::evict(&self.objects, pod, true).await?) {
                     is_waiting = true;
                     continue;
                 }
@@ -270,8 +303,10 @@ impl Rebalancer {
     }
 
     async fn start_move(&self, pod: &Pod, mode: &str) -> Result<(), ControlError> {
-        let annotations = json!({REPLACE: mode, REBALANCING: self.context.now_unix_ms().to_string()});
+        let annotations = json!({REPLACE: mode, REBALANCING: "true"});
         let patch = json!({"metadata": {"uid": pod.metadata.uid, "annotations": annotations}});
+        // The change may succeed although its answer is lost.
+        *self.moves.lock() = Some(vec![(Key::of(pod), Instant::now() + MOVE_MAX)]);
         self.objects.merge::<Pod>(&Key::of(pod), "", &patch).await?;
         self.rounds.lock().note_move(Instant::now(), PAUSE);
         let node = node_of(pod);
@@ -287,27 +322,12 @@ impl Reconciler for Rebalancer {
     const WORKERS: usize = 1;
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.reads::<Namespace>().reads::<ReplicationController>();
+        on.reads::<Pod>().reads::<Namespace>().reads::<ReplicationController>();
         on.reads::<PersistentVolumeClaim>().reads::<PersistentVolume>();
         on.reads::<ReplicaSet>().reads::<Deployment>().reads::<StatefulSet>();
         on.watches::<Node>(|change, _| {
             let availability = |node: &Option<Arc<Node>>| node.as_deref().map(Availability::of);
             only_key(availability(&change.before) != availability(&change.after))
-        });
-        let replaced = Arc::clone(&self.replaced);
-        on.watches::<Pod>(move |change, _| {
-            let is_own = |pod: &Pod| rebalancing_since_ms(pod).is_some();
-            match change
-                .after
-                .as_deref()
-                .filter(|pod| is_being_replaced(pod) || is_own(pod))
-            {
-                Some(pod) => only_key(replaced.lock().insert(change.key.clone()) && is_own(pod)),
-                None => {
-                    replaced.lock().remove(&change.key);
-                    Vec::new()
-                }
-            }
         });
     }
 

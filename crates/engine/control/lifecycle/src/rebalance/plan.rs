@@ -87,6 +87,11 @@ impl Replicas {
             .iter()
             .flat_map(|spec| &spec.resource_claims)
             .any(|claims| !claims.is_empty());
+        let mut containers = pod
+            .spec
+            .iter()
+            .flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+        let has_local_image = containers.any(|container| container.image_pull_policy.as_deref() == Some("Never"));
         let users = |claim: &str| {
             let uses = |other: &&Arc<Pod>| volumes(other).any(|volume| claim_of(volume) == Some(claim));
             self.pods.iter().filter(uses).count()
@@ -107,7 +112,11 @@ impl Replicas {
                     || volume.csi.as_ref().is_some_and(|csi| csi.read_only == Some(true))
             }
         };
-        !is_held && !has_devices && switch(&pod.metadata) != Some(false) && volumes(pod).all(follows)
+        !is_held
+            && !has_devices
+            && !has_local_image
+            && switch(&pod.metadata) != Some(false)
+            && volumes(pod).all(follows)
     }
 }
 
@@ -177,6 +186,16 @@ mod tests {
             replicas.is_sequential = is_sequential;
             assert_eq!(source(&replicas, "ab", storage), expected);
         }
+    }
+
+    #[test]
+    fn pod_that_never_pulls_its_image_stays() {
+        let mut replicas = stateless("aa");
+        for pod in &mut replicas.pods {
+            let container = serde_json::from_value(json!({"name": "c", "imagePullPolicy": "Never"})).unwrap();
+            Arc::make_mut(pod).spec.as_mut().unwrap().containers.push(container);
+        }
+        assert_eq!(source(&replicas, "ab", Storage::Local), None);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use engenho_replica_store::VolumeDisk;
+use engenho_replica_store::{Error, VolumeDisk};
 use engenho_replication::{
     REGION_BYTES, Record, RepairPart, RepairRequest, RepairResponse, Report, Snapshot, SnapshotState, Tuning,
 };
@@ -16,14 +16,28 @@ use super::repair::Peers;
 /// The delay after a failed copy. A full disk may stay so for long, and each attempt reads much.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
+/// The number of retries for which an unused volume is not suspended.
+const PROMPT_RETRIES: u32 = 8;
+
 /// The state of this node's copying of a volume's snapshots.
 #[derive(Default)]
 pub(super) struct SnapshotCopy {
-    pub is_running: bool,
+    is_running: bool,
     failures: u32,
     retry_at: Option<Instant>,
     /// The reason why the last attempt failed, while a snapshot is missing.
     pub problem: Option<String>,
+    /// Set during an attempt when the disk is too full.
+    has_met_full_disk: bool,
+    /// The free space that the next attempt needs, because the last one failed with less.
+    needed_bytes: u64,
+}
+
+impl SnapshotCopy {
+    /// Returns true while a copy runs, or a failed one is soon tried again.
+    pub(super) fn has_work(&self) -> bool {
+        self.is_running || (1..=PROMPT_RETRIES).contains(&self.failures)
+    }
 }
 
 /// Returns the snapshots to copy, newest first: each is then stored as its difference from the one before.
@@ -58,6 +72,7 @@ impl Volume {
         if missing.is_empty() {
             state.failures = 0;
             state.retry_at = None;
+            state.needed_bytes = 0;
             self.publish(&mut state.problem, None);
         } else if !state.is_running && state.retry_at.is_none_or(|at| at <= Instant::now()) {
             let started = self.spawn("volume snapshot copy", move |volume| volume.copy_snapshots(&missing));
@@ -66,6 +81,16 @@ impl Volume {
     }
 
     fn copy_snapshots(&self, missing: &[(String, Snapshot)]) {
+        let space = self.host.store.space().ok();
+        {
+            let mut state = self.snapshot_copy.lock();
+            if space.is_some_and(|space| space.free_bytes < state.needed_bytes) {
+                state.is_running = false;
+                state.retry_at = Some(Instant::now() + RETRY.delay(state.failures));
+                state.failures = state.failures.saturating_add(1);
+                return;
+            }
+        }
         self.host.copying.fetch_add(1, Relaxed);
         let mut peers = Peers::new(&self.host);
         let mut problem = None;
@@ -81,6 +106,8 @@ impl Volume {
         self.host.copying.fetch_sub(1, Relaxed);
         let mut state = self.snapshot_copy.lock();
         state.is_running = false;
+        let space = space.filter(|_| std::mem::take(&mut state.has_met_full_disk));
+        state.needed_bytes = space.map_or(0, |space| space.free_bytes + space.reserve_bytes / 2);
         // Also after a success, because the report shows it a moment later.
         state.retry_at = Some(Instant::now() + RETRY.delay(state.failures));
         state.failures = if problem.is_some() {
@@ -98,7 +125,7 @@ impl Volume {
         &self,
         id: &str,
         cut: u64,
-        step: impl FnOnce(&mut VolumeDisk) -> Result<T, engenho_replica_store::Error>,
+        step: impl FnOnce(&mut VolumeDisk) -> Result<T, Error>,
     ) -> Result<T, String> {
         let mut replica = self.replica.lock();
         let record = self.record();
@@ -107,7 +134,10 @@ impl Volume {
             .get(id)
             .is_some_and(|it| it.state == SnapshotState::Ready && it.cut == cut);
         let result = match replica.as_mut().filter(|machine| is_wanted && machine.is_current()) {
-            Some(machine) => step(machine.disk_mut()).map_err(|error| error.to_string()),
+            Some(machine) => step(machine.disk_mut()).map_err(|error| {
+                self.snapshot_copy.lock().has_met_full_disk |= matches!(error, Error::Full);
+                error.to_string()
+            }),
             None => Err("the snapshot is being deleted, or the replica is not in sync".to_owned()),
         };
         parking_lot::MutexGuard::unlock_fair(replica);

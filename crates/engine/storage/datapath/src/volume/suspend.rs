@@ -94,7 +94,7 @@ impl Volume {
         };
         let is_scrubbing = *self.scrub.lock() == Scrub::Running
             || self.record().pending_snapshot_scrub(&self.host.config.node).is_some();
-        let is_copying = self.snapshot_copy.lock().is_running;
+        let is_copying = self.snapshot_copy.lock().has_work();
         if is_scrubbing || is_copying || !replica.as_ref().is_some_and(|machine| self.is_at_rest(machine)) {
             return false;
         }

@@ -168,7 +168,7 @@ impl Reconciler for Rebalancer {
         let mut volumes = self.cluster.cache.all::<CachedVolume>();
         if let Some((volume, from)) = volumes.iter().find_map(|volume| Some((volume, leaving_node(volume)?))) {
             let record = volume.spec.record.as_ref();
-            let is_under_way = record.is_some_and(|it| it.state_of(from).is_some() && plan::can_leave(it, from));
+            let is_under_way = record.is_some_and(|it| it.state_of(from).is_some() && !it.is_attached_to(from));
             // The planner then keeps the number of copies that the volume asks for, on whichever nodes.
             if !is_under_way || !is_sound(volume) {
                 self.annotate(volume, None).await?;

@@ -16,17 +16,11 @@ pub(super) struct Load {
 
 pub(super) type Loads = BTreeMap<String, Load>;
 
-/// Returns true if the node's copy need not stay: it serves no pod, and shares its blocks with no snapshot.
-pub(super) fn can_leave(record: &Record, node: &str) -> bool {
-    let has_snapshots = record.snapshots.values().any(|it| it.holders.contains(node));
-    !record.is_attached_to(node) && !has_snapshots
-}
-
 /// Returns the nodes whose copies could move, those with the most copies first.
 pub(super) fn sources<'a>(record: &'a Record, loads: &Loads) -> Vec<&'a str> {
     let is_at_rest = record.replicas.values().all(|it| it.state == ReplicaState::InSync);
     let has_target = |from: &str| loads.keys().any(|to| is_improved(record, loads, from, to));
-    let is_source = |node: &&str| is_at_rest && !record.is_primary(node) && can_leave(record, node) && has_target(node);
+    let is_source = |node: &&str| is_at_rest && !record.is_primary(node) && has_target(node);
     let mut sources = Vec::from_iter(record.in_sync().filter(is_source));
     sources.sort_by_key(|node| std::cmp::Reverse(loads.get(*node).map(|load| load.copies)));
     sources
@@ -52,7 +46,7 @@ pub(super) fn is_improved(record: &Record, loads: &Loads, from: &str, to: &str) 
 
 #[cfg(test)]
 mod tests {
-    use engenho_replication::{Placement, Snapshot};
+    use engenho_replication::Placement;
 
     use super::*;
 
@@ -99,16 +93,10 @@ mod tests {
     }
 
     #[test]
-    fn copy_stays_while_it_holds_a_snapshot_or_another_catches_up() {
+    fn copy_stays_while_another_catches_up() {
         let loads = loads([3, 3, 0], ["", "", ""], 10);
-        let mut holding = record();
-        let snapshot = Snapshot {
-            holders: ["b".to_owned()].into(),
-            ..Snapshot::default()
-        };
-        holding.snapshots.insert("s".to_owned(), snapshot);
         let mut syncing = record();
         syncing.replicas.insert("d".to_owned(), Placement::default());
-        assert!(sources(&holding, &loads).is_empty() && sources(&syncing, &loads).is_empty());
+        assert!(sources(&syncing, &loads).is_empty());
     }
 }
