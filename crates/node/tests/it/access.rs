@@ -206,7 +206,7 @@ fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
         let again = founder.cli(&["expel", "n2"]).await?.refused(2)?;
         ensure!(again.contains("n2 is already expelled"), "{again}");
         assert_eq!(expelled["hadKeys"], false);
-        assert_eq!(expelled["mayHaveKeys"], false);
+        assert_eq!(expelled["mayHaveKeys"], true);
         assert_eq!(expelled["imagesUnchecked"], true);
         let ended = tokio::time::timeout(SOON, watch.next(2 * SOON))
             .await
