@@ -43,7 +43,9 @@ async fn copies_spread_to_a_node_that_returns_and_then_rest() {
         assert_eq!(nodes_of_new_claim(&cluster, claim).await, "n1 n2");
     }
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-    cluster.patch("/api/v1/nodes", "n3/status", ready).await;
+    for node in ["n1/status", "n2/status", "n3/status"] {
+        cluster.patch("/api/v1/nodes", node, ready.clone()).await;
+    }
     cluster.cordon("n3", false).await;
     let copies_on_n3 = async || {
         let volumes = cluster.volumes().await;
