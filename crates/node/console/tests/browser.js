@@ -272,6 +272,8 @@ const scenarios = {
     await row(new RegExp(`^${leader} worker dead`));
     await row(/ leader alive/);
     await fits("failover");
+    const areDown = await page.evaluate(async (names) => names.map((await import("/cluster.js")).isMemberDown), [leader, "expelled", leader === "n1" ? "n2" : "n1"]);
+    assert.deepEqual(areDown, [true, true, false]);
     await open("Chain");
     await sees(`replaces ${leader}`);
     await sees("Verified in this browser");

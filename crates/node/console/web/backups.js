@@ -1,7 +1,7 @@
 // Each claim's last backup, as in `engenho status`.
 
 import { isOutOfReach, json, listAll, repeat } from "./api.js";
-import { isDown } from "./cluster.js";
+import { isMemberDown } from "./cluster.js";
 import { age, h, MACHINE_DOWN, mebibytes } from "./dom.js";
 import { fullName, KIND, link } from "./kinds.js";
 import { PagedList, table } from "./table.js";
@@ -51,7 +51,7 @@ function verdict(record) {
   if (!record?.intervalSeconds) return { tone: "muted", text: record?.excluded ? "Excluded" : "Not scheduled" };
   const isOverdue = Date.now() - (record.last?.timeMs ?? record.sinceMs) > 2000 * record.intervalSeconds + GRACE_MS;
   if (isOverdue) return { tone: "warn", text: "Overdue" };
-  return isDown(record.node) ? { tone: "muted", text: MACHINE_DOWN } : { tone: "good", text: "Scheduled" };
+  return isMemberDown(record.node) ? { tone: "muted", text: MACHINE_DOWN } : { tone: "good", text: "Scheduled" };
 }
 
 /** @type {(records: VolumeBackup[]) => Problem[]} */

@@ -53,3 +53,9 @@ export function isDown(name) {
   if (named.length) return !named.some((member) => isPresent(member) && member.state !== "dead");
   return workloads.value?.downNodes?.some((node) => node === name) ?? false;
 }
+
+/**
+ * Like `isDown`, for the name of a member. The status no longer lists a removed one, but a Node need not be a member.
+ * @param {string} name
+ */
+export const isMemberDown = (name) => isDown(name) || status.value?.members.every((member) => member.name !== name) === true;

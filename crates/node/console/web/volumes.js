@@ -2,7 +2,7 @@
 
 import { errorText, isOutOfReach, json, listAll, repeat } from "./api.js";
 import { backupCells, readBackups } from "./backups.js";
-import { isDown } from "./cluster.js";
+import { isDown, isMemberDown } from "./cluster.js";
 import { age, h, MACHINE_DOWN, mebibytes, state, tile } from "./dom.js";
 import { volumeState } from "./health.js";
 import { collectionUrl, fullName, KIND, link } from "./kinds.js";
@@ -103,7 +103,7 @@ async function details(signal, claim) {
 function copySection({ spec = {}, status = {} }) {
   const rows = Object.entries(spec.record?.replicas ?? {}).map(([node, copy]) => {
     // The record keeps a copy in sync while its node is down, until a write misses it.
-    const shown = spec.record?.phase === "Recovering" ? "Undecided" : copy.state === "InSync" && isDown(node) ? "Unreachable" : copy.state;
+    const shown = spec.record?.phase === "Recovering" ? "Undecided" : copy.state === "InSync" && isMemberDown(node) ? "Unreachable" : copy.state;
     return [link("Node", { name: node }), state(shown), shown === copy.state ? age(copy.sinceMs) : "", status.nodes?.[node]?.report?.problem ?? ""];
   });
   return section("Copies", ["Node", "State", "Since", "Problem"], rows);
@@ -113,7 +113,7 @@ function copySection({ spec = {}, status = {} }) {
 function snapshotSection({ metadata, spec = {} }, contents) {
   const rows = Object.entries(spec.snapshots ?? {}).map(([id, { requestedMs }]) => {
     const { state: stage = "Pending", sizeBytes = 0, holders: recorded = [] } = spec.record?.snapshots?.[id] ?? {};
-    const holders = recorded.filter((node) => !isDown(node));
+    const holders = recorded.filter((node) => !isMemberDown(node));
     const owner = contents?.find(({ status }) => status?.snapshotHandle === `${metadata.name}/${id}`)?.spec?.volumeSnapshotRef;
     const shown = stage === "Ready" && !holders.length ? (recorded.length ? "Unreachable" : "Lost") : stage;
     return [owner ? fullName(owner) : id, state(shown), sizeBytes ? mebibytes(sizeBytes) : "", holders.join(", "), requestedMs ? age(requestedMs) : ""];
