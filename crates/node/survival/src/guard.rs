@@ -13,7 +13,8 @@ use crate::report::Quorum;
 use crate::{listed, quorum};
 
 pub(crate) const RELAY_REMEDY: &str = "make another member's mesh port reachable from outside";
-pub(crate) const FAILOVER_REMEDY: &str = "add a control member or a witness";
+pub(crate) const FAILOVER_REMEDY: &str =
+    "add a control member or a witness, or run `engenho release` for a drained one";
 const SAVE_SNAPSHOTS: &str = "snapshots cannot move, so restore those that you need into new claims, and delete them";
 /// Number of last copies that a refusal names.
 const TITLES_MAX: usize = 10;

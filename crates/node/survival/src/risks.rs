@@ -43,7 +43,7 @@ pub fn risks(machines: &[Machine], has_quorum: bool, report: &Report) -> Vec<Fin
 
 /// Returns the finding of a member that should know the cluster's objects, and does not. Silence would look like health.
 pub fn unchecked_workloads(report: &Report) -> Finding {
-    let remedy = "try again, or run `engenho status` on a voter";
+    let remedy = "try again, or run `engenho status` on a healthy voter";
     Finding::warning("WorkloadsUnchecked", report.unchecked.join("; "), remedy).about_cluster()
 }
 
