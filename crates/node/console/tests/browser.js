@@ -216,6 +216,8 @@ async function trouble(markup) {
     await sees("forbidden");
     assert.doesNotMatch(await page.locator("main").innerText(), /Loading/);
   });
+  // Until a reload, the page still takes its user for a tenant, and would choose the namespace again.
+  await page.reload();
   await page.evaluate(() => sessionStorage.removeItem("namespace"));
   await page.reload();
 }
