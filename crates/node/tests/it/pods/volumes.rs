@@ -96,14 +96,21 @@ pub(crate) async fn passed_on(world: &World) -> anyhow::Result<()> {
         let main = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
         session.succeeds(script(&format!("large-{node}"), "cmp /v/large /v/secret", main, spec))
     });
+    // The second copies of the imported images also came from peers.
+    let before = bytes_from_peers(world).await?;
     futures_util::future::try_join_all(pods).await?;
-    let mut passed_on = 0;
-    for member in &world.cluster.members {
-        passed_on += member.image_stat(SERVER, "bytesFromPeers").await?;
-    }
+    let passed_on = bytes_from_peers(world).await? - before;
     anyhow::ensure!(
         (500_000..510_000).contains(&passed_on),
         "{passed_on} bytes were passed on"
     );
     Ok(())
+}
+
+async fn bytes_from_peers(world: &World) -> anyhow::Result<u64> {
+    let mut total = 0;
+    for member in &world.cluster.members {
+        total += member.image_stat(SERVER, "bytesFromPeers").await?;
+    }
+    Ok(total)
 }
