@@ -281,6 +281,32 @@ const scenarios = {
     await sees("Verified in this browser");
   },
 
+  /** The pod of the replicated claim `data` has moved from the dead machine `lost` to `serving`. */
+  async lostMachine({ lost, serving }) {
+    await warns(`Member ${lost}`);
+    await sees("If a machine dies now");
+    await fits("lost-machine");
+    await open("Nodes");
+    await Promise.all([row(new RegExp(`^${lost} Machine down`)), row(new RegExp(`^${serving} Ready`))]);
+    await open("Volumes");
+    await open("data");
+    await Promise.all([row(new RegExp(`^${serving} InSync`)), row(new RegExp(`^${lost} (Away|Unreachable)`))]);
+    assert.equal(await page.getByRole("row", { name: lost }).locator(".good").count(), 0);
+  },
+
+  async failedUpload({ address }) {
+    await open("Problems");
+    await row(new RegExp(`Failing the latest snapshot failed.*${address}`));
+    assert.doesNotMatch(await page.locator("main").innerText(), /Signature|Credential/);
+    await open("Members");
+    await sees("Degraded");
+  },
+
+  async upload() {
+    await open("Members");
+    await Promise.all([sees("Healthy"), sees(/^\d+[sm] ago$/)]);
+  },
+
   async shop() {
     await open("Applications");
     await row(/cart → payment .*the gateway/);

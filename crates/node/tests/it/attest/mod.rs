@@ -30,7 +30,7 @@ pub(crate) fn has_programs(names: &[&str]) -> bool {
 }
 
 /// Runs a test in a network namespace with only a loopback interface, because the programs have public defaults.
-fn offline(programs: &[&str], test: impl AsyncFnOnce() -> Result<()> + Send) {
+pub(crate) fn offline(programs: &[&str], test: impl AsyncFnOnce() -> Result<()> + Send) {
     if !has_programs(programs)
         || NetnsTestbed::missing()
             .inspect(|reason| eprintln!("skipped: {reason}"))

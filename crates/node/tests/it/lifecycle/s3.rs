@@ -1,15 +1,19 @@
 //! Snapshots in S3, against `rclone serve s3`.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::{CliOutput, Cluster, MemberProcess, eventually, free_port, run};
-use tokio::process::Command;
+use serde_json::json;
+use tokio::process::{Child, Command};
 
 use super::{populate, start, verify};
+use crate::attest::{console, offline};
 use crate::support::{READY, SETTLED, binary, require_alarm_metric, side_by_side};
 
 const FOLDER: &str = "s3://backups/a cluster";
@@ -34,6 +38,51 @@ async fn cli(member: &MemberProcess, args: &[&str]) -> anyhow::Result<CliOutput>
 
 async fn cli_json(member: &MemberProcess, args: &[&str]) -> anyhow::Result<serde_json::Value> {
     Ok(serde_json::from_str(&cli(member, args).await?.ok()?)?)
+}
+
+/// Serves each folder in `root` as a bucket, until the result is dropped.
+fn serve(rclone: &OsStr, root: &Path, address: &str) -> std::io::Result<Child> {
+    Command::new(rclone)
+        .args([
+            "serve",
+            "s3",
+            "--auth-key",
+            "key,secret",
+            "--config",
+            "",
+            "--addr",
+            address,
+        ])
+        .arg(root)
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+}
+
+#[test]
+fn console_shows_a_failed_upload_until_one_succeeds() {
+    let Some(rclone) = std::env::var_os("ENGENHO_RCLONE") else {
+        return eprintln!("skipped: set ENGENHO_RCLONE to the path of rclone");
+    };
+    if !console::has_browser() {
+        return;
+    }
+    offline(&[], async || {
+        let mut cluster = Cluster::empty(binary())?;
+        let root = cluster.root().join("s3");
+        fs::create_dir_all(root.join("backups/a cluster"))?;
+        let address = format!("127.0.0.1:{}", free_port(Ipv4Addr::LOCALHOST.into()));
+        let mut member = cluster.next_member();
+        member.environment = environment(&format!("http://{address}"), "secret");
+        let flags = ["--snapshot-interval", "5s", "--snapshot-s3", FOLDER];
+        member.flags.extend(flags.map(String::from));
+        start(&mut member).await?;
+        console::browse(&member, "failedUpload", json!({"address": address})).await?;
+        let _server = serve(&rclone, &root, &address)?;
+        console::browse(&member, "upload", json!({})).await?;
+        cluster.members.push(member);
+        cluster.finish().await
+    });
 }
 
 #[test]
@@ -71,22 +120,7 @@ fn snapshots_are_uploaded_pruned_and_restored() {
         })
         .await?;
 
-        let mut server = Command::new(rclone);
-        server.args([
-            "serve",
-            "s3",
-            "--auth-key",
-            "key,secret",
-            "--config",
-            "",
-            "--addr",
-            &address,
-        ]);
-        let _server = server
-            .arg(root.join("s3"))
-            .stderr(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()?;
+        let _server = serve(&rclone, &root.join("s3"), &address)?;
         let mut seen = std::collections::BTreeSet::new();
         eventually("the oldest of three uploads is removed", SETTLED, async || {
             let listed = cli_json(&member, &["snapshot", "list", "--snapshot-s3", FOLDER]).await?;

@@ -9,6 +9,7 @@ use super::SOON;
 use super::objects::{pod, script, spec};
 use super::session::{Session, text};
 use super::world::{HostKind, Parts, World, on_hosts, with_deadline};
+use crate::attest::console;
 
 /// Appends synced numbers to the volume, and counts the acknowledged ones outside it. An I/O error ends the container.
 const WRITER: &str = "n=0; while n=$((n + 1)); do
@@ -350,6 +351,10 @@ async fn failover(world: &mut World) -> Result<()> {
     let after = Progress::wait(world).await?;
     ensure!(!before.has_processes(), "the cut-off pod runs beside its replacement");
     before.is_kept(world).await?;
+    if console::has_browser() {
+        let names = json!({"lost": host.name, "serving": after.node});
+        console::browse(world.cluster.member("n1")?, "lostMachine", names).await?;
+    }
 
     others().try_for_each(|other| world.ground.heal(&host.name, other, Direction::Both))?;
     world.ground.power_off(&host)?;
