@@ -2,6 +2,7 @@
 # Runs a command as root on a fresh Debian in a virtual machine, for what containers and sandboxes lack: Debian's kernel,
 # systemd, cgroup v2, AppArmor. It has no network. The current folder and those in SHARE (separated by blanks) are where they
 # are here; what it writes to them is lost. If the command exits with 75, the machine reboots and runs it again.
+# So it does if the kernel's last message is the one in /mnt/expected, such as `Power down`.
 # KERNEL_ARGS is added to the kernel's command line. On a busy host, set CPUS=1: two virtual CPUs spin while they wait for each other.
 # ICOUNT=1 makes the machine's clock count instructions, so that a starved machine misses no deadline. MEMORY replaces the default of 4G.
 # Needs root, mmdebstrap, qemu-system-x86 and qemu-utils; see docs/TESTING.md.
@@ -44,7 +45,7 @@ qemu-img create -q -f qcow2 -F raw -b "$vm/disk" "$scratch/disk"
 status=75
 while [ "$status" -eq 75 ]; do
   : >"$job/output"
-  rm -f "$job/status"
+  rm -f "$job"/{status,expected}
   # Emulation works everywhere; ACCEL=kvm is ten times as fast. Page table isolation and the zeroing of allocations are slow to emulate.
   qemu-system-x86_64 -accel "${ACCEL:-tcg}" -cpu Westmere -smp "${CPUS:-2}" -m "${MEMORY:-4G}" -nic none -display none -no-reboot \
     ${ICOUNT:+-icount "shift=1,sleep=off"} -serial "file:$vm/console" \
@@ -52,6 +53,10 @@ while [ "$status" -eq 75 ]; do
     -virtfs "local,path=$job,mount_tag=job,security_model=none" "${shares[@]}" \
     -append "mitigations=off init_on_alloc=0 ${KERNEL_ARGS:-} "'root=/dev/vda rw console=ttyS0 panic=-1 systemd.mask=tmp.mount systemd.wants=multi-user.target systemd.run="/bin/bash /mnt/run"' &
   tail -n +1 -f --pid=$! "$job/output"
+  if [ -s "$job/expected" ]; then
+    grep -q "reboot: $(cat "$job/expected")" "$vm/console" || { echo "the machine ended in another way: see $vm/console" >&2; exit 1; }
+    continue
+  fi
   [ -s "$job/status" ] || { echo "the machine ended before the command: see $vm/console" >&2; exit 1; }
   status=$(cat "$job/status")
 done
