@@ -281,7 +281,7 @@ impl Syncer {
 /// cluster can apply subfolders.
 fn notices(folder: &Folder, cx: &Context<'_>, packaged: &[&str], unlisted: &BTreeSet<&str>) -> Vec<Finding> {
     let skipped = |message: String, remedy: &str| Finding::notice("AddonsSkipped", message, remedy);
-    let unusable = |message: String| Finding::warning("AddonsUnreadable", message, "");
+    let unusable = |message: String, remedy: &str| Finding::warning("AddonsUnreadable", message, remedy);
     let mut notices = Vec::from_iter((!packaged.is_empty()).then(|| {
         let names = packaged.join(", ");
         skipped(
@@ -292,13 +292,17 @@ fn notices(folder: &Folder, cx: &Context<'_>, packaged: &[&str], unlisted: &BTre
     notices.extend(unlisted.iter().map(|subfolder| {
         unusable(format!(
             "add-ons in {subfolder}: the symlink's target is empty or unreadable, so their last versions stay in force"
-        ))
+        ), "mount or repair the target, or remove the symlink")
     }));
     for (path, stamp) in cx.listing {
         if let Some(subfolder) = path.strip_suffix('/').filter(|_| !cx.with_subfolders)
             && let Err(error) = folder.skip(subfolder)
         {
-            notices.push(unusable(format!("add-ons: failed to write {subfolder}{SKIP}: {error}")));
+            let message = format!("add-ons: failed to write {subfolder}{SKIP}: {error}");
+            notices.push(unusable(
+                message,
+                "make the folder writable, or create that file yourself",
+            ));
         }
         let is_note = stamp.is_some_and(|(_, size, ..)| size == SUBFOLDER_NOTE.len() as u64);
         if let Some(subfolder) = path.strip_suffix(SKIP).filter(|_| is_note) {

@@ -246,7 +246,7 @@ impl Maintenance {
             }
             Some(_) => return Vec::new(),
         };
-        // Notifications leave out the absence of the machine that this subject names.
+        // `engenho_survival::reboot` excuses the absence of the machine that this subject names.
         let is_away = |step| operation.end.is_none() && matches!(step, Step::Reboot | Step::Recover);
         match operation.current.as_ref().filter(|current| is_away(current.step)) {
             Some(current) if *kind == Kind::Reboot => vec![finding.about_member(&current.name)],

@@ -1,6 +1,5 @@
 //! Leader-only tasks: runs the controllers for one Raft term at a time, and supplies them with the members' Node data.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::announce::NodeAnnouncement;
-use super::api::{LocalApi, Stores, member_name};
+use super::api::{LocalApi, Stores};
 use super::clock::JumpDetector;
 use super::hold;
 use super::keys::{ClusterInfo, KeyStore};
@@ -33,9 +32,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Interval between checks of an unreachable member's node monitor grace period.
 const GRACE_CHECK: Duration = Duration::from_millis(250);
 
-/// Interval between checks for alarms. A change in gossip also causes one, because a diverged replica reports its hash
-/// only until its rebuild begins.
-const ALARM_CHECK: Duration = Duration::from_secs(2);
+/// Interval between checks for a jump of the wall clock.
+const CLOCK_CHECK: Duration = Duration::from_secs(2);
 
 /// Schedules are planned again if the wall clock jumps by more than this.
 const CLOCK_STEP_MAX: Duration = Duration::from_secs(1);
@@ -109,7 +107,6 @@ pub(crate) async fn run(
             };
             local.set_controllers(Some(running.clone()));
             tokio::select! {
-                () = record_alarms(&member, &running) => {}
                 () = follow_clock(&member, &running) => {}
                 _ = leadership.wait_for(|now| *now != Some(term)) => {}
                 // Restart the controllers with the new trust bundles.
@@ -146,33 +143,7 @@ async fn follow_clock(member: &Member, controllers: &Controllers) {
         if detector.jump(member.clock().unix_ms()) > CLOCK_STEP_MAX {
             controllers.clock_jumped();
         }
-        member.tick(ALARM_CHECK).await;
-    }
-}
-
-/// Records each new alarm as an Event about its member's Node, or else the leader's. Never returns.
-async fn record_alarms(member: &Member, controllers: &Controllers) {
-    let (mut raised, mut peer_states) = (Vec::new(), member.watch_peer_states());
-    loop {
-        tokio::select! {
-            () = member.tick(ALARM_CHECK) => {}
-            Ok(()) = peer_states.changed() => {}
-        }
-        let alarms = member.findings();
-        for alarm in alarms.iter().filter(|alarm| !raised.contains(*alarm)) {
-            let node = alarm
-                .member()
-                .map_or_else(|| member_name(member, &member.id()), str::to_owned);
-            let has_ended = member.unhealthy().iter().any(|health| {
-                health.recovering && health.cause.name() == alarm.code && member_name(member, &health.member) == node
-            });
-            if let Cow::Borrowed(reason) = alarm.code
-                && !has_ended
-            {
-                controllers.warn_about_node(&node, reason, alarm.to_string());
-            }
-        }
-        raised = alarms;
+        member.tick(CLOCK_CHECK).await;
     }
 }
 

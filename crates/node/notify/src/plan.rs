@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_host::announce::NotifierReport;
+use engenho_survival::reboot;
 use foundation::escape::clean;
 use foundation::finding::{Finding, Severity};
 use revoada_core::MemberId;
@@ -10,7 +11,7 @@ use revoada_core::MemberId;
 use crate::ledger::{Entry, Key, Ledger, key};
 
 /// Time for which a finding must last before it is sent. An election or a member's restart takes less.
-const RAISE_MS: u64 = 8_000;
+pub(crate) const RAISE_MS: u64 = 8_000;
 /// Time for which a finding must be gone before it is resolved.
 const CLEAR_MS: u64 = 10_000;
 /// Number of flaps from which a finding must be gone for [`DAMPED_MS`], doubled with each further flap.
@@ -20,7 +21,7 @@ const DAMPED_MS_MAX: u64 = 60 * 60 * 1000;
 /// Number of failed deliveries in a row after which another member sends.
 const ATTEMPTS_MAX: u32 = 3;
 /// Number of findings of each severity that fire at once. Further ones wait.
-const FIRING_MAX: usize = 200;
+pub(crate) const FIRING_MAX: usize = 200;
 /// Maximum size of a message or a remedy, and of a code or a subject.
 const TEXT_BYTES_MAX: usize = 500;
 const NAME_BYTES_MAX: usize = 330;
@@ -47,7 +48,7 @@ pub(crate) fn sender(candidates: &[Candidate]) -> Option<MemberId> {
 }
 
 /// Returns true if a finding is sent, and stops the heartbeat. A failure of either would keep itself alive.
-pub(crate) fn is_sent(finding: &Finding) -> bool {
+fn is_sent(finding: &Finding) -> bool {
     finding.needs_person() && !matches!(&*finding.code, "NotifyFailed" | "HeartbeatFailed")
 }
 
@@ -81,15 +82,6 @@ fn may_hide(cause: &Finding, finding: &Finding) -> bool {
     }
 }
 
-/// Returns true if the planned reboot of a machine explains a finding. One that does not return fails the reboot.
-fn follows_from_reboot(machine: &str, finding: &Finding) -> bool {
-    match &*finding.code {
-        "MemberDead" | "NodeNotReady" => finding.member() == Some(machine),
-        "NoRoomForFailover" | "QuorumAtRisk" | "SoleImage" | "VolumeDegraded" | "VolumeSnapshotsSingle" => true,
-        _ => false,
-    }
-}
-
 /// A finding, with the member that alone knows it.
 pub(crate) type Reported = (Finding, Option<String>);
 
@@ -113,7 +105,7 @@ impl Observation {
         let mut seen = Self::default();
         let mut messages: BTreeMap<Key, BTreeSet<String>> = BTreeMap::new();
         for (finding, reporter) in all {
-            if finding.code == "MaintenanceRunning" && reporter.is_none() {
+            if reboot::is_maintenance(&finding) && reporter.is_none() {
                 seen.rebooting = finding.member().map(str::to_owned);
             }
             if finding.subject == "cluster" {
@@ -138,7 +130,7 @@ impl Observation {
     fn unexpected(&self) -> impl Iterator<Item = (&Key, &Reported)> {
         let machine = self.rebooting.as_deref();
         let all = self.findings.iter();
-        all.filter(move |(_, (finding, _))| machine.is_none_or(|machine| !follows_from_reboot(machine, finding)))
+        all.filter(move |(_, (finding, _))| machine.is_none_or(|machine| !reboot::explains(machine, finding)))
     }
 
     /// Returns true if the heartbeat may be sent.

@@ -1,24 +1,22 @@
 //! The loop of a control member that has the settings. It sends only while it is the cluster's sender.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engenho_host::announce::{NodeAnnouncement, NotifierReport};
 use foundation::Backoff;
-use foundation::finding::{Finding, Severity};
+use foundation::finding::Finding;
 use futures_util::future::join_all;
-use revoada::PeerStates;
-use revoada_core::view::Liveness;
 use revoada_core::{Class, MemberId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::collector::{CALL_DEADLINE, Collector, WARM_UP_MS, dead_members, is_dead};
 use crate::ledger::Ledger;
 use crate::message;
 use crate::plan::{self, Candidate, Damper, Now, Observation};
 use crate::receiver::{Kind, Receiver, SecretUrl, Targets};
-use crate::service::{Exchange, ListOwn, Notifier, OWN_MAX};
+use crate::service::{Exchange, Notifier};
 
 /// Interval of the checks that follow from the store or the clock. Other changes wake the loop.
 const IDLE: Duration = Duration::from_secs(10);
@@ -26,14 +24,9 @@ const IDLE: Duration = Duration::from_secs(10);
 const BUSY: Duration = Duration::from_secs(2);
 /// Shortest time between two passes, which also keeps to the rate limits of chat services.
 const PAUSE: Duration = Duration::from_secs(1);
-const CALL_DEADLINE: Duration = Duration::from_secs(2);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(20));
-/// Time after a member's start in which its findings may still be missing.
-const WARM_UP_MS: u64 = 15_000;
 /// Time for the survival model to produce a first result for a new sender.
 const FIRST_RESULT: Duration = Duration::from_secs(6);
-/// Number of findings that a member of another class than control may report.
-const NODE_FINDINGS_MAX: usize = 8;
 /// Interval of the heartbeat. It is just below a multiple of [`IDLE`].
 const HEARTBEAT: Duration = Duration::from_secs(29);
 /// Interval at which Alertmanager gets the firing alerts again, because it forgets them when it restarts.
@@ -49,8 +42,7 @@ pub(crate) struct Sender<'a> {
     damper: Damper,
     /// The time since which this member is the sender.
     since: Option<Instant>,
-    /// The own findings of other members, with the digest that they announced.
-    of_peers: BTreeMap<MemberId, (String, Vec<Finding>)>,
+    collector: Collector,
     /// The candidates at the last exchange of ledgers that all answered.
     exchanged_with: BTreeSet<MemberId>,
     /// The time of the last failed notification, and of the next attempt.
@@ -61,22 +53,6 @@ pub(crate) struct Sender<'a> {
     beaten: Option<Instant>,
     /// The time since which the heartbeat fails.
     beat_failing: Option<Instant>,
-}
-
-/// The live members, as gossip shows them.
-struct Peers {
-    candidates: Vec<Candidate>,
-    /// The digests of those that have findings of their own.
-    digests: BTreeMap<MemberId, String>,
-}
-
-fn is_dead(liveness: Liveness) -> bool {
-    matches!(liveness, Liveness::Dead { .. } | Liveness::Unknown)
-}
-
-fn dead_members(peers: &PeerStates) -> Vec<MemberId> {
-    let dead = peers.iter().filter(|(_, peer)| is_dead(peer.liveness));
-    dead.map(|(id, _)| *id).collect()
 }
 
 impl<'a> Sender<'a> {
@@ -111,7 +87,7 @@ impl<'a> Sender<'a> {
             },
             damper: Damper::default(),
             since: None,
-            of_peers: BTreeMap::new(),
+            collector: Collector::default(),
             exchanged_with: BTreeSet::new(),
             failed: None,
             progress: notifier.ledger.subscribe(),
@@ -144,10 +120,10 @@ impl<'a> Sender<'a> {
         loop {
             let dead = dead_members(&states.borrow());
             health.mark_unchanged();
-            let peers = self.peers();
-            let is_sender = plan::sender(&peers.candidates) == Some(setup.member.id());
+            let candidates = self.candidates();
+            let is_sender = plan::sender(&candidates) == Some(setup.member.id());
             if is_sender {
-                Box::pin(self.pass(targets, &peers)).await;
+                Box::pin(self.pass(targets, &candidates)).await;
             } else {
                 self.stand_by();
             }
@@ -163,18 +139,16 @@ impl<'a> Sender<'a> {
         }
     }
 
-    fn peers(&self) -> Peers {
+    fn candidates(&self) -> Vec<Candidate> {
         let member = &self.notifier.setup.member;
         let view = member.membership_view();
         let replicas = view.replicas();
         let states = member.watch_peer_states().borrow().clone();
         let mut reports = vec![(member.id(), self.report)];
-        let mut digests = BTreeMap::new();
         for (id, state) in states.iter() {
             if *id != member.id() && !is_dead(state.liveness) {
                 let extra = NodeAnnouncement::of(&state.announcement);
                 reports.extend(extra.notifier.map(|report| (*id, report)));
-                digests.extend(extra.findings.map(|digest| (*id, digest)));
             }
         }
         reports.retain(|(id, _)| view.chain().class(id) == Some(Class::Control));
@@ -183,16 +157,13 @@ impl<'a> Sender<'a> {
             is_replica: replicas.contains(&id),
             report,
         });
-        Peers {
-            candidates: candidates.collect(),
-            digests,
-        }
+        candidates.collect()
     }
 
     fn stand_by(&mut self) {
         self.damper = Damper::default();
         self.since = None;
-        self.of_peers.clear();
+        self.collector = Collector::default();
         self.exchanged_with.clear();
         self.beat_failing = None;
         self.notifier.setup.findings.clear("heartbeat");
@@ -210,10 +181,10 @@ impl<'a> Sender<'a> {
         }
     }
 
-    async fn pass(&mut self, targets: &Targets, peers: &Peers) {
-        let seen = self.observe(peers).await;
+    async fn pass(&mut self, targets: &Targets, candidates: &[Candidate]) {
+        let seen = self.observe().await;
         if let Some(receiver) = &targets.notify {
-            let others = BTreeSet::from_iter(peers.candidates.iter().map(|it| it.id));
+            let others = BTreeSet::from_iter(candidates.iter().map(|it| it.id));
             self.notify(receiver, &seen, &others).await;
         }
         let is_due = self.beaten.is_none_or(|at| at.elapsed() >= HEARTBEAT);
@@ -222,55 +193,15 @@ impl<'a> Sender<'a> {
         }
     }
 
-    async fn observe(&mut self, peers: &Peers) -> Observation {
+    async fn observe(&mut self) -> Observation {
         let setup = &self.notifier.setup;
         let member = &setup.member;
-        self.of_peers.retain(|id, _| peers.digests.contains_key(id));
-        let stale = peers.digests.iter();
-        let stale = stale.filter(|(id, digest)| self.of_peers.get(*id).is_none_or(|(known, _)| known != *digest));
-        let stale = Vec::from_iter(stale.map(|(id, digest)| (*id, digest.clone())));
-        let calls = Vec::from_iter(stale.iter().map(|(id, _)| member.request(*id, &ListOwn, CALL_DEADLINE)));
-        let answers = join_all(calls).await;
-
-        let view = member.membership_view();
-        let name = |id: &MemberId| view.chain().member(id).map(|admitted| admitted.name.clone());
-        let states = member.watch_peer_states().borrow().clone();
-        let is_back =
-            |liveness| matches!(liveness, Liveness::Alive { since_ms } if member.now_ms() >= since_ms + WARM_UP_MS);
-        let silent = states
-            .iter()
-            .filter(|(id, state)| **id != member.id() && !is_back(state.liveness));
-        let mut silent = Vec::from_iter(silent.map(|(id, _)| *id));
-        for ((id, digest), answer) in stale.into_iter().zip(answers) {
-            let Ok(mut own) = answer else {
-                silent.push(id);
-                continue;
-            };
-            own.truncate(OWN_MAX);
-            // A node is less trusted, and speaks only for itself.
-            if view.chain().class(&id) != Some(Class::Control) {
-                let name = name(&id).unwrap_or_default();
-                let limit = |finding: Finding| Finding {
-                    severity: finding.severity.min(Severity::Warning),
-                    ..finding.about_member(&name)
-                };
-                own = Vec::from_iter(own.into_iter().take(NODE_FINDINGS_MAX).map(limit));
-            }
-            self.of_peers.insert(id, (digest, own));
-        }
-        // The checks decode stored objects.
-        let registry = Arc::clone(&setup.findings);
-        let Ok(all) = tokio::task::spawn_blocking(move || registry.all()).await else {
+        let Some(collected) = self.collector.collect(setup).await else {
             return Observation::default();
         };
-        let mut findings = Vec::from_iter(all.into_iter().map(|finding| (finding, None)));
-        let own = setup.findings.own().into_iter().filter(plan::is_sent);
-        findings.extend(own.map(|finding| (finding, Some(setup.name.clone()))));
-        for (id, (_, own)) in &self.of_peers {
-            findings.extend(own.iter().map(|finding| (finding.clone(), name(id))));
-        }
-        let mut seen = Observation::of(findings);
-        seen.silent = silent.iter().filter_map(name).collect();
+        let mut seen = Observation::of(collected.findings);
+        seen.silent = collected.silent;
+        let view = member.membership_view();
         let has_results = self.since.get_or_insert_with(Instant::now).elapsed() >= FIRST_RESULT;
         let is_warm = has_results && member.now_ms() >= WARM_UP_MS;
         let has_store = view.replicas().contains(&member.id()) && member.raft_state().is_some();

@@ -17,6 +17,7 @@ use revoada::{Member, mesh_call};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, watch};
 
+use crate::events;
 use crate::ledger::{self, Entry, Ledger};
 use crate::message::{self, Origin, Request};
 use crate::plan;
@@ -29,7 +30,7 @@ const FORMAT: Format = Format { version: 1 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Interval of the member's own checks.
-const OWN_CHECKS: Duration = Duration::from_secs(5);
+pub(crate) const OWN_CHECKS: Duration = Duration::from_secs(5);
 /// Number of findings that the sender takes from one member.
 pub(crate) const OWN_MAX: usize = 32;
 
@@ -83,6 +84,8 @@ pub struct NotifierSetup {
     pub announcer: Arc<Announcer>,
     /// The member's registry.
     pub findings: Arc<Findings>,
+    /// A client that may write Events.
+    pub api: engenho_client::Client,
 }
 
 /// The notifications of one member.
@@ -127,7 +130,9 @@ impl Notifier {
     /// Runs the member's part. Never returns.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            tokio::join!(self.announce_own(), self.save(), Box::pin(Sender::run(&self)));
+            let sender = Box::pin(Sender::run(&self));
+            let events = Box::pin(events::run(&self.setup));
+            tokio::join!(self.announce_own(), self.save(), sender, events);
         })
     }
 
@@ -150,11 +155,11 @@ impl Notifier {
 
     fn own(&self) -> Vec<Finding> {
         let own = self.setup.findings.own();
-        let sent = own.iter().filter(|finding| plan::is_sent(finding));
-        sent.take(OWN_MAX).map(plan::bounded).collect()
+        let urgent = own.iter().filter(|finding| finding.needs_person());
+        urgent.take(OWN_MAX).map(plan::bounded).collect()
     }
 
-    /// Gossips a digest of the member's own findings, so that the sender asks only after a change. Never returns.
+    /// Gossips a digest of the member's own findings, so that others ask only after a change. Never returns.
     async fn announce_own(&self) {
         let mut announced = None;
         loop {

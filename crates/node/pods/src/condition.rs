@@ -30,7 +30,7 @@ pub(super) fn problems(deps: &KubeletDeps, running: &RunningKubelet) -> Vec<Find
     problems.extend(
         network
             .into_iter()
-            .map(|text| Finding::warning("PodNetworkFaulty", text, "")),
+            .map(|text| Finding::warning("PodNetworkFaulty", text, "run `engenho doctor` on that host")),
     );
     // Otherwise the `Ready` condition has this fault.
     if running.handle.node_status().borrow().not_ready.is_none() {

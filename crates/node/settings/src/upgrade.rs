@@ -160,7 +160,8 @@ impl Settings {
                         "the members' flags still apply, because the cluster has not stored their values: {}",
                         error.message
                     );
-                    Finding::warning("SettingsNotStored", message, "").about_cluster()
+                    let remedy = "fix that cause; the leader tries again by itself";
+                    Finding::warning("SettingsNotStored", message, remedy).about_cluster()
                 });
             }
             let must_retry = warning.is_some();

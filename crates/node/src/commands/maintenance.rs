@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::{ArgGroup, Args};
 use engenho_admin::api::{ChangeRole, RoleRequest};
 use engenho_admin::{Client, ClientError, Target};
+use engenho_admin_service::CheckDrain;
 use engenho_maintenance::api::{
     Abort, Drain, GetOperation, Kind, Operation, Options, Outcome, Reboot, RebootWithCommand, Release, Started, Step,
 };
@@ -169,6 +170,12 @@ async fn drain(args: DrainArgs, target: &Target) -> Result<(), CommandError> {
     }
     let mut result = json!({"member": member, "request": RoleRequest::Drain, "plan": planned.plan});
     if args.flags.dry_run {
+        if !args.force {
+            match client.call(&CheckDrain { member: member.clone() }).await {
+                Err(error) if error.is_usage() && client.is_previous_release().await => {}
+                checked => checked?,
+            }
+        }
         let role = format!("{} would give up any replica role", escape_line(&member));
         return print_result(output, &result, &[role, plan_text(&planned)].join("\n"));
     }

@@ -14,7 +14,6 @@ const HINT: &str = "this machine's member belongs to root: run the command with 
 
 /// The circumstances of a command that does not run as root.
 pub(super) struct MissingSudo {
-    data_dir: String,
     /// Root has a member here, and the command looks in the user's default directory instead.
     misses_member: bool,
     /// Any failure may be due to the missing rights.
@@ -47,12 +46,11 @@ impl MissingSudo {
                 | Command::Reset(_)
                 | Command::Config(ConfigCommand::Show { .. })
         );
-        let data_dir = own.display().to_string();
         if misses_member && (starts || works_offline) {
+            let data_dir = own.display().to_string();
             engenho_cli::output::note(&format!("warning: using {}, but {HINT}", clean(&data_dir)));
         }
         Some(Self {
-            data_dir,
             misses_member: misses_member && !starts,
             is_locked_out: (is_local && is_forbidden(own)) || (misses_member && matches!(cli.command, Command::Ui(_))),
         })
@@ -61,7 +59,7 @@ impl MissingSudo {
     /// Makes the hint name sudo, if that would help.
     pub(crate) fn explain(&self, mut error: CommandError) -> CommandError {
         let is_denied = self.is_locked_out || error.io_kind == Some(ErrorKind::PermissionDenied);
-        if self.misses_member && error.message.contains(&self.data_dir) {
+        if self.misses_member && error.lacks_member {
             error.hint = HINT.to_owned();
         } else if is_denied && !error.hint.contains("sudo") {
             error.hint = format!("run the command with sudo, or else {}", error.hint);
@@ -80,7 +78,6 @@ mod tests {
     fn hint_names_sudo_instead_of_a_second_cluster() {
         let hint = |misses_member: bool, error: CommandError| {
             MissingSudo {
-                data_dir: "/h/engenho".into(),
                 misses_member,
                 is_locked_out: false,
             }
@@ -92,7 +89,13 @@ mod tests {
         });
         assert_eq!(hint(true, missing.clone()), HINT);
         assert!(hint(false, missing).contains("engenho up"));
-        assert_eq!(hint(true, CommandError::usage("invalid URL", "fix it")), "fix it");
+        assert_eq!(
+            hint(true, CommandError::usage("invalid /h/engenho/a", "fix it")),
+            "fix it"
+        );
+        let data_dir = "/h/engenho".into();
+        let wrapped = anyhow::Error::from(ClientError::NotRunning { data_dir }).context("failed to list images");
+        assert_eq!(hint(true, wrapped.into()), HINT);
         let denied = CommandError::failed("failed to read /a", "fix it").caused_by(&ErrorKind::PermissionDenied.into());
         assert!(hint(false, denied).contains("sudo"));
     }

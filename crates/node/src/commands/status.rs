@@ -199,6 +199,13 @@ mod tests {
         );
         assert_eq!(code_after(|it| it.cluster.quorum = false), Some(1));
         assert_eq!(code_after(|it| it.halted = Some("split".into())), Some(1));
+        assert_eq!(code_after(|it| it.pods_not_ready = Some("starting".into())), Some(1));
+        let starting_after_reboot = |status: &mut FullStatus| {
+            status.pods_not_ready = Some("starting".into());
+            let own = status.cluster.members.iter().find(|it| it.is_self).unwrap();
+            status.findings = vec![Finding::notice("MaintenanceRunning", "", "").about_member(&own.name)];
+        };
+        assert_eq!(code_after(starting_after_reboot), None);
         assert_eq!(code_after(|it| it.survives = None), None);
         let dead_under_older_release = |status: &mut FullStatus| {
             status.survives = None;

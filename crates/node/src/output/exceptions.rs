@@ -2,6 +2,7 @@
 
 use engenho_admin::api::FullStatus;
 use engenho_admin::findings::{is_alarm, is_warning};
+use engenho_survival::reboot;
 use foundation::finding::{Finding, Severity};
 
 use super::{clean, plural};
@@ -48,7 +49,9 @@ pub(crate) fn exceptions(status: &FullStatus) -> Vec<Exception> {
         add(PROBLEM, &format!("{NO_QUORUM}; {missing}"));
         add(WARNING, LAST_KNOWN);
     }
-    if let Some(reason) = &status.halted {
+    let lacks = |code: &str| status.findings.iter().all(|finding| finding.code != code);
+    // A member of 0.4.0 has no finding for this, and nor has one that is no longer admitted.
+    if let Some(reason) = status.halted.as_ref().filter(|_| lacks("MemberHalted")) {
         add(PROBLEM, &format!("this member is halted: {reason}"));
     }
     // A member of 0.4.0 has no finding for these.
@@ -56,7 +59,6 @@ pub(crate) fn exceptions(status: &FullStatus) -> Vec<Exception> {
     for member in members.filter(|member| member.state == "dead") {
         add(PROBLEM, &format!("{} is dead", member.name));
     }
-    let lacks = |code: &str| status.findings.iter().all(|finding| finding.code != code);
     for controller in status.controllers.iter().filter(|_| lacks("ControllerFailing")) {
         for stuck in &controller.stuck {
             let (name, key, error) = (&controller.name, &stuck.key, &stuck.error);
@@ -69,10 +71,15 @@ pub(crate) fn exceptions(status: &FullStatus) -> Vec<Exception> {
         }
     }
     // A kubelet that is still starting has no finding either.
-    if let Some(reason) = status.pods_not_ready.as_ref().filter(|_| lacks("NodeNotReady")) {
-        add(WARNING, &format!("pods cannot run here: {reason}"));
-    }
-    let findings = status.findings.iter().filter(|finding| finding.code != "QuorumLost");
+    let starting = status.pods_not_ready.as_ref().filter(|_| lacks("NodeNotReady"));
+    let own = status.cluster.members.iter().find(|member| member.is_self);
+    let starting = starting.map(|reason| {
+        let finding = Finding::warning("NodeNotReady", format!("pods cannot run here: {reason}"), "");
+        finding.about_member(own.map_or("", |member| member.name.as_str()))
+    });
+    let mut findings = Vec::from_iter(starting.into_iter().chain(status.findings.iter().cloned()));
+    reboot::excuse(&mut findings);
+    let findings = findings.iter().filter(|finding| finding.code != "QuorumLost");
     all.extend(findings.map(|finding| Exception {
         label: label(finding),
         text: clean(&finding.to_string()),

@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use engenho_admin_service::BackupReports;
 use engenho_control::Component;
 use engenho_host::process_metrics;
 use engenho_images::ImageService;
@@ -49,6 +50,7 @@ pub(crate) struct Metrics {
     kubelet: Arc<KubeletSlot>,
     snapshots: Arc<engenho_backup::Snapshots>,
     volume_backups: Arc<engenho_volume_backup::VolumeBackups>,
+    backup_reports: BackupReports,
     findings: Arc<Findings>,
     data_dir: std::path::PathBuf,
     /// The components that are not disabled.
@@ -72,6 +74,7 @@ impl Metrics {
             kubelet: Arc::clone(&cx.kubelet),
             snapshots: Arc::clone(&maintenance.snapshots),
             volume_backups: Arc::clone(&pods.volume_backups),
+            backup_reports: BackupReports::default(),
             findings: Arc::clone(&cx.findings),
             data_dir: cx.data_dir.path().to_owned(),
             components: components::enabled(cx.config),
@@ -116,11 +119,14 @@ impl Metrics {
         }
         let mut records = self.volume_backups.records();
         // Without the built-in controllers, no leader tells whether there are backups.
-        let may_have_backups = !records.is_empty();
         let server = self.local.server().map(|server| server.loopback());
-        let server = server.filter(|server| may_have_backups || Report::is_in_use(server));
-        let backups = server.map(|server| Report::read(&server)).unwrap_or_default();
-        lifecycle::collect(&mut out, &status, &self.snapshots.last(), &self.findings.all());
+        let backups = match !records.is_empty() || server.is_some_and(|server| Report::is_in_use(&server)) {
+            true => self.backup_reports.read(&self.stores, &self.local),
+            false => Arc::default(),
+        };
+        let mut findings = self.findings.all();
+        engenho_survival::reboot::excuse(&mut findings);
+        lifecycle::collect(&mut out, &status, &self.snapshots.last(), &findings);
         volumes::collect_deadlines(&mut out, &backups);
         lifecycle::collect_task_panics(&mut out);
         backups.amend_from_objects(&mut records);

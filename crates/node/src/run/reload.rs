@@ -193,7 +193,7 @@ impl Reloader {
                 let pending = self.needs_restart(&keys, &current);
                 let invalid = errors
                     .values()
-                    .map(|error| Finding::warning("ConfigurationInvalid", error, ""));
+                    .map(|error| Finding::warning("ConfigurationInvalid", error, "correct the file or the setting"));
                 self.findings.set("configuration", invalid.chain(pending));
                 self.findings.set("empty files", self.empty_files());
                 self.cluster.loaded.send_replace(Loaded {

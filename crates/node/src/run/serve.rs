@@ -100,7 +100,7 @@ pub(super) async fn serve(
     let machines = super::components::machine::start(cx, &control_plane, calls, &stop);
     let maintenance = Maintenance::start(cx, machines);
     let metrics = Metrics::new(cx, &control_plane, &credentials, &pods, &maintenance);
-    let notifier = super::components::notify::start(cx, calls);
+    let notifier = super::components::notify::start(cx, &control_plane, calls);
     let admin = AdminSocket::start(
         cx,
         &control_plane,

@@ -8,6 +8,7 @@
 //! | `predict` | The [`Report`], from `quorum`, `data`, `workloads` and `addresses` |
 //! | `risks` | The findings that follow from a report |
 //! | `problems` | What is wrong with workloads now |
+//! | [`reboot`] | The findings that a planned reboot explains |
 //! | [`guard`] | Whether a machine may restart, be drained or be removed |
 
 mod addresses;
@@ -18,6 +19,7 @@ mod pod;
 mod predict;
 mod problems;
 mod quorum;
+pub mod reboot;
 mod report;
 mod risks;
 mod state;
@@ -36,19 +38,30 @@ pub use report::{Cause, Effect, Loss, Outcome, Quorum, Report, Verdict};
 pub use risks::{risks, unchecked_workloads};
 pub use state::{Controller, State};
 
-/// The codes of the findings that [`risks`] and [`Workloads::findings`] return.
+/// The codes of the findings that [`risks`] and [`unchecked_workloads`] return.
 #[rustfmt::skip]
-const CODES: [&str; 30] = [
-    "ClaimLost", "ClaimPending", "ContainerNotStarted", "CrashLoop", "FailoverUnknown", "ImagePullFailed", "JobFailed",
-    "LastCopy", "MoreRisks", "MoreWorkloadProblems", "NoFailover", "NoLoadBalancerAddress", "NoOtherHolder",
-    "NoRoomForFailover", "NotReplaced", "PlacementRules", "PodFailed", "PodNotReady", "PodOnDeadMachine",
-    "PodsNotCreated", "QuorumAtRisk", "ReplicasOnOneMachine", "RolloutStalled", "SingleCopy", "SoleImage", "SoleRelay",
-    "SoleSnapshot", "SurvivalUnchecked", "Unschedulable", "WorkloadsUnchecked",
+const RISK_CODES: [&str; 16] = [
+    "FailoverUnknown", "LastCopy", "MoreRisks", "NoFailover", "NoOtherHolder", "NoRoomForFailover", "NotReplaced",
+    "PlacementRules", "QuorumAtRisk", "ReplicasOnOneMachine", "SingleCopy", "SoleImage", "SoleRelay", "SoleSnapshot",
+    "SurvivalUnchecked", "WorkloadsUnchecked",
+];
+
+/// The codes of the findings that [`Workloads::findings`] returns.
+#[rustfmt::skip]
+const PROBLEM_CODES: [&str; 14] = [
+    "ClaimLost", "ClaimPending", "ContainerNotStarted", "CrashLoop", "ImagePullFailed", "JobFailed",
+    "MoreWorkloadProblems", "NoLoadBalancerAddress", "PodFailed", "PodNotReady", "PodOnDeadMachine", "PodsNotCreated",
+    "RolloutStalled", "Unschedulable",
 ];
 
 /// Returns whether a finding comes from this crate.
 pub fn is_own(finding: &foundation::finding::Finding) -> bool {
-    CODES.contains(&&*finding.code)
+    RISK_CODES.contains(&&*finding.code) || is_workload_problem(finding)
+}
+
+/// Returns whether a finding is a problem of a workload, which its objects' own status and Events also show.
+pub fn is_workload_problem(finding: &foundation::finding::Finding) -> bool {
+    PROBLEM_CODES.contains(&&*finding.code)
 }
 
 /// Number of names in one message.

@@ -54,6 +54,8 @@ pub struct Machine {
     pub is_degraded: bool,
     /// True if it may be promoted to a voter.
     pub may_vote: bool,
+    /// True if a drain keeps it from a vote that its class allows.
+    pub is_drained: bool,
     /// True while a transition gives it a vote, or takes its vote.
     pub is_changing_vote: bool,
     /// Set if other members depend on it as a relay.

@@ -59,17 +59,7 @@ fn of_quorum(machines: &[Machine], report: &Report) -> Option<Finding> {
     let finding = if needed.is_empty() {
         return None;
     } else if quorum::votes(machines) < 3 {
-        let voters = Vec::from_iter(machines.iter().filter(|it| it.role.votes()).map(|it| &it.name));
-        let message = format!(
-            "the cluster cannot fail over, so writes stop if {} fails",
-            listed(&voters, "or")
-        );
-        let remedy = match machines.iter().filter(|it| it.may_vote || it.role.votes()).count() {
-            0 | 1 => "add or release control members until there are three, or two and a witness",
-            2 => guard::FAILOVER_REMEDY,
-            _ => "wait for the promotions, or check `engenho formation get`",
-        };
-        Finding::notice("NoFailover", message, remedy)
+        without_failover(machines)
     } else if failed.is_empty() {
         return None;
     } else {
@@ -77,6 +67,32 @@ fn of_quorum(machines: &[Machine], report: &Report) -> Option<Finding> {
         Finding::warning("QuorumAtRisk", "writes stop if another voter fails", remedy)
     };
     Some(finding.about_cluster())
+}
+
+fn without_failover(machines: &[Machine]) -> Finding {
+    let voters = Vec::from_iter(machines.iter().filter(|it| it.role.votes()).map(|it| &it.name));
+    let drained = Vec::from_iter(machines.iter().filter(|it| it.is_drained).map(|it| &it.name));
+    let (cause, remedy) = match drained.as_slice() {
+        [only] if machines.len() > 2 => (
+            format!(" while {only} is drained"),
+            format!("run `engenho release {only}`"),
+        ),
+        [_, _, ..] => (
+            format!(" while {} are drained", listed(&drained, "and")),
+            "run `engenho release` for each".to_owned(),
+        ),
+        _ => {
+            let remedy = match machines.iter().filter(|it| it.may_vote || it.role.votes()).count() {
+                0 | 1 => "add or release control members until there are three, or two and a witness",
+                2 => guard::FAILOVER_REMEDY,
+                _ => "wait for the promotions, or check `engenho formation get`",
+            };
+            (String::new(), remedy.to_owned())
+        }
+    };
+    let voters = listed(&voters, "or");
+    let message = format!("the cluster cannot fail over{cause}, so writes stop if {voters} fails");
+    Finding::notice("NoFailover", message, remedy)
 }
 
 fn of_loss(loss: &Loss) -> Vec<Finding> {
@@ -113,7 +129,8 @@ fn of_cause(machine: &str, cause: Cause, effects: &[&Effect]) -> Option<Finding>
         Cause::SoleImage => Finding::warning(
             "SoleImage",
             would("take the only copy of"),
-            "run `engenho image pull IMAGE` on another member",
+            "run `engenho image pull IMAGE` on another member; if it was imported on a member of the class node, \
+             import it on a control member",
         ),
         Cause::NotReplaced => Finding::notice(
             "NotReplaced",

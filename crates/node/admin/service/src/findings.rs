@@ -6,9 +6,22 @@ use std::sync::Arc;
 use engenho_admin::api::ControllerStatus;
 use engenho_apiserver::grants;
 use engenho_member::announce::NodeAnnouncement;
+use engenho_member::api::member_name;
 use foundation::finding::Finding;
 
-use crate::{AdminService, controllers, recovery, volume_backups, volumes};
+use crate::memo::Memo;
+use crate::nodes::StoredNodes;
+use crate::{AdminService, BackupReports, controllers, recovery};
+
+/// The last results of the checks that read the store.
+#[derive(Default)]
+pub struct CheckCaches {
+    pub(crate) backups: BackupReports,
+    pub(crate) nodes: Memo<Arc<StoredNodes>>,
+    /// By the names of the members that are alive, and of all members.
+    pub(crate) volumes: Memo<Vec<Finding>, [BTreeSet<String>; 2]>,
+    pub(crate) switches: Memo<Vec<Finding>>,
+}
 
 type Check = fn(&AdminService) -> Vec<Finding>;
 
@@ -17,7 +30,7 @@ const CHECKS: &[Check] = &[
     AdminService::membership_findings,
     |service| service.member.findings(),
     |service| service.attestation.findings(),
-    |service| volume_backups::report(&service.local).findings(),
+    |service| service.backup_report().findings(),
     |service| {
         grants::findings(
             &service
@@ -31,15 +44,16 @@ const CHECKS: &[Check] = &[
     |service| service.observer.findings(),
     AdminService::virtual_ip_findings,
     AdminService::node_findings,
+    AdminService::drain_findings,
     AdminService::store_size_findings,
-    |service| volumes::findings(&service.stored_rows()),
+    AdminService::volume_findings,
     AdminService::switch_findings,
-    AdminService::snapshot_findings,
     AdminService::upgrade_findings,
     |service| Vec::from_iter(engenho_import_target::finding(service.stores.current().as_deref(), &[])),
     |service| {
         let obstacle = service.member.base_level_obstacle();
-        Vec::from_iter(obstacle.map(|obstacle| Finding::warning("FormatLevelWaits", obstacle, "").about_cluster()))
+        let remedy = "start, upgrade or expel the members that keep it from rising";
+        Vec::from_iter(obstacle.map(|obstacle| Finding::warning("FormatLevelWaits", obstacle, remedy).about_cluster()))
     },
 ];
 
@@ -79,6 +93,7 @@ impl AdminService {
             let running = Vec::from_iter(answer.unwrap_or_default().iter().map(|it| it.name.as_str()));
             findings.extend(engenho_import_target::finding(None, &running));
         }
+        engenho_survival::reboot::excuse(&mut findings);
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         findings
     }
@@ -151,7 +166,17 @@ impl AdminService {
                 "run `engenho doctor`",
             )
         });
-        [snapshot, unsaved, skew, not_ready].into_iter().flatten().collect()
+        // A member also halts when it leaves, or learns that it was expelled.
+        let halted = self.member.watch_halted().borrow().clone();
+        let halted = halted.filter(|_| !self.leave.is_under_way() && !self.member.is_removed());
+        let halted = halted.map(|reason| {
+            let message = format!("{} is halted: {reason}", member_name(&self.member, &self.member.id()));
+            Finding::alarm("MemberHalted", message, "see its log")
+        });
+        [halted, snapshot, unsaved, skew, not_ready]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     fn setting_findings(&self, control_keys: &BTreeSet<String>) -> Vec<Finding> {

@@ -6,6 +6,7 @@ mod findings;
 mod images;
 mod keys;
 mod links;
+mod memo;
 mod nodes;
 mod pod_encryption;
 mod recovery;
@@ -45,6 +46,7 @@ use engenho_survival::guard;
 use engenho_tameshi::Attachments;
 use engenho_upgrade::Upgrades;
 use engenho_volume_api::backups::{VolumeBackup, latest_by_claim};
+use engenho_volume_backup::cluster::Report;
 use foundation::finding::Findings;
 use revoada::member::AbsentMembers;
 use revoada::{AdminError, Member, RecoverError};
@@ -58,8 +60,11 @@ use revoada_core::{Class, MemberId, Role, format};
 use tokio_util::sync::CancellationToken;
 
 pub use self::access::ignored_labels;
+pub use self::findings::CheckCaches;
 pub use self::remote::RemoteAdmin;
 pub use self::survival::{Observer, restart_obstacle, restart_obstacle_without};
+pub use self::volume_backups::BackupReports;
+pub use self::volumes::CheckDrain;
 
 /// Maximum lifetime of a ticket.
 const TICKET_LIFE_MAX_S: u64 = 365 * 24 * 3600;
@@ -91,6 +96,10 @@ pub struct AdminService {
     pub api_vip: Box<dyn Fn() -> Option<ApiVip> + Send + Sync>,
     /// The registry of findings.
     pub findings: Arc<Findings>,
+    /// The last results of the checks that read the store.
+    pub caches: CheckCaches,
+    /// Returns the name of the member that a drain or a reboot is working on.
+    pub in_maintenance: Box<dyn Fn() -> Option<String> + Send + Sync>,
     /// The survival model.
     pub observer: Arc<Observer>,
     /// Returns the recent log and the metrics.
@@ -302,7 +311,7 @@ impl AdminService {
             pods_not_ready: self.announcer.extra().agent.and_then(|agent| agent.not_ready),
             kubernetes: engenho_upgrade::kubernetes::status_with_nodes(&self.member, &self.local),
             volume_backups: self.backup_records(),
-            backup_verifications: volume_backups::verifications(&self.member, &self.stores, &self.local),
+            backup_verifications: volume_backups::verifications(&self.member, &self.stores, &self.backup_report()),
             volumes: self.stored_rows(),
             release: self.upgrades.release_status(),
             links: self.member.links(),
@@ -315,8 +324,12 @@ impl AdminService {
     fn backup_records(&self) -> Vec<VolumeBackup> {
         let published = volume_backups::published(&self.member, &self.stores);
         let mut records = latest_by_claim([(self.volume_backups)(), published].concat());
-        volume_backups::report(&self.local).amend(&mut records);
+        self.backup_report().amend(&mut records);
         records
+    }
+
+    fn backup_report(&self) -> Arc<Report> {
+        self.caches.backups.read(&self.stores, &self.local)
     }
 
     async fn diagnostics(&self, _: GetDiagnostics) -> Result<Diagnostics, Failure> {

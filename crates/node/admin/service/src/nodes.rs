@@ -1,11 +1,15 @@
-//! Findings about the Nodes of all members: resource pressure, and misconfigured hosts.
+//! Findings about the Nodes of all members: resource pressure, misconfigured hosts, and drains.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use engenho_apimachinery::maintenance::DRAINED;
 use engenho_apimachinery::storage_key;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
+use engenho_store::{KeyRange, RangeRequest, Store};
 use foundation::finding::Finding;
+use revoada_core::Class;
 use serde_json::Value;
 
 use crate::AdminService;
@@ -16,9 +20,58 @@ const LISTED: usize = 5;
 /// Maximum number of characters of a Node's own message.
 const MESSAGE_CHARS_MAX: usize = 200;
 
+/// The parts of the stored Nodes that findings follow from.
+#[derive(Default)]
+pub(crate) struct StoredNodes {
+    host_problems: BTreeMap<String, String>,
+    drained: BTreeSet<String>,
+}
+
+impl StoredNodes {
+    fn read(store: &Store) -> Self {
+        let mut nodes = Self::default();
+        let read = store.range(&RangeRequest::new(KeyRange::prefix(storage_key::NODES)));
+        for kv in read.map(|read| read.kvs).unwrap_or_default() {
+            let name = || String::from_utf8_lossy(&kv.key[storage_key::NODES.len()..]).into_owned();
+            nodes
+                .host_problems
+                .extend(host_problem(&kv.value).map(|text| (name(), text)));
+            nodes.drained.extend(is_drained(&kv.value).then(name));
+        }
+        nodes
+    }
+}
+
 impl AdminService {
+    /// Returns none without a replica.
+    fn stored_nodes(&self) -> Arc<StoredNodes> {
+        let Some(store) = self.stores.current() else {
+            return Arc::default();
+        };
+        let read = || Arc::new(StoredNodes::read(&store));
+        self.caches.nodes.of_prefix(&store, storage_key::NODES, read)
+    }
+
+    /// Returns a notice for each member that waits for `engenho release`.
+    pub(crate) fn drain_findings(&self) -> Vec<Finding> {
+        let nodes = self.stored_nodes();
+        let mut members = self.member.status().members;
+        // A member of the class node always has that hold.
+        members.retain(|it| {
+            nodes.drained.contains(&it.name) || it.class != Class::Node && it.hold.as_deref() == Some("drained")
+        });
+        let busy = (self.in_maintenance)();
+        let names = members.into_iter().map(|it| it.name);
+        let describe = |name: String| {
+            let remedy = format!("run `engenho release {name}` to bring it back");
+            Finding::notice("MemberDrained", format!("{name} is drained"), remedy).about_member(&name)
+        };
+        names.filter(|name| busy.as_ref() != Some(name)).map(describe).collect()
+    }
+
     pub(crate) fn node_findings(&self) -> Vec<Finding> {
-        let (peers, store) = (self.member.watch_peer_states().borrow().clone(), self.stores.current());
+        let peers = self.member.watch_peer_states().borrow().clone();
+        let nodes = self.stored_nodes();
         let mut faults = Vec::new();
         for (id, peer) in peers.iter().filter(|(_, peer)| peer.liveness.is_alive()) {
             let Some(kubelet) = NodeAnnouncement::of(&peer.announcement).agent else {
@@ -34,14 +87,20 @@ impl AdminService {
                 faults.extend(is_present.then(|| (condition, text(), name.clone())));
             }
             // This member shows its own problems in full.
-            if let Some(store) = store.as_ref().filter(|_| *id != self.member.id()) {
-                let node = store.get(storage_key::cluster_scoped(storage_key::NODES, &name).as_bytes());
-                let problem = node.and_then(|node| host_problem(&node.value));
-                faults.extend(problem.map(|text| (HOST_PROBLEM, text, name)));
-            }
+            let problem = nodes.host_problems.get(&name).filter(|_| *id != self.member.id());
+            faults.extend(problem.map(|text| (HOST_PROBLEM, text.clone(), name)));
         }
         describe(faults)
     }
+}
+
+/// Returns whether engenho has drained a stored Node, and nobody has uncordoned it since.
+fn is_drained(node: &[u8]) -> bool {
+    let text = str::from_utf8(node).ok().filter(|text| text.contains(DRAINED));
+    let node = text.and_then(|text| serde_json::from_str::<Value>(text).ok());
+    node.is_some_and(|node| {
+        node["metadata"]["annotations"][DRAINED].is_string() && node["spec"]["unschedulable"] == true
+    })
 }
 
 /// Returns the start of the message in a stored Node's `HostProblem` condition.
@@ -96,6 +155,16 @@ mod tests {
             Vec::from_iter(describe(faults).into_iter().map(|found| found.message)),
             expected
         );
+    }
+
+    #[test]
+    fn node_is_drained_only_with_the_annotation_and_a_cordon() {
+        for (annotation, is_cordoned, expected) in [(DRAINED, true, true), (DRAINED, false, false), ("a", true, false)]
+        {
+            let node =
+                json!({"metadata": {"annotations": {annotation: "true"}}, "spec": {"unschedulable": is_cordoned}});
+            assert_eq!(is_drained(node.to_string().as_bytes()), expected, "{node}");
+        }
     }
 
     #[test]

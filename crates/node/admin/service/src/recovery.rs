@@ -42,7 +42,8 @@ fn describe(report: &RecoveryReport, now_ms: u64) -> Vec<Finding> {
             "a restore or recovery undid revocations that this member has not been able to apply again yet: {}",
             list(&report.outstanding)
         );
-        findings.push(Finding::warning("RevocationsUndone", message, "").about_cluster());
+        let remedy = "bring a quorum of the voters up, or repeat them yourself";
+        findings.push(Finding::warning("RevocationsUndone", message, remedy).about_cluster());
     }
     if !report.manual.is_empty() {
         let message = "a restore gave this member's key its access back";

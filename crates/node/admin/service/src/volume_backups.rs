@@ -1,11 +1,18 @@
 //! The backup state of other members' claims, from the Nodes in the local replica. It needs no quorum.
 
+use std::sync::Arc;
+
 use engenho_apimachinery::storage_key;
 use engenho_member::api::{LocalApi, Stores};
 use engenho_volume_api::backups::{BackupVerification, NODE_ANNOTATION, STATE_ANNOTATION, VolumeBackup};
-use engenho_volume_backup::cluster::Report;
+use engenho_volume_backup::cluster::{GROUP, Report};
 use revoada::Member;
 use serde_json::Value;
+
+use crate::memo::Memo;
+
+/// Lifetime of a report with findings. One of them may be a failed read, which no write to the store ends.
+const TROUBLED_MS: u64 = 60_000;
 
 /// Returns each member's name with an annotation of its Node; none without a replica.
 fn annotations(member: &Member, stores: &Stores, key: &str) -> Vec<(String, String)> {
@@ -22,12 +29,34 @@ fn annotations(member: &Member, stores: &Stores, key: &str) -> Vec<(String, Stri
     status.members.iter().filter_map(|peer| of_node(&peer.name)).collect()
 }
 
-/// Returns the leader's knowledge of the scheduled backups; none without a replica.
-pub(super) fn report(local: &LocalApi) -> Report {
-    local
-        .server()
-        .map(|server| Report::read(&server.loopback()))
-        .unwrap_or_default()
+/// Cache of the leader's knowledge of the scheduled backups.
+#[derive(Default)]
+pub struct BackupReports(Memo<Arc<Report>>);
+
+impl BackupReports {
+    /// Returns the current report, which is empty without a replica.
+    pub fn read(&self, stores: &Stores, local: &LocalApi) -> Arc<Report> {
+        let Some((store, server)) = stores.current().zip(local.server()) else {
+            return Arc::default();
+        };
+        let server = server.loopback();
+        let repositories = storage_key::resource(GROUP, "backuprepositories");
+        let prefixes = [
+            storage_key::PERSISTENT_VOLUMES,
+            storage_key::NODES,
+            storage_key::KUBE_SYSTEM,
+            repositories.as_str(),
+        ];
+        let now_ms = server.now_unix_ms();
+        self.0.get(&store, &prefixes, (), now_ms, |_| {
+            let report = Report::read(&server);
+            let ledgers = report.claims.iter().map(|(_, ledger)| ledger);
+            let in_time = ledgers.filter(|ledger| !report.is_overdue(ledger));
+            let retry_ms = (!report.findings().is_empty()).then_some(now_ms + TROUBLED_MS);
+            let expires_ms = in_time.map(|ledger| ledger.deadline_ms).chain(retry_ms).min();
+            (Arc::new(report), expires_ms.unwrap_or(u64::MAX))
+        })
+    }
 }
 
 /// Returns the records that the members have published.
@@ -41,8 +70,8 @@ pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
 }
 
 /// Returns the latest verification of each claim's backups that the members have published.
-pub(super) fn verifications(member: &Member, stores: &Stores, local: &LocalApi) -> Vec<BackupVerification> {
-    let mut found = Vec::from_iter(report(local).verifications().cloned());
+pub(super) fn verifications(member: &Member, stores: &Stores, report: &Report) -> Vec<BackupVerification> {
+    let mut found = Vec::from_iter(report.verifications().cloned());
     for (_, text) in annotations(member, stores, STATE_ANNOTATION) {
         let mut fields: serde_json::Map<String, Value> = serde_json::from_str(&text).unwrap_or_default();
         let verified = fields.remove("verified").unwrap_or_default();

@@ -59,8 +59,10 @@ pub(crate) fn alarms(server: &Loopback) -> Vec<Finding> {
             object::name(witness),
             text(&condition["message"])
         );
+        let remedy =
+            "after a restore, delete the ChainWitness or have its log reset; otherwise assume that keys were stolen";
         (condition["reason"] == INCONSISTENT)
-            .then(|| Finding::alarm("WitnessRefused", message, "").about("chainwitness", object::name(witness)))
+            .then(|| Finding::alarm("WitnessRefused", message, remedy).about("chainwitness", object::name(witness)))
     };
     list(server).unwrap_or_default().iter().filter_map(alarm).collect()
 }

@@ -19,6 +19,8 @@ pub struct CommandError {
     pub hint: String,
     /// The kind of the I/O error that caused it, if one did.
     pub io_kind: Option<ErrorKind>,
+    /// True if the cause is that no member runs with the command's data directory.
+    pub lacks_member: bool,
 }
 
 /// Words that begin advice in the error messages of other crates.
@@ -49,6 +51,7 @@ impl CommandError {
             message: line(message.into()),
             hint: line(hint.into()),
             io_kind: None,
+            lacks_member: false,
         }
     }
 
@@ -160,7 +163,8 @@ impl From<Failure> for CommandError {
 impl From<ClientError> for CommandError {
     fn from(error: ClientError) -> Self {
         let message = error.to_string();
-        match error {
+        let lacks_member = lacks_member(&error);
+        let error = match error {
             ClientError::NoDataDir { .. } => Self::failed(
                 message,
                 "start a member with `engenho install` or `engenho up`, or set --data-dir to an existing member's directory",
@@ -182,8 +186,13 @@ impl From<ClientError> for CommandError {
                 "check the kubeconfig, for example with `kubectl --kubeconfig FILE get members`",
             ),
             ClientError::Failed(failure) => failure.into(),
-        }
+        };
+        Self { lacks_member, ..error }
     }
+}
+
+fn lacks_member(error: &ClientError) -> bool {
+    matches!(error, ClientError::NoDataDir { .. } | ClientError::NotRunning { .. })
 }
 
 impl From<anyhow::Error> for CommandError {
@@ -208,7 +217,12 @@ impl From<anyhow::Error> for CommandError {
             }
         }
         let io = error.chain().find_map(|cause| cause.downcast_ref::<std::io::Error>());
-        let error = Self::from_text(kind, &top, &causes);
+        let error = Self {
+            lacks_member: error
+                .chain()
+                .any(|cause| cause.downcast_ref::<ClientError>().is_some_and(lacks_member)),
+            ..Self::from_text(kind, &top, &causes)
+        };
         match io {
             Some(io) => error.or_hint(io_hint(io)).caused_by(io),
             None => error,

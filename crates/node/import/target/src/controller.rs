@@ -40,7 +40,12 @@ pub fn finding(store: Option<&Store>, controllers: &[&str]) -> Option<Finding> {
     };
     let progress = match State::read(store) {
         Ok(state) => state?.progress,
-        Err(status) => return Some(unfinished(status.message, "")),
+        Err(status) => {
+            return Some(unfinished(
+                status.message,
+                "run `engenho status` on another voter, and see the log",
+            ));
+        }
     };
     let (text, remedy) = match progress.phase {
         Phase::Stopping | Phase::Copying => (
@@ -51,7 +56,10 @@ pub fn finding(store: Option<&Store>, controllers: &[&str]) -> Option<Finding> {
             WAITING.to_owned(),
             "stop those of the source, then run `engenho import finish`",
         ),
-        Phase::Finishing => ("is finishing, and workloads are about to start".to_owned(), ""),
+        Phase::Finishing => (
+            "is finishing, and workloads are about to start".to_owned(),
+            "if this lasts, see the log of the leader",
+        ),
         Phase::Starting => (
             format!(
                 "is finished, but writes that need the admission webhooks behind {} fail until those Services have a \

@@ -452,7 +452,9 @@ impl Maintenance {
         match operation.kind {
             _ if self.class_of(current.id).is_none_or(|class| class == Class::Node) => Ok(()),
             Kind::Drain if current.hold == Some(Hold::Drained) => {
-                self.set_hold(current.id, None, "its drain was aborted").await
+                let view = self.member.membership_view();
+                let hold = plan::hold_before_drain(current.id, view.state().blocks().iter().map(|block| &block.event));
+                self.set_hold(current.id, hold, "its drain was aborted").await
             }
             Kind::Reboot if current.moves_role => {
                 self.set_hold(current.id, current.hold, "its reboot has stopped").await

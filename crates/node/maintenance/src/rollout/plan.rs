@@ -1,6 +1,8 @@
 //! The leader's decisions in a drain or a reboot: the next machine, the next step, and the state to leave after a stop.
 
 use engenho_upgrade::members::{self, Candidate};
+use revoada_core::chain::{AccessChange, Event};
+use revoada_core::command::Hold;
 use revoada_core::{MemberId, Role};
 
 use crate::api::{Current, End, Kind, Operation, Outcome, Step};
@@ -56,6 +58,19 @@ pub(crate) fn moves_role(id: MemberId, all: &[Candidate], may_vote: impl Fn(Memb
 pub(crate) fn is_released(kind: Kind, outcome: Outcome, current: &Current) -> bool {
     let is_untouched = matches!(current.step, Step::Drain | Step::Recover);
     !current.was_drained && is_untouched && (kind == Kind::Reboot || outcome == Outcome::Aborted)
+}
+
+/// Returns the `promote` or `demote` that a member's drain has replaced, from the chain's events in their order.
+pub(crate) fn hold_before_drain<'a>(id: MemberId, events: impl IntoIterator<Item = &'a Event>) -> Option<Hold> {
+    events.into_iter().fold(None, |before, event| match event {
+        Event::Access { change, .. } => match *change {
+            AccessChange::Hold { member, hold } if member == id && hold != Some(Hold::Drained) => hold,
+            AccessChange::Class { member, .. } if member == id => None,
+            _ => before,
+        },
+        Event::Recover { survivor, .. } if *survivor == id => None,
+        _ => before,
+    })
 }
 
 impl Operation {
@@ -196,6 +211,31 @@ mod tests {
             assert_eq!(moves_role(id(1), &cluster(roles), |_| true), expected, "{roles:?}");
         }
         assert!(!moves_role(id(1), &cluster(&[Voter, Worker]), |_| false));
+    }
+
+    #[test]
+    fn aborted_drain_returns_to_the_last_promotion_or_demotion() {
+        let access = |change| Event::Access { change, by: id(9) };
+        let hold = |number, hold| {
+            access(AccessChange::Hold {
+                member: id(number),
+                hold,
+            })
+        };
+        let standby = Some(Hold::Pinned(Role::Standby));
+        let class = access(AccessChange::Class {
+            member: id(1),
+            class: revoada_core::Class::Control,
+        });
+        for (since, expected) in [
+            (hold(2, None), standby),
+            (hold(1, Some(Hold::Drained)), standby),
+            (hold(1, None), None),
+            (class, None),
+        ] {
+            let events = [hold(1, standby), since, hold(1, Some(Hold::Drained))];
+            assert_eq!(hold_before_drain(id(1), &events), expected, "{events:?}");
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use engenho_admin::Router;
 use engenho_admin::api::Diagnostics;
-use engenho_admin_service::{AdminService, LeaveState, Observer};
+use engenho_admin_service::{AdminService, CheckCaches, LeaveState, Observer};
 use engenho_notify::Notifier;
 use engenho_settings::Settings;
 
@@ -32,6 +32,7 @@ impl AdminSocket {
         let (leave, metrics) = (Arc::new(LeaveState::default()), Arc::clone(metrics));
         let host = Arc::clone(&cx.host);
         let volume_backups = Arc::clone(&pods.volume_backups);
+        let machines = Arc::clone(&maintenance.machines);
         let control = &cx.config.control;
         let observer = Observer::new(&cx.member, &cx.stores, &control_plane.local, &pods.images, control);
         cx.supervise("survival model", Box::pin(Arc::clone(&observer).run()));
@@ -49,6 +50,8 @@ impl AdminSocket {
             rotator: Arc::clone(&credentials.rotator),
             announcer: Arc::clone(&cx.host.announcer),
             findings: Arc::clone(&cx.findings),
+            caches: CheckCaches::default(),
+            in_maintenance: Box::new(move || Some(machines.running()?.current?.name)),
             observer: Arc::clone(&observer),
             api_vip: Box::new(move || host.api_vip()),
             diagnostics: Box::new(move || Diagnostics {

@@ -2,19 +2,29 @@
 
 use std::sync::Arc;
 
+use engenho_apiserver::Identity;
+use engenho_member::api::{ApiRouter, MeshApi};
 use engenho_notify::{Notifier, NotifierSetup, Targets};
 
-use super::Context;
+use super::{Context, ControlPlane};
 use crate::run::calls::MeshCallHandler;
 
-/// Starts the notifier. It needs no API server, so it also runs on a member that starts without a quorum.
-pub(crate) fn start(cx: &Context<'_>, calls: &MeshCallHandler) -> Arc<Notifier> {
+/// Starts the notifier. Only its Events need an API server, so it also runs on a member that starts without a quorum.
+pub(crate) fn start(cx: &Context<'_>, control_plane: &ControlPlane, calls: &MeshCallHandler) -> Arc<Notifier> {
+    let mesh = Arc::new(MeshApi::new(cx.member.clone()));
+    let router = Arc::new(ApiRouter::new(Arc::clone(&control_plane.local), mesh));
+    let api = router.client(Identity {
+        user: "system:engenho:findings".into(),
+        groups: vec!["system:masters".into()],
+        ..Identity::default()
+    });
     let notifier = Arc::new(Notifier::new(NotifierSetup {
         member: cx.member.clone(),
         name: cx.name.to_owned(),
         data_dir: cx.data_dir.path().to_owned(),
         announcer: Arc::clone(&cx.host.announcer),
         findings: Arc::clone(&cx.findings),
+        api,
     }));
     calls.notifier.get_or_init(|| Arc::clone(&notifier));
     cx.supervise("notifier", Arc::clone(&notifier).run());

@@ -12,12 +12,13 @@ use revoada_core::health::Cause;
 use super::Families;
 
 /// The alarms that have a series in `engenho_alarms` while they are not raised, besides the causes of ill health.
-const ALWAYS_EXPORTED: [&str; 13] = [
+const ALWAYS_EXPORTED: [&str; 14] = [
     "BackupCheckFailed",
     "BackupDamaged",
     "BackupOverdue",
     "ChainForked",
     "DiskFull",
+    "MemberHalted",
     "MostMembersUnhealthy",
     "PathFaulty",
     "RecoveryRefused",

@@ -61,6 +61,24 @@ fn quorum_counts_witnesses_and_healthy_voters_but_no_standbys() {
 }
 
 #[test]
+fn drained_member_is_named_as_the_cause_of_a_missing_failover() {
+    let notice = |roles: &str| {
+        let mut world = World::new(roles);
+        let last = world.machines.last_mut().unwrap();
+        last.is_drained = true;
+        last.may_vote = false;
+        let [notice] = world.risks().try_into().unwrap();
+        notice.to_string()
+    };
+    assert_eq!(
+        notice("vsw"),
+        "the cluster cannot fail over while c is drained, so writes stop if a fails: run `engenho release c`"
+    );
+    // The release of one of two machines would not help.
+    assert!(notice("vw").ends_with("until there are three, or two and a witness"));
+}
+
+#[test]
 fn only_a_failure_makes_the_quorum_a_warning() {
     let mut world = World::new("vvv");
     assert_eq!(
@@ -393,17 +411,8 @@ fn large_cluster_gets_a_bounded_report_that_keeps_its_exceptions() {
     };
     assert_eq!(first("m7"), (Outcome::Stops, Some(Cause::NoRoom), 101));
     assert_eq!(first("m8"), (Outcome::Returns, None, 101));
-}
-
-#[test]
-#[ignore = "a measurement: run it with --release"]
-fn ten_thousand_pods_take_under_100_ms() {
-    for count in [10, 30, 100] {
-        let world = large(count);
-        let started = std::time::Instant::now();
-        std::hint::black_box((world.report(), crate::workloads(&world.state, &world.machines, 0)));
-        let took = started.elapsed();
-        println!("{count} machines: {took:?}");
-        assert!(cfg!(debug_assertions) || took.as_millis() < 100);
-    }
+    let (workloads, _) = crate::workloads(&world.state, &world.machines, 0);
+    let shop = &workloads.namespaces[0];
+    assert_eq!((shop.workloads, shop.ready_pods), (1_002, 10_002));
+    assert_eq!(workloads.problems, []);
 }

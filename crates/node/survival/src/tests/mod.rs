@@ -28,6 +28,7 @@ fn machine(name: &str, role: Role) -> Machine {
         has_replica: role.is_replica(),
         is_degraded: false,
         may_vote: role != Role::Witness,
+        is_drained: false,
         is_changing_vote: false,
         relay: None,
         sole_images: Some(BTreeSet::new()),

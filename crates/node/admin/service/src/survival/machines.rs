@@ -43,6 +43,7 @@ pub(super) fn list(member: &Member) -> Vec<(MemberId, Machine)> {
                 && peer.is_some_and(|it| it.heartbeat.replica && !it.heartbeat.rebuilding && !it.heartbeat.disk_full),
             is_degraded: health.is_degraded(&id),
             may_vote: is_control && matches!(status.hold.as_deref(), None | Some("voter")),
+            is_drained: status.class != Class::Node && status.hold.as_deref() == Some("drained"),
             is_changing_vote: transition
                 .is_some_and(|it| it.member == id && it.from.votes() != it.to.votes() || it.replaces == Some(id)),
             relay,

@@ -21,7 +21,9 @@ use engenho_features::Features;
 use engenho_images::{ImageService, ImportedImages};
 use engenho_member::api::{ApiRouter, LocalApi, MeshApi, Stores};
 use engenho_store::Store;
-use engenho_survival::{Machine, Report, State, Workloads, guard, predict, risks, unchecked_workloads, workloads};
+use engenho_survival::{
+    Machine, Report, State, Workloads, guard, predict, reboot, risks, unchecked_workloads, workloads,
+};
 use foundation::finding::Finding;
 use revoada::Member;
 use revoada_core::{Class, MemberId};
@@ -100,6 +102,8 @@ struct Assessment {
     report: Report,
     /// `None` if the cluster's objects are not known.
     workloads: Option<Workloads>,
+    /// The finding about a drain or a reboot in progress, if it comes from another member's replica.
+    maintenance: Option<Finding>,
 }
 
 /// The results that one caller may see.
@@ -115,6 +119,7 @@ impl Assessment {
         Arc::new(Self {
             report: predict(&machines, members.has_quorum, Err(reason)),
             workloads: None,
+            maintenance: None,
             members,
         })
     }
@@ -131,6 +136,7 @@ impl Assessment {
         }
         let machines = Vec::from_iter(self.members.machines.iter().map(|(_, machine)| machine.clone()));
         let mut findings = risks(&machines, self.members.has_quorum, &report);
+        findings.extend(self.maintenance.clone());
         if let Some((workloads, all)) = workloads.as_mut().zip(self.workloads.as_ref()) {
             findings.extend(workloads.findings(all, findings_max));
             workloads.truncate(PROBLEMS_MAX);
@@ -182,6 +188,7 @@ impl Cache {
         let assessment = Arc::new(Assessment {
             report: predict(&machines, members.has_quorum, Ok(state)),
             workloads: Some(workloads),
+            maintenance: None,
             members,
         });
         let took = started.elapsed();
@@ -303,19 +310,15 @@ impl Observer {
         if is_worker
             && members.has_quorum
             && !viewer::is_remote()
-            && let Ok(Some((report, workloads))) = timeout(ASK_DEADLINE, self.ask_replica()).await
+            && let Ok(Some(assessment)) = timeout(ASK_DEADLINE, self.ask_replica(&members)).await
         {
-            return Arc::new(Assessment {
-                members,
-                report,
-                workloads,
-            });
+            return Arc::new(assessment);
         }
         self.assess_locally(members).await
     }
 
     /// Returns `None` if no replica answers, or if that one runs 0.4.0.
-    async fn ask_replica(&self) -> Option<(Report, Option<Workloads>)> {
+    async fn ask_replica(&self, members: &Members) -> Option<Assessment> {
         let router = ApiRouter::new(Arc::clone(&self.local), Arc::new(MeshApi::new(self.member.clone())));
         let client = Arc::new(router).client(Identity {
             user: "system:engenho:status".into(),
@@ -327,7 +330,12 @@ impl Observer {
         let response = client.send(request).await.ok()?;
         let body = read_body(response.into_body(), ANSWER_BYTES_MAX).await.ok()?;
         let status = GetStatus::decode_reply(&body).ok()?;
-        Some((status.survives?, status.workloads))
+        Some(Assessment {
+            members: members.clone(),
+            report: status.survives?,
+            workloads: status.workloads,
+            maintenance: status.findings.into_iter().find(reboot::is_maintenance),
+        })
     }
 
     async fn assess_locally(&self, members: Members) -> Arc<Assessment> {

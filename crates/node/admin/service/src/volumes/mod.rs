@@ -20,12 +20,13 @@ use engenho_member::api::{ApiRouter, MeshApi, Stores, member_name};
 use engenho_store::{KeyRange, RangeRequest};
 use engenho_survival::guard;
 use engenho_volume_api::Volume;
+use foundation::finding::Finding;
 use revoada::Member;
 use revoada_core::consensus::ProposeError;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::plan::findings;
+pub use self::removal::CheckDrain;
 use crate::{AdminService, failed, refused};
 
 /// Timeout of a request to the API server, and the time for which a list is retried, as during an election.
@@ -56,6 +57,7 @@ fn alive(member: &Member) -> BTreeSet<String> {
 pub(crate) fn register(handlers: &mut Handlers<AdminService>) {
     handlers.add(AdminService::list_volumes);
     handlers.add(AdminService::change_volumes);
+    handlers.add(AdminService::check_drain);
 }
 
 /// Awaits an API request with a timeout.
@@ -126,6 +128,27 @@ impl AdminService {
 
     pub(crate) fn stored_rows(&self) -> Vec<VolumeRow> {
         self.rows(&stored(&self.stores).unwrap_or_default())
+    }
+
+    /// Returns the findings about volumes and their snapshots that the local replica shows.
+    pub(crate) fn volume_findings(&self) -> Vec<Finding> {
+        let Some(store) = self.stores.current() else {
+            return Vec::new();
+        };
+        let schedules = snapshots::schedules_prefix();
+        let prefixes = [storage_key::VOLUMES, schedules.as_str()];
+        let members = self.member.status().members.into_iter().map(|peer| peer.name);
+        let inputs = [alive(&self.member), members.collect()];
+        let now_ms = self.member.clock().unix_ms();
+        self.caches
+            .volumes
+            .get(&store, &prefixes, inputs, now_ms, |[alive, members]| {
+                let volumes = stored(&self.stores).unwrap_or_default();
+                let rows = Vec::from_iter(volumes.iter().map(|volume| plan::row(volume, alive)));
+                let mut found = plan::findings(&rows);
+                found.extend(snapshots::findings(&store, &volumes, members, now_ms));
+                (found, snapshots::next_settled_ms(&volumes, now_ms))
+            })
     }
 
     async fn list_volumes(&self, _: ListVolumes) -> Result<Vec<VolumeRow>, Failure> {

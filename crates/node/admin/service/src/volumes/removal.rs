@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use engenho_admin::api::Failure;
 use engenho_admin::replicas::Removal;
+use engenho_admin::{Reach, Route};
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::roles;
 use engenho_client::{Client, Patch, Selector};
@@ -14,6 +15,7 @@ use engenho_member::api::member_name;
 use engenho_store::{KeyRange, RangeRequest};
 use engenho_survival::LocalVolume;
 use revoada_core::{Class, MemberId};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::empty::without_empty;
@@ -25,6 +27,16 @@ use crate::{AdminService, failed};
 const ANNOUNCED_MS: u64 = 180_000;
 const NODES: &str = "/api/v1/nodes";
 const PERSISTENT_VOLUMES: &str = "/api/v1/persistentvolumes";
+
+/// Fails if the guard of last copies would refuse a drain now. It changes nothing.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CheckDrain {
+    /// The member's name, ID or ID prefix.
+    pub member: String,
+}
+
+engenho_admin::call!(CheckDrain => (), Route::post("/v1/drain/check", Reach::Cluster));
 
 impl AdminService {
     /// Returns a client that may list Nodes and PersistentVolumes, also on a member of the class node.
@@ -110,19 +122,30 @@ impl AdminService {
         plan::check_removal(&volumes, local, name, &members, removal).map_err(refused)
     }
 
-    pub(crate) async fn guard_copies(&self, removal: Removal<'_>) -> Result<(), Failure> {
-        let (id, key) = match removal {
+    /// Returns the member that a removal concerns, and the annotation that announces it.
+    fn subject_of(&self, removal: Removal<'_>) -> Result<(MemberId, &'static str), Failure> {
+        Ok(match removal {
             Removal::Drain(member) => (self.find(member)?, DRAINING_UNTIL),
             Removal::Expel(member) => (self.find(member)?, LEAVING_UNTIL),
             Removal::Leave => (self.member.id(), LEAVING_UNTIL),
-        };
+        })
+    }
+
+    pub(super) async fn check_drain(&self, request: CheckDrain) -> Result<(), Failure> {
+        let removal = Removal::Drain(&request.member);
+        let (id, _) = self.subject_of(removal)?;
+        self.check_unannounced(id, removal).await.map(drop)
+    }
+
+    /// Runs the guard without a write. Returns the member's local volumes, or `None` if it has no data at stake.
+    async fn check_unannounced(&self, id: MemberId, removal: Removal<'_>) -> Result<Option<Vec<LocalVolume>>, Failure> {
         let name = member_name(&self.member, &id);
         // A witness holds no volume, and may remove no other member.
         let is_witness = |id| self.member.membership_view().chain().class(&id) == Some(Class::Witness);
         // A cluster without volumes must be repairable while its API server fails.
         let is_empty = || self.is_known_to_be_empty(&name);
         if is_witness(id) || is_witness(self.member.id()) || (!self.member.status().quorum && is_empty()) {
-            return Ok(());
+            return Ok(None);
         }
         let held = async {
             let volumes = self.current_volumes().await?;
@@ -135,11 +158,20 @@ impl AdminService {
         let local = match held.await {
             Ok((has_copies, local)) if has_copies || !local.is_empty() => local,
             Err(error) if !is_empty() => return Err(error),
-            _ => return Ok(()),
+            _ => return Ok(None),
         };
         self.member.wait_for_failure_detector().await;
-        // A command that is refused anyway must not make another one fail.
         self.check_copies(&name, &local, removal).await?;
+        Ok(Some(local))
+    }
+
+    pub(crate) async fn guard_copies(&self, removal: Removal<'_>) -> Result<(), Failure> {
+        let (id, key) = self.subject_of(removal)?;
+        // A command that is refused anyway must not make another one fail.
+        let Some(local) = self.check_unannounced(id, removal).await? else {
+            return Ok(());
+        };
+        let name = member_name(&self.member, &id);
         let until_ms = self.member.clock().unix_ms() + ANNOUNCED_MS;
         self.announce(&name, key, Some(until_ms)).await?;
         let checked = self.check_copies(&name, &local, removal).await;

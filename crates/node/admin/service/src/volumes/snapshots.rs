@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::storage_key;
-use engenho_store::{KeyRange, RangeRequest};
+use engenho_store::{KeyRange, RangeRequest, Store};
 use engenho_volume_api::{GROUP, SnapshotState, Volume};
 use foundation::finding::Finding;
 use serde_json::Value;
-
-use crate::AdminService;
 
 const WARNINGS_MAX: usize = 10;
 /// Time for all replicas to report a new snapshot.
@@ -84,27 +82,29 @@ fn of_schedule(schedule: &Value) -> Option<Finding> {
     })
 }
 
-impl AdminService {
-    /// Returns the findings that the local replica shows.
-    pub(crate) fn snapshot_findings(&self) -> Vec<Finding> {
-        let range = RangeRequest::new(KeyRange::prefix(storage_key::resource(GROUP, "snapshotschedules")));
-        let read = self.stores.current().and_then(|store| store.range(&range).ok());
-        let schedules = read.iter().flat_map(|read| &read.kvs);
-        let mut found =
-            Vec::from_iter(schedules.filter_map(|kv| of_schedule(&serde_json::from_slice(&kv.value).ok()?)));
-        let volumes = super::stored(&self.stores).unwrap_or_default();
-        if !volumes.is_empty() {
-            let members = BTreeSet::from_iter(self.member.status().members.into_iter().map(|peer| peer.name));
-            let now_ms = self.member.clock().unix_ms();
-            found.extend(volumes.iter().flat_map(|volume| of_volume(volume, &members, now_ms)));
-        }
-        if found.len() > WARNINGS_MAX {
-            found.truncate(WARNINGS_MAX);
-            let remedy = "see `kubectl get snapshotschedules,volumesnapshots -A`";
-            found.push(Finding::notice("Omitted", "more snapshots have problems", remedy).about_cluster());
-        }
-        found
+pub(super) fn schedules_prefix() -> String {
+    storage_key::resource(GROUP, "snapshotschedules")
+}
+
+/// Returns the findings about the stored schedules, and about the snapshots of `volumes`.
+pub(super) fn findings(store: &Store, volumes: &[Volume], members: &BTreeSet<String>, now_ms: u64) -> Vec<Finding> {
+    let read = store.range(&RangeRequest::new(KeyRange::prefix(schedules_prefix())));
+    let schedules = read.iter().flat_map(|read| &read.kvs);
+    let mut found = Vec::from_iter(schedules.filter_map(|kv| of_schedule(&serde_json::from_slice(&kv.value).ok()?)));
+    found.extend(volumes.iter().flat_map(|volume| of_volume(volume, members, now_ms)));
+    if found.len() > WARNINGS_MAX {
+        found.truncate(WARNINGS_MAX);
+        let remedy = "see `kubectl get snapshotschedules,volumesnapshots -A`";
+        found.push(Finding::notice("Omitted", "more snapshots have problems", remedy).about_cluster());
     }
+    found
+}
+
+/// Returns the next time at which a new snapshot begins to count in [`findings`].
+pub(super) fn next_settled_ms(volumes: &[Volume], now_ms: u64) -> u64 {
+    let requests = volumes.iter().flat_map(|volume| volume.spec.snapshots.values());
+    let times = requests.map(|request| request.requested_ms.saturating_add(SETTLING_MS));
+    times.filter(|at_ms| *at_ms > now_ms).min().unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -149,6 +149,9 @@ mod tests {
                 "{found}"
             );
             assert!(of_volume(&volume, &members, 0).is_empty());
+            let volumes = [volume];
+            let next = [0, SETTLING_MS].map(|now_ms| next_settled_ms(&volumes, now_ms));
+            assert_eq!(next, [SETTLING_MS, u64::MAX]);
         }
     }
 }
