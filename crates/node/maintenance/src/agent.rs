@@ -60,7 +60,7 @@ mesh_call!(GetReport as Json => Report as Json<4096>, "maintenance-report", Call
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(crate) enum Order {
-    /// Let new TCP connections to these virtual IPs wait for their next holder.
+    /// Let new TCP connections to these virtual IPs wait for their next holder, and close the gateway's idle ones.
     Pause(Vec<IpAddr>),
     /// Run the command of the operation `id`.
     Run { id: u64, command: String },
@@ -187,7 +187,7 @@ impl Agent {
             Order::Pause(_) | Order::Run { .. } if self.member.class() == Some(Class::Witness) => {
                 Err(anyhow::anyhow!("a witness runs no commands, and holds no address"))
             }
-            Order::Pause(addresses) => pause(addresses),
+            Order::Pause(addresses) => pause(&*self.host, addresses).await,
             Order::Run { id, command } => self.run(id, &command),
             Order::Reboot(boot) => self.reboot(&boot).await,
         };
@@ -235,8 +235,9 @@ impl Agent {
     }
 }
 
-fn pause(addresses: Vec<IpAddr>) -> Result<bool> {
+async fn pause(host: &dyn Host, addresses: Vec<IpAddr>) -> Result<bool> {
     let pause = Pause::begin(&addresses)?;
+    host.close_connections(addresses.clone()).await;
     let lasting = async move {
         let moved = async {
             while addresses.iter().any(|address| UdpSocket::bind((*address, 0)).is_ok()) {

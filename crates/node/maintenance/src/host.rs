@@ -1,5 +1,6 @@
 //! The member's host, and the proof that the member may reboot it or power it off.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -19,6 +20,8 @@ const PROGRAM_DEADLINE: Duration = Duration::from_secs(20);
 pub trait Host: Send + Sync + 'static {
     /// Returns the systemd service whose main process this is, by the word of systemd as PID 1.
     fn service(&self) -> BoxFuture<'_, Option<String>>;
+    /// Asks the gateway's clients at these virtual IPs to close their connections.
+    fn close_connections(&self, addresses: Vec<IpAddr>) -> BoxFuture<'_, ()>;
     /// Stops the containers within `limit`. Their pods run again after the member's next start.
     fn stop_pods(&self, limit: Duration) -> BoxFuture<'_, ()>;
     /// Unmounts the volumes and stops their data path.

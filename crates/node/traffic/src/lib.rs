@@ -86,6 +86,11 @@ pub fn stop_helpers(data_dir: &Path) -> io::Result<()> {
     engenho_vip::stop(&dir(data_dir)).and(engenho_gateway::stop(&dir(data_dir)))
 }
 
+/// Closes the gateway's HTTP connections to these virtual IPs after their current requests. Blocks for up to a second.
+pub fn close_connections(data_dir: &Path, addresses: Vec<IpAddr>) -> io::Result<()> {
+    engenho_gateway::leave(&dir(data_dir), addresses)
+}
+
 /// Returns the counters of the data plane. Blocks for up to half a second.
 pub fn read_stats(data_dir: &Path) -> Vec<RouteStats> {
     engenho_gateway::read_stats(&dir(data_dir))

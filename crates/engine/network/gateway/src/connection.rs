@@ -48,6 +48,7 @@ async fn try_serve(
 ) -> io::Result<()> {
     let mut stream = TcpStream::from_std(stream)?;
     configure(&stream)?;
+    let local = stream.local_addr()?.ip().to_canonical();
     let shared = Arc::clone(&worker.shared);
     let frontend = shared
         .tables
@@ -96,7 +97,7 @@ async fn try_serve(
     if matches!(frontend.mode, Mode::Http | Mode::Contracts) {
         drop(frontend);
         proxy::serve(
-            Client::new(worker, socket, address, port, destination, None, None, permit),
+            Client::new(worker, socket, address, local, port, destination, None, None, permit),
             stream,
             is_http2,
         )
@@ -121,7 +122,7 @@ async fn try_serve(
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let presented = is_asked.then(|| Box::new(Presented::new(chain)));
     proxy::serve(
-        Client::new(worker, socket, address, port, None, Some(id), presented, permit),
+        Client::new(worker, socket, address, local, port, None, Some(id), presented, permit),
         stream,
         is_http2,
     )

@@ -5,6 +5,7 @@
 //! fields and requests may only be added. A process closes the connection after a request that it does not know.
 
 use std::io::{self, Read, Write};
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
@@ -39,6 +40,10 @@ pub(crate) enum Request {
     Avoid {
         unreachable: Vec<String>,
         degraded: Vec<String>,
+    },
+    /// Closes the HTTP connections to these addresses after their current requests.
+    Leave {
+        addresses: Vec<IpAddr>,
     },
     /// Stops accepting, and exits once the connections have ended.
     Drain,

@@ -57,5 +57,5 @@ mod usage;
 pub use self::process::{COMMAND, main};
 pub use self::server::{Server, bind};
 pub use self::stats::{DURATION_BOUNDS_MS, RouteStats};
-pub use self::supervisor::{Supervisor, avoid, read_stats, stop};
+pub use self::supervisor::{Supervisor, avoid, leave, read_stats, stop};
 pub use self::tables::perimeter::host_addresses;

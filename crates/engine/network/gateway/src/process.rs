@@ -103,6 +103,7 @@ fn answer(server: &Server, stream: &UnixStream, binary: (u64, u64)) -> io::Resul
         }
         Request::Stats => response.stats = server.stats(),
         Request::Avoid { unreachable, degraded } => server.avoid(&unreachable, &degraded),
+        Request::Leave { addresses } => server.leave(addresses),
         Request::Drain => {
             server.stop_accepting();
             next = Next::Drain;

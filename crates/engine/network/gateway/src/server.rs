@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -103,6 +103,10 @@ impl Server {
 
     pub(crate) fn avoid(&self, unreachable: &[String], degraded: &[String]) {
         self.shared.avoided.set(unreachable, degraded);
+    }
+
+    pub(crate) fn leave(&self, addresses: Vec<IpAddr>) {
+        self.shared.leave(addresses);
     }
 
     pub(crate) fn faults(&self) -> Faults {

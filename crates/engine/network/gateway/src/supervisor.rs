@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
 use std::io::{self, Read};
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -31,6 +32,7 @@ const LOG_DIR: &str = "log";
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 const STATS_DEADLINE: Duration = Duration::from_millis(500);
 const AVOID_DEADLINE: Duration = Duration::from_secs(2);
+const LEAVE_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Keeps the data plane at the wanted configuration. Dropping it leaves the process running.
 pub struct Supervisor {
@@ -288,6 +290,16 @@ pub fn avoid(dir: &Path, unreachable: &[IpNet], degraded: &[IpNet]) -> io::Resul
     let [unreachable, degraded] = [unreachable, degraded].map(|ranges| ranges.iter().map(IpNet::to_string).collect());
     let request = Request::Avoid { unreachable, degraded };
     call(&ControlSocket::new(dir, SOCKET), &request, &[], AVOID_DEADLINE).map(drop)
+}
+
+/// Tells the data plane of `dir`, if there is one, to close its HTTP connections to these virtual IPs after their
+/// current requests. They would break when the addresses move.
+pub fn leave(dir: &Path, addresses: Vec<IpAddr>) -> io::Result<()> {
+    let request = Request::Leave { addresses };
+    match call(&ControlSocket::new(dir, SOCKET), &request, &[], LEAVE_DEADLINE) {
+        Err(error) if !helper::is_absent(&error) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the counters of the data plane of `dir`; none if it is not running.

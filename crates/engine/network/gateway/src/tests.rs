@@ -338,3 +338,29 @@ async fn a_flood_of_resets_ends_only_its_own_connection() {
     assert!(flooder.is_closed());
     assert_eq!(other.send_request(get("/")).await.unwrap().status(), 200);
 }
+
+#[tokio::test]
+async fn only_connections_to_a_leaving_address_are_closed() {
+    let site = Site::start().await;
+    let mut http2 = site.http2().await;
+    let stream = TokioIo::new(TcpStream::connect(site.address).await.unwrap());
+    let (mut http1, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let request = |uri| {
+        Request::get(uri)
+            .header("host", "a")
+            .body(Empty::<Bytes>::new())
+            .unwrap()
+    };
+    site.server.leave(vec![[127, 0, 0, 2].into()]);
+    for _ in 0..3 {
+        http1.ready().await.unwrap();
+        let response = http1.send_request(request("/")).await.unwrap();
+        assert!(!response.headers().contains_key("connection"));
+        assert_eq!(http2.send_request(request("http://a/")).await.unwrap().status(), 200);
+    }
+    site.server.leave(vec![site.address.ip()]);
+    timeout(SOON, connection).await.unwrap().unwrap().unwrap();
+    let closed = foundation::Wait::new("the end of the HTTP/2 connection", SOON);
+    closed.until_true(|| http2.is_closed()).await.unwrap();
+}

@@ -1,5 +1,7 @@
 //! Drains, reboots and shutdowns, and the parts of this member that they stop.
 
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use crate::run::calls::MeshCallHandler;
 struct Machine {
     kubelet: Arc<KubeletSlot>,
     announcer: Arc<Announcer>,
+    data_dir: PathBuf,
     restart: CancellationToken,
     stop: CancellationToken,
 }
@@ -25,6 +28,16 @@ impl Host for Machine {
         Box::pin(async {
             let service = engenho_volume_agent::systemd_service().await;
             service.filter(|_| !crate::container::is_main_process())
+        })
+    }
+
+    fn close_connections(&self, addresses: Vec<IpAddr>) -> BoxFuture<'_, ()> {
+        let data_dir = self.data_dir.clone();
+        let close = move || engenho_traffic::close_connections(&data_dir, addresses);
+        Box::pin(async {
+            if let Err(error) = foundation::sync::try_blocking(close, std::io::Error::other).await {
+                tracing::info!(%error, "failed to close the gateway's connections before their address moves");
+            }
         })
     }
 
@@ -72,6 +85,7 @@ pub(crate) fn start(
         host: Arc::new(Machine {
             kubelet: Arc::clone(&cx.kubelet),
             announcer: Arc::clone(&cx.host.announcer),
+            data_dir: cx.data_dir.path().to_owned(),
             restart: cx.settings.must_restart.clone(),
             stop: stop.clone(),
         }),

@@ -32,7 +32,7 @@ pub(super) async fn handle(
     let mut response = routed.unwrap_or_else(|refusal| outcome.refuse(refusal));
     let (status, took) = (response.status(), started.elapsed());
     let is_malformed = status == StatusCode::BAD_REQUEST && outcome.error.is_some();
-    if is_http1 && status != StatusCode::SWITCHING_PROTOCOLS && (is_malformed || shared.is_draining()) {
+    if is_http1 && status != StatusCode::SWITCHING_PROTOCOLS && (is_malformed || client.must_close()) {
         response
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));

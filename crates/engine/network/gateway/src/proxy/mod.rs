@@ -12,10 +12,10 @@ pub(crate) mod route;
 mod targets;
 mod upstream;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use engenho_gateway_config::{Key, Socket};
@@ -38,6 +38,8 @@ use crate::shared::Shared;
 /// While draining, an HTTP/1 connection is closed after its next response, which announces that. Closing an idle one
 /// could cross a request, so that waits for this long.
 const DRAIN_IDLE: Duration = Duration::from_secs(5);
+/// The same if its address is about to leave this host. The address stays for twice as long.
+const LEAVING_IDLE: Duration = Duration::from_millis(200);
 /// Time for an idle HTTP/2 client to react to GOAWAY.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,6 +54,10 @@ pub(crate) struct Client {
     worker: Arc<Worker>,
     socket: Socket,
     address: SocketAddr,
+    /// The address of this host that accepted the connection.
+    local: IpAddr,
+    /// True once that address is about to leave.
+    is_leaving: AtomicBool,
     /// The port that the client connected to.
     port: u16,
     /// The Service that a pod has called, if the connection belongs to a contract.
@@ -77,6 +83,7 @@ impl Client {
         worker: Arc<Worker>,
         socket: Socket,
         address: SocketAddr,
+        local: IpAddr,
         port: u16,
         destination: Option<SocketAddr>,
         tls_listener: Option<Key>,
@@ -88,6 +95,8 @@ impl Client {
             worker,
             socket,
             address,
+            local,
+            is_leaving: AtomicBool::new(false),
             forwarded_for: forwarded_for.expect("an IP address is a valid header value"),
             destination,
             forwarded_port: port.into(),
@@ -100,6 +109,11 @@ impl Client {
             is_flooding: Notify::new(),
             _permit: permit,
         })
+    }
+
+    /// Returns whether the connection should close after its current requests.
+    fn must_close(&self) -> bool {
+        self.worker.shared.is_draining() || self.is_leaving.load(Ordering::Relaxed)
     }
 
     /// Completes when a whole interval has passed without a request.
@@ -200,10 +214,16 @@ async fn supervise<C: Future>(
             owner.worker.shared.draining.cancelled().await;
             sleep(drain_after).await;
         };
+        let leaving = async {
+            owner.worker.shared.until_leaving(owner.local).await;
+            owner.is_leaving.store(true, Ordering::Relaxed);
+            sleep(drain_after.min(LEAVING_IDLE)).await;
+        };
         tokio::select! {
             () = owner.is_flooding.notified() => Duration::ZERO,
             () = owner.idle() => GOAWAY_TIMEOUT,
             () = draining => Duration::MAX,
+            () = leaving => Duration::MAX,
         }
     };
     let watchdog = task::isolated("gateway connection watchdog", watching).spawn();
@@ -269,6 +289,7 @@ mod tests {
             worker,
             Socket { transport, address },
             address,
+            address.ip(),
             80,
             None,
             None,
