@@ -21,11 +21,7 @@ pub(crate) async fn all(world: &mut World) -> anyhow::Result<()> {
     members_live(world)?;
     settled?;
     api_is_reachable(world).await?;
-    secrets_are_kept(world).await?;
-    volume_recovers(world).await?;
-    for database in world.writer.record().databases {
-        records_are_kept(world, &database).await?;
-    }
+    data_is_kept(world).await?;
     backups::are_recent(world, true).await?;
     addon::is_applied(world).await?;
     site_is_served(world).await?;
@@ -34,6 +30,16 @@ pub(crate) async fn all(world: &mut World) -> anyhow::Result<()> {
     rare_image_is_kept(world).await?;
     logs_are_clean(world)?;
     resources::peaks_are_bounded(world)
+}
+
+/// Checks the acknowledged Secrets and records, and waits until the replicated volume is whole.
+pub(crate) async fn data_is_kept(world: &World) -> anyhow::Result<()> {
+    secrets_are_kept(world).await?;
+    volume_recovers(world).await?;
+    for database in world.writer.record().databases {
+        records_are_kept(world, &database).await?;
+    }
+    Ok(())
 }
 
 /// Fails if a member has exited.
@@ -85,7 +91,8 @@ async fn api_is_reachable(world: &World) -> anyhow::Result<()> {
     .await
 }
 
-async fn secrets_are_kept(world: &World) -> anyhow::Result<()> {
+/// Fails if an acknowledged Secret is missing.
+pub(crate) async fn secrets_are_kept(world: &World) -> anyhow::Result<()> {
     let acknowledged = world.writer.record().secrets;
     let list = until("Secrets can be listed", async || world.get(SECRETS).await).await?;
     let items = list["items"].as_array().into_iter().flatten();

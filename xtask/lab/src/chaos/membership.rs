@@ -82,9 +82,7 @@ async fn remove(on: &Machine, args: &[&str]) -> anyhow::Result<()> {
 pub(crate) async fn expel(world: &mut World, index: usize) -> anyhow::Result<()> {
     let prediction = Prediction::of(world, index).await?;
     world.machines[index].power_off(&world.testbed).await?;
-    if let Some(prediction) = prediction {
-        prediction.compare(world, true).await?;
-    }
+    prediction.compare(world, true).await?;
     let (name, other) = (world.machines[index].name(), world.other_than(index)?);
     until(&format!("{name} is reported as dead"), async || {
         let status = other.member.status().await?;

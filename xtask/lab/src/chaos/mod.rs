@@ -11,11 +11,14 @@ mod databases;
 mod failovers;
 mod hint;
 mod inflate;
+mod kills;
 mod marker;
 mod membership;
 mod operator;
 mod plan;
+mod postgres;
 mod prediction;
+mod reboots;
 mod resources;
 mod step;
 mod tenant;
@@ -32,7 +35,7 @@ use anyhow::{Context, bail, ensure};
 use engenho_harness::{NetnsTestbed, Uplink, images, volumes};
 use xtask::binary::existing;
 
-use self::plan::{Action, Plan};
+use self::plan::{Action, Class, Layout, Plan};
 pub(crate) use self::workload::{collection, deployment, ingress, service};
 use self::world::World;
 use crate::host_programs::HostPrograms;
@@ -75,6 +78,16 @@ pub(crate) struct Args {
     #[arg(conflicts_with_all = ["failovers", "faults", "nat"], requires = "seeds")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     backups: Option<u32>,
+    /// Instead of the steps, kill a member or a machine this many times, and compare each kill with its prediction
+    #[arg(long, value_name = "N", conflicts_with_all = ["steps", "minutes", "only", "no_faults", "previous"])]
+    #[arg(conflicts_with_all = ["failovers", "backups", "faults", "nat", "capture"], requires = "seeds")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    kills: Option<u32>,
+    /// Instead of the steps, run `engenho reboot --all` this many times, under requests and pgbench
+    #[arg(long, value_name = "N", conflicts_with_all = ["steps", "minutes", "only", "no_faults", "previous"])]
+    #[arg(conflicts_with_all = ["failovers", "backups", "kills", "faults", "nat", "capture"], requires = "seeds")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    reboots: Option<u32>,
     /// With --backups, the largest changing file to try on local-path. The disk of --out needs room for three
     #[arg(long, value_name = "MIB", default_value_t = 16384)]
     hot_mib_max: u64,
@@ -118,7 +131,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if let Some(reason) = volumes::missing() {
         bail!("cannot create machines here: {reason}");
     }
-    if args.failovers.or(args.backups).is_some() {
+    if args.failovers.or(args.backups).or(args.reboots).is_some() {
         args.programs.find()?;
     }
     let binary = xtask::binary::given_or_built(args.binary.as_deref(), "dev")?;
@@ -155,8 +168,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 /// Returns the flags that repeat a seed.
 fn replay_flags(args: &Args, seed: u64, binary: &Path) -> anyhow::Result<Vec<String>> {
     let mut flags = vec![format!("--seeds={seed}"), format!("--binary={}", binary.display())];
-    if args.failovers.or(args.backups).is_some() {
+    if let Some(count) = args.kills {
+        flags.push(format!("--kills={count}"));
+        return Ok(flags);
+    }
+    if args.failovers.or(args.backups).or(args.reboots).is_some() {
         let programs = args.programs.find()?;
+        flags.extend(args.reboots.map(|count| format!("--reboots={count}")));
         flags.extend(args.failovers.map(|count| format!("--failovers={count}")));
         if let Some(count) = args.backups {
             flags.push(format!("--backups={count}"));
@@ -205,6 +223,12 @@ fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
         plan.layout.machines = 3;
         plan.layout.provider_at = 0;
     }
+    if args.kills.is_some() {
+        plan.layout = Layout::for_kills(args.seeds.start);
+    }
+    if args.reboots.is_some() {
+        plan.layout = Layout::with_pool(3, Class::Control);
+    }
     if args.nat {
         plan.layout = plan.layout.behind_nat();
     }
@@ -230,6 +254,12 @@ async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result
     }
     if let Some(count) = args.backups {
         return Box::pin(databases::play(world, &args.programs.find()?, count, args.hot_mib_max)).await;
+    }
+    if let Some(count) = args.kills {
+        return Box::pin(kills::play(world, args.seeds.start, count)).await;
+    }
+    if let Some(count) = args.reboots {
+        return Box::pin(reboots::play(world, &args.programs.find()?, count)).await;
     }
     if args.capture {
         world.install_previous()?;
@@ -262,8 +292,7 @@ async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result
     if let Some(search) = search {
         search.end(world).await?;
     }
-    let kills = world.compared_kills.get();
-    println!("{done} steps, {kills} kills as predicted, {}", world.acknowledged());
+    println!("{done} steps, {}, {}", world.kills.get(), world.acknowledged());
     Ok(())
 }
 

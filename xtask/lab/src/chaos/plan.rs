@@ -20,9 +20,50 @@ pub(crate) struct Layout {
     pub provider_at: usize,
     /// True if all machines but the first are behind NAT.
     pub has_nat: bool,
+    /// The class of the last machine. All others are control members.
+    pub last: Class,
+}
+
+/// The class of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Class {
+    Control,
+    Node,
+    Witness,
 }
 
 impl Layout {
+    /// Returns a layout with an address pool and rare snapshots.
+    pub(crate) fn with_pool(machines: u8, last: Class) -> Self {
+        Self {
+            machines,
+            has_pool: true,
+            provider_at: 1,
+            has_nat: false,
+            last,
+        }
+    }
+
+    /// Returns the layout of a seed of `--kills`. Four seeds in a row have all of them.
+    pub(crate) fn for_kills(seed: u64) -> Self {
+        match seed % 4 {
+            0 => Self::with_pool(5, Class::Control),
+            1 => Self::with_pool(3, Class::Witness),
+            2 => Self::with_pool(4, Class::Node),
+            _ => Self::with_pool(3, Class::Control),
+        }
+    }
+
+    /// Returns the number of machines that run pods. They come first.
+    pub(crate) fn nodes(self) -> usize {
+        usize::from(self.machines) - usize::from(self.last == Class::Witness)
+    }
+
+    /// Returns the number of control members. They come first.
+    pub(crate) fn controls(self) -> usize {
+        usize::from(self.machines) - usize::from(self.last != Class::Control)
+    }
+
     /// Returns the layout with a public machine and two homes. They share no link for virtual IPs.
     pub(crate) fn behind_nat(self) -> Self {
         Self {
@@ -30,6 +71,7 @@ impl Layout {
             has_pool: false,
             provider_at: self.provider_at % 3,
             has_nat: true,
+            last: Class::Control,
         }
     }
 
@@ -190,6 +232,7 @@ impl Plan {
                 has_pool: rng.random_bool(0.5),
                 provider_at: rng.random_range(0..usize::from(machines)),
                 has_nat: false,
+                last: Class::Control,
             },
             only_faults: Vec::new(),
             actions: weighted.collect(),
@@ -244,9 +287,14 @@ impl fmt::Display for Layout {
         let pool = if self.has_pool { "an" } else { "no" };
         let (machines, provider) = (self.machines, self.provider_at + 1);
         let nat = if self.has_nat { " across NAT" } else { "" };
+        let last = match self.last {
+            Class::Control => "",
+            Class::Node => " with a node",
+            Class::Witness => " with a witness",
+        };
         write!(
             f,
-            "{machines} machines{nat}, {pool} address pool, a key provider on n{provider}"
+            "{machines} machines{last}{nat}, {pool} address pool, a key provider on n{provider}"
         )
     }
 }

@@ -97,7 +97,7 @@ impl Ongoing {
             (_, None) => vec![leader(world).await?],
         };
         let prediction = match injection.fault {
-            Fault::Kill | Fault::PowerCut => Prediction::of(world, machines[0]).await?,
+            Fault::Kill | Fault::PowerCut => Some(Prediction::of(world, machines[0]).await?),
             _ => None,
         };
         let mut impaired = None;
@@ -162,7 +162,8 @@ impl Ongoing {
     }
 }
 
-async fn leader(world: &World) -> anyhow::Result<usize> {
+/// Returns the index of the leader's machine.
+pub(crate) async fn leader(world: &World) -> anyhow::Result<usize> {
     until("a leader is known", async || {
         let status = world.any()?.member.status().await?;
         let mut names = world.machines.iter().map(|machine| machine.name());

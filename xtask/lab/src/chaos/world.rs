@@ -13,7 +13,8 @@ use serde_json::Value;
 use super::addon::Addon;
 use super::backups;
 use super::operator::{Kubeconfig, Snapshot};
-use super::plan::Layout;
+use super::plan::{Class, Layout};
+use super::prediction::Kills;
 use super::workload::{self, Site};
 use super::writer::Writer;
 use crate::machine::Machine;
@@ -57,8 +58,7 @@ pub(crate) struct World {
     pub revoked: Vec<Kubeconfig>,
     /// Indexes of the replicas that owe a scheduled snapshot, because they saw a rotation of the encryption key.
     pub rotated: Vec<usize>,
-    /// Number of kills that were compared with the survival model.
-    pub compared_kills: std::cell::Cell<u32>,
+    pub kills: std::cell::Cell<Kills>,
     names: std::cell::Cell<u32>,
 }
 
@@ -93,7 +93,11 @@ impl World {
         for (index, host) in testbed.hosts().iter().enumerate() {
             let mut machine = Machine::new(host, root, binary)?;
             let flags = &mut machine.member.flags;
-            flags.push(format!("--kubelet-config={}", config.display()));
+            flags.extend((index < layout.nodes()).then(|| format!("--kubelet-config={}", config.display())));
+            if index >= layout.controls() {
+                machines.push(machine);
+                continue;
+            }
             flags.push(match layout.has_nat {
                 true => "--pod-encryption=on".to_owned(),
                 false => format!("--api-vip={API_VIP}"),
@@ -125,7 +129,7 @@ impl World {
             snapshot: None,
             revoked: Vec::new(),
             rotated: Vec::new(),
-            compared_kills: 0.into(),
+            kills: Kills::default().into(),
             names: 0.into(),
         })
     }
@@ -153,11 +157,18 @@ impl World {
 
     /// Forms the cluster and imports the images.
     pub(crate) async fn form(&mut self) -> anyhow::Result<()> {
+        let builder = || ClusterBuilder::on(&self.testbed).deadline(DEADLINE);
+        let controls = self.machines.iter_mut().take(self.layout.controls());
+        builder().start(controls.map(|machine| &mut machine.member)).await?;
+        let rest = match self.layout.last {
+            Class::Control => builder(),
+            Class::Node => builder().nodes(1),
+            Class::Witness => builder().witnesses(),
+        };
         let members = self.machines.iter_mut().map(|machine| &mut machine.member);
-        let builder = ClusterBuilder::on(&self.testbed).deadline(DEADLINE);
-        builder.start(members).await?;
+        rest.start(members).await?;
         self.settled().await?;
-        for index in 0..self.machines.len() {
+        for index in 0..self.layout.nodes() {
             workload::import_images(self, index).await?;
         }
         Ok(())

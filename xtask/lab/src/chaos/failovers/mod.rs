@@ -1,7 +1,5 @@
 //! `--failovers`: PostgreSQL and fio on replicated volumes, while their machine fails again and again.
 
-mod clients;
-
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -10,7 +8,7 @@ use engenho_harness::Samples;
 use engenho_harness::volumes::{DATA_PATH, KEEPER, VolumeState, claim, mount_claim, stateful_set};
 use rand::prelude::*;
 
-use self::clients::{Clients, Server};
+use super::postgres::{self, Clients, Server};
 use super::prediction::Prediction;
 use super::world::{DEADLINE, World, until};
 use super::{checks, workload};
@@ -19,10 +17,7 @@ use crate::host_programs::Programs;
 const NAMESPACE: &str = "default";
 const POD: &str = "/api/v1/namespaces/default/pods/load-0";
 const CLAIMS: [(&str, &str); 2] = [("pg", "640Mi"), ("fio", "64Mi")];
-const CONTAINERS: [(&str, &str); 2] = [
-    ("postgres", include_str!("postgres.sh")),
-    ("fio", include_str!("fio.sh")),
-];
+const CONTAINERS: [(&str, &str); 2] = [("postgres", postgres::SCRIPT), ("fio", include_str!("fio.sh"))];
 /// Counters that grow with each of the three loads.
 const PROGRESS: &str =
     "select (select count(*) from rounds), (select count(*) from ledger), (select count(*) from pgbench_history)";
@@ -120,9 +115,7 @@ async fn fail_over(world: &mut World, programs: &Programs, seed: u64, count: u32
         primary = serving(world, &servers).await?;
         let served = failed.elapsed();
         failovers.add(served);
-        if let Some(prediction) = prediction {
-            prediction.compare(world, true).await?;
-        }
+        prediction.compare(world, true).await?;
         // Otherwise the old primary returns while the new pod is still verifying.
         if rng.random_bool(0.5) {
             makes_progress(&servers[primary], &clients).await?;
@@ -151,9 +144,10 @@ async fn fail_over(world: &mut World, programs: &Programs, seed: u64, count: u32
         )
     };
     println!(
-        "{count} failovers ({}), resyncs ({}), {commits} commits kept",
+        "{count} failovers ({}), resyncs ({}), {commits} commits kept, {}",
         times(&failovers),
-        times(&resyncs)
+        times(&resyncs),
+        world.kills.get()
     );
     Ok(())
 }

@@ -4,7 +4,7 @@ set -eu
 export PGDATA=/pg/data
 if [ ! -d "$PGDATA" ]; then
   initdb --auth=trust --data-checksums
-  echo 'host all all samenet trust' >>"$PGDATA/pg_hba.conf"
+  echo 'host all all all trust' >>"$PGDATA/pg_hba.conf"
   sync "$PGDATA/pg_hba.conf" /pg
 fi
 chmod 700 "$PGDATA"

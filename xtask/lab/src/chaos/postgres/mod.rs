@@ -1,6 +1,6 @@
 //! PostgreSQL clients outside the cluster, with the record of their committed transactions.
 //!
-//! They write to every machine all the time, so an old primary that still acknowledges a commit is caught.
+//! They write to every address all the time, so an old primary that still acknowledges a commit is caught.
 
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -19,8 +19,11 @@ use tokio::task::JoinSet;
 use crate::chaos::world::{DEADLINE, until};
 use crate::host_programs::number_after;
 
-const PORT: u16 = 5432;
-const RECONNECT: Duration = Duration::from_millis(500);
+/// The shell script that runs PostgreSQL on a volume at `/pg`.
+pub(crate) const SCRIPT: &str = include_str!("server.sh");
+pub(crate) const PORT: u16 = 5432;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const RECONNECT: Duration = Duration::from_millis(200);
 const INSERT_INTERVAL: Duration = Duration::from_millis(50);
 const TABLES: &str = "create table ledger (id bigint primary key);
     create table rounds (round int); create table mismatches (round int)";
@@ -28,7 +31,7 @@ const SUMMARY: &str = "select (select count(*) from mismatches), (select count(*
     (select coalesce(sum(delta), 0) from pgbench_history), (select sum(abalance) from pgbench_accounts),
     (select sum(tbalance) from pgbench_tellers), (select sum(bbalance) from pgbench_branches)";
 
-/// PostgreSQL's port on one machine.
+/// PostgreSQL's port on one machine, or at a virtual IP.
 #[derive(Clone)]
 pub(crate) struct Server {
     pub programs: PathBuf,
@@ -49,7 +52,7 @@ impl Server {
 
     /// Fails unless the port is open. That is much cheaper than starting a client.
     async fn probe(&self) -> anyhow::Result<()> {
-        tokio::time::timeout(4 * RECONNECT, tokio::net::TcpStream::connect((self.address, PORT))).await??;
+        tokio::time::timeout(PROBE_TIMEOUT, tokio::net::TcpStream::connect((self.address, PORT))).await??;
         Ok(())
     }
 
@@ -88,7 +91,8 @@ impl Server {
 #[derive(Default)]
 struct Committed {
     next_id: AtomicU64,
-    ids: Mutex<Vec<i64>>,
+    /// The inserted rows, with the times of their acknowledgements.
+    rows: Mutex<Vec<(i64, Instant)>>,
     pgbench_transactions: AtomicU64,
 }
 
@@ -125,9 +129,26 @@ impl Clients {
         self.tasks.shutdown().await;
     }
 
+    /// Waits until another insert is acknowledged, and returns the time of that.
+    pub(crate) async fn next_commit(&self) -> anyhow::Result<Instant> {
+        let asked = Instant::now();
+        until("PostgreSQL commits a row", async || {
+            let last = self.committed.rows.lock().await.last().map(|(_, at)| *at);
+            last.filter(|at| *at > asked).context("not yet")
+        })
+        .await
+    }
+
+    /// Returns the start and the length of each interval between two acknowledged inserts.
+    pub(crate) async fn pauses_since(&self, start: Instant) -> Vec<(Instant, Duration)> {
+        let rows = self.committed.rows.lock().await;
+        let pauses = rows.windows(2).map(|pair| (pair[0].1, pair[1].1 - pair[0].1));
+        pauses.filter(|(from, _)| *from >= start).collect()
+    }
+
     /// Fails if the server lacks a committed transaction, or fio read wrong data. Returns the number of commits.
     pub(crate) async fn verify(&self, server: &Server) -> anyhow::Result<u64> {
-        let ids = self.committed.ids.lock().await.clone();
+        let ids = Vec::from_iter(self.committed.rows.lock().await.iter().map(|(id, _)| *id));
         let transactions = self.committed.pgbench_transactions.load(Ordering::SeqCst);
         let query = async |sql| until("the database answers", async || server.query(sql).await).await;
         let stored: HashSet<i64> = query("select id from ledger").await?.into_iter().collect();
@@ -179,7 +200,7 @@ async fn insert(server: &Server, committed: &Committed) -> anyhow::Result<()> {
             .write_all(format!("insert into ledger values ({id});\n\\echo {id}\n").as_bytes())
             .await?;
         let echoed = lines.next_line().await?.context("psql exited")?.parse()?;
-        committed.ids.lock().await.push(echoed);
+        committed.rows.lock().await.push((echoed, Instant::now()));
         tokio::time::sleep(INSERT_INTERVAL).await;
     }
 }
