@@ -13,6 +13,7 @@ use crate::support::{
 const LOADS: &str = "loads";
 
 #[test]
+#[ignore = "takes minutes; `.ci/extended long` runs it"]
 fn nine_members_join_change_roles_and_leave() {
     large(async || {
         let mut cluster = Cluster::found(binary()).await?;

@@ -171,6 +171,7 @@ fn a_full_quota_refuses_writes_and_recovers() {
 }
 
 #[test]
+#[ignore = "takes minutes; `.ci/extended long` runs it"]
 fn kube_apiserver_runs_on_the_etcd_api() {
     let Some(program) = std::env::var_os("ENGENHO_KUBE_APISERVER") else {
         return eprintln!("skipped: ENGENHO_KUBE_APISERVER names no kube-apiserver");

@@ -31,6 +31,7 @@ fn monitored(repository: &Path) -> Result<BTreeSet<String>> {
 }
 
 #[test]
+#[ignore = "takes minutes; `.ci/extended long` runs it"]
 fn dev_runs_the_examples_and_removes_everything() {
     if let Some(reason) = crate::pods::missing() {
         return eprintln!("skipped: {reason}");

@@ -52,6 +52,7 @@ use world::{HostKind, Parts, World, on_hosts};
 const SOON: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "takes minutes; `.ci/extended long` runs it"]
 fn pods_run_with_containerd_and_external_cni_plugins() {
     on_hosts(
         &[HostKind::RunsContainerd, HostKind::Serves],
@@ -148,6 +149,7 @@ fn pods_run_on_node_class_members() {
 }
 
 #[test]
+#[ignore = "takes minutes; `.ci/extended long` runs it"]
 fn pods_on_workers_with_dual_stack() {
     on_hosts(&[HostKind::HasDualStack; 4], Some(1), async |world: &mut World| {
         let mut parts = Parts::default();

@@ -15,6 +15,7 @@ use crate::support::SETTLED;
 const IMAGE: &str = "localhost/tests/home:1";
 
 #[test]
+#[ignore = "takes minutes; `.ci/extended long` runs it"]
 fn cluster_works_across_nat() {
     if std::process::Command::new("nft").arg("--version").output().is_err() {
         eprintln!("skipped: there is no nft to set up NAT");

@@ -18,6 +18,7 @@ use crate::support::{READY, set_config};
 const HOSTS: [HostKind; 2] = [HostKind::RunsPods, HostKind::IsNode];
 
 #[test]
+#[ignore = "takes minutes; `.ci/extended long` runs it"]
 fn local_path_claim_is_restored_after_all_machines_are_lost() {
     scenario("directory", &["data"]);
 }
