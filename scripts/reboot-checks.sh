@@ -2,6 +2,8 @@
 # Checks that the installed service reboots its host and powers it off, and that its pod runs again after each.
 # It takes the whole machine, so it is for a throw-away one:
 #
+# A dev binary needs ICOUNT=1 there, because it misses its deadlines under emulation.
+#
 #   SHARE="$BINARIES $TOOLS" scripts/debian-vm.sh scripts/reboot-checks.sh "$BINARIES/engenho" "$TOOLS/kubectl"
 set -Eeuo pipefail
 [ "$#" -eq 2 ] || { echo "usage: $0 BINARY KUBECTL" >&2; exit 2; }
