@@ -101,7 +101,6 @@ impl std::fmt::Debug for Extension {
 pub struct Controllers {
     running: ManagerHandle,
     scheduler: Option<Arc<Scheduler>>,
-    events: engenho_controller_runtime::EventRecorder,
 }
 
 impl Controllers {
@@ -158,24 +157,9 @@ impl Controllers {
 
     fn run(manager: Manager, scheduler: Option<Arc<Scheduler>>) -> Self {
         Self {
-            events: manager.context().recorder_as("engenho", "node-controller"),
             running: manager.run(),
             scheduler,
         }
-    }
-
-    /// Records a warning Event about a Node.
-    pub fn warn_about_node(&self, name: &str, reason: &'static str, message: String) {
-        let node = k8s_openapi::api::core::v1::ObjectReference {
-            api_version: Some("v1".to_owned()),
-            kind: Some("Node".to_owned()),
-            name: Some(name.to_owned()),
-            // The kubelet uses the name as the UID, and `kubectl describe node` searches for that.
-            uid: Some(name.to_owned()),
-            ..Default::default()
-        };
-        self.events
-            .record(node, engenho_controller_runtime::EventKind::Warning, reason, message);
     }
 
     /// Makes the controllers of schedules plan again, after a jump of the wall clock.
