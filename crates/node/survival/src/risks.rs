@@ -129,8 +129,7 @@ fn of_cause(machine: &str, cause: Cause, effects: &[&Effect]) -> Option<Finding>
         Cause::SoleImage => Finding::warning(
             "SoleImage",
             would("take the only copy of"),
-            "run `engenho image pull IMAGE` on another member; if it was imported on a member of the class node, \
-             import it on a control member",
+            "run `engenho image pull IMAGE` on another member",
         ),
         Cause::NotReplaced => Finding::notice(
             "NotReplaced",
