@@ -20,8 +20,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_nft::{
-    Base, Chain, ChainType, ConntrackKey, Element, Expression, Field, Hook, Meta, Register, RejectWith, Rule, Set,
-    Side, Value, Verdict, Version, priority, steps,
+    Base, Chain, ChainType, ConntrackKey, Element, Expression, Field, Hook, Meta, Protocol, Register, RejectWith, Rule,
+    Set, Side, Value, Verdict, Version, priority, steps,
 };
 use ipnet::IpNet;
 
@@ -155,7 +155,7 @@ impl Layout {
             ),
             Chain::new("closed", closed.chain(Version::ALL.map(no_such_port))),
             Chain::new("guarded", Version::ALL.map(|version| by_address(version, "guarded"))),
-            Chain::new("refused", [Rule::new([Expression::Reject(RejectWith::Port)])]),
+            Chain::new("refused", refusals()),
             base(
                 "guard-arriving",
                 at(ChainType::Filter, Hook::Prerouting, before),
@@ -342,6 +342,19 @@ fn no_such_port(version: Version) -> Rule {
         verdict(Verdict::Goto("refused".into())),
     ];
     rule(version, steps)
+}
+
+/// TCP gets a reset. The kernel limits ICMP errors to about one a second, so further SYNs would get no answer.
+fn refusals() -> [Rule; 2] {
+    let reset = [
+        Expression::Meta {
+            to: FIRST,
+            key: Meta::Protocol,
+        },
+        steps::equals(FIRST, Value::Protocol(Protocol::Tcp).bytes()),
+        Expression::Reject(RejectWith::Reset),
+    ];
+    [Rule::new(reset), Rule::new([Expression::Reject(RejectWith::Port)])]
 }
 
 fn by_address(version: Version, map: &str) -> Rule {

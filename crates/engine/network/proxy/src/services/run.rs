@@ -69,8 +69,8 @@ impl Worker {
             if let Err(error) = self.delete_early_connections() {
                 tracing::warn!(%error, "failed to delete conntrack entries of connections to new Services");
             }
-            if let Err(error) = self.delete_avoided_connections() {
-                tracing::warn!(%error, "failed to delete conntrack entries of connections to avoided endpoints");
+            if let Err(error) = self.delete_unanswered_connections() {
+                tracing::warn!(%error, "failed to delete conntrack entries of connections to avoided or removed endpoints");
             }
             match self.delete_stale_flows() {
                 Ok(0) => {}
@@ -111,18 +111,21 @@ impl Worker {
         Ok(())
     }
 
-    /// Deletes the conntrack entries of unanswered connections to avoided endpoints, so that a retransmitted SYN picks
-    /// another endpoint.
-    fn delete_avoided_connections(&mut self) -> Result<(), Error> {
-        let Some(avoided) = self.services.take_avoided() else {
-            return Ok(());
-        };
+    /// Deletes the conntrack entries of unanswered connections to avoided and removed endpoints, so that a retransmitted
+    /// SYN picks another endpoint.
+    fn delete_unanswered_connections(&mut self) -> Result<(), Error> {
+        let avoided = self.services.take_avoided();
+        let withdrawn = self.services.take_withdrawn();
+        let is_left = |ip| withdrawn.contains(&ip) || avoided.as_ref().is_some_and(|avoided| avoided.rank(ip) > 0);
         for version in Version::ALL {
+            if avoided.is_none() && !withdrawn.iter().any(|ip| Version::of(*ip) == version) {
+                continue;
+            }
             for protocol in [Protocol::Tcp, Protocol::Sctp] {
                 let mut flows = self.syncer.netlink.unreplied_flows(version, protocol)?;
                 flows.retain(|flow| {
                     let endpoint = flow.reply.source;
-                    endpoint != flow.original.destination && avoided.rank(endpoint.ip()) > 0
+                    endpoint != flow.original.destination && is_left(endpoint.ip())
                 });
                 self.syncer.netlink.delete_flows(&flows)?;
             }

@@ -74,7 +74,14 @@ pub(crate) struct Services {
     moved: BTreeSet<Frontend>,
     /// True if an endpoint's rank has changed since [`Services::take_avoided`].
     is_reranked: bool,
+    /// The endpoints that have stopped serving since [`Services::take_withdrawn`].
+    withdrawn: BTreeSet<IpAddr>,
     health: BTreeMap<Owner, Health>,
+}
+
+fn serving(slice: &SliceInfo) -> BTreeSet<IpAddr> {
+    let serving = slice.endpoints.iter().filter(|it| it.ready || it.serving);
+    serving.map(|endpoint| endpoint.address).collect()
 }
 
 impl Services {
@@ -100,6 +107,7 @@ impl Services {
             udp_ports: BTreeMap::new(),
             moved: BTreeSet::new(),
             is_reranked: false,
+            withdrawn: BTreeSet::new(),
             health: BTreeMap::new(),
         }
     }
@@ -126,8 +134,10 @@ impl Services {
             Change::Slice(update) => {
                 self.seen[1] |= update.is_list();
                 let slices_of = &mut self.slices_of;
+                let withdrawn = &mut self.withdrawn;
                 update.apply(&mut self.slices, |name, before, now| {
                     if let Some(slice) = before {
+                        withdrawn.extend(serving(slice).difference(&now.map(serving).unwrap_or_default()));
                         slices_of.remove(&(slice.service.clone(), name.clone()));
                         changed.insert(slice.service.clone());
                     }
@@ -165,6 +175,11 @@ impl Services {
     /// Returns the avoided endpoints, if an endpoint's rank has changed since the last call.
     pub(crate) fn take_avoided(&mut self) -> Option<Arc<Avoided>> {
         take(&mut self.is_reranked).then(|| self.local_node.avoided.clone())
+    }
+
+    /// Returns the endpoints that have left a slice or stopped serving since the last call.
+    pub(crate) fn take_withdrawn(&mut self) -> BTreeSet<IpAddr> {
+        take(&mut self.withdrawn)
     }
 
     fn update_reserved(&mut self, now: Arc<Reserved>) {

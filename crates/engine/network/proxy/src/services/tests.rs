@@ -275,6 +275,20 @@ fn only_the_best_rank_of_endpoints_is_used_and_the_last_is_kept() {
 }
 
 #[test]
+fn endpoint_is_withdrawn_once_it_no_longer_serves() {
+    let [a, b] = ["10.1.0.2", "10.1.0.4"];
+    let mut fixture = Fixture::new(&[web(json!({})), slice("web", &ready(&[a, b]))]);
+    let mut withdrawn = |endpoints: &[(&str, Value)]| {
+        fixture.put(&[slice("web", endpoints)]);
+        Vec::from_iter(fixture.services.take_withdrawn().iter().map(IpAddr::to_string))
+    };
+    let ending = |serving: bool| json!({"conditions": {"ready": false, "serving": serving, "terminating": true}});
+    assert_eq!(withdrawn(&[(a, ending(true)), (b, json!({}))]), [""; 0]);
+    assert_eq!(withdrawn(&[(a, ending(false)), (b, json!({}))]), [a]);
+    assert_eq!(withdrawn(&[]), [b]);
+}
+
+#[test]
 fn local_policy_keeps_a_degraded_local_endpoint() {
     let spec = json!({"type": "NodePort", "externalTrafficPolicy": "Local"});
     let mut fixture = Fixture::new(&[web(spec), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
