@@ -16,7 +16,9 @@ use crate::{Agent, closing, filesystem, mount, objects, tether};
 
 /// Time that one request waits for the attachment, the peers or a new size. The kubelet's retries are slower.
 const WAIT_MAX: Duration = Duration::from_secs(20);
+/// The longest and the shortest pause between two attempts.
 const POLL: Duration = Duration::from_millis(250);
+const PAUSE_MIN: Duration = Duration::from_millis(25);
 
 /// The way in which pods use a volume.
 pub(crate) enum Access {
@@ -24,16 +26,18 @@ pub(crate) enum Access {
     Mount { kind: Kind, options: Vec<String> },
 }
 
-/// Repeats `attempt` until it succeeds, for at most [`WAIT_MAX`].
+/// Repeats `attempt` until it succeeds, for at most [`WAIT_MAX`]. A change of any volume ends the pause early.
 async fn patiently<T, F: Future<Output = Result<T>>>(agent: &Agent, attempt: impl Fn() -> F) -> Result<T> {
     let deadline = Instant::now() + WAIT_MAX;
+    let mut volumes = agent.volumes.subscribe();
     loop {
         ensure!(!agent.shutdown.is_cancelled(), "the host is shutting down");
         match Box::pin(attempt()).await {
             Err(_) if Instant::now() < deadline => {}
             done => return done,
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(PAUSE_MIN).await;
+        let _ = tokio::time::timeout(POLL - PAUSE_MIN, volumes.changed()).await;
     }
 }
 
