@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use engenho_blockdev::{Error, Fault, Op, Request};
 use engenho_replication::{DeviceState, Io};
+use foundation::Wait;
 
 use super::Volume;
 use super::primary::Driver;
@@ -13,6 +14,9 @@ use crate::host::random;
 
 /// The longest wait of a request for a device for the replicas. The attachment goes on afterwards.
 const ATTACH_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The longest wait for the last checkpoint of a device. Without that, the next attachment only takes longer.
+const UNMARK_MAX: Duration = Duration::from_secs(1);
+const UNMARK_POLL: Duration = Duration::from_millis(5);
 const GROWTH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the token of a device that may be resumed. It is the start of the tag, to which later releases can append.
@@ -120,6 +124,9 @@ impl Volume {
     pub(crate) fn close_device(&self) -> Response<()> {
         let _turn = self.turn(&self.device_turn)?;
         self.host.frontend.detach(&self.name).map_err(refused)?;
+        self.drive(|driver| driver.machine.unmark());
+        let unmarked = Wait::new("the last checkpoint", UNMARK_MAX).every(UNMARK_POLL);
+        let _ = unmarked.block_until_true(|| !self.primary.lock().machine.has_marks());
         self.drive(|driver| {
             driver.machine.detach();
             (driver.token, driver.growth_problem) = (None, None);

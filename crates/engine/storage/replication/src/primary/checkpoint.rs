@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::{Primary, Purpose};
+use super::{Primary, Purpose, Stage};
 use crate::Regions;
 use crate::wire::Command;
 
@@ -24,6 +24,8 @@ pub(super) struct Checkpoints {
     flushing: Option<Regions>,
     /// Whether all bitmaps are known to be empty.
     clean: bool,
+    /// Whether the next checkpoint is due at once, and keeps no marks.
+    is_urgent: bool,
     at_ms: Option<u64>,
 }
 
@@ -71,12 +73,22 @@ impl Checkpoints {
 }
 
 impl Primary {
+    /// Asks for a checkpoint that keeps no marks. The session after a detach compares every marked region.
+    pub fn unmark(&mut self) {
+        self.checkpoints.is_urgent = !self.checkpoints.clean;
+    }
+
+    /// Returns true while the session serves, and a region may be marked.
+    pub fn has_marks(&self) -> bool {
+        self.stage == Stage::Serving && !self.checkpoints.clean
+    }
+
     pub(super) fn checkpoint(&mut self) {
         let state = &mut self.checkpoints;
         if state.clean || state.flushing.is_some() {
             return;
         }
-        let crowded = state.hot_count > self.tuning.hot_regions_max;
+        let crowded = state.is_urgent || state.hot_count > self.tuning.hot_regions_max;
         let at_ms = *state.at_ms.get_or_insert(self.now_ms + self.tuning.checkpoint_ms);
         if crowded || self.is_due(at_ms) {
             self.checkpoints.begin(crowded);

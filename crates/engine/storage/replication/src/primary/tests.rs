@@ -216,3 +216,21 @@ fn new_target_holds_up_io_only_once_it_has_answered() {
     world.transfer();
     assert_eq!(world.primary.members.len(), 2);
 }
+
+#[test]
+fn unmark_clears_a_region_that_was_just_written() {
+    let mut world = World::resyncing();
+    while !world.has_joined() {
+        world.transfer();
+    }
+    let data = Bytes::from_static(&[1; 4096]);
+    world.primary.submit(1, Io::Write { offset: 0, data });
+    while world.completed == 0 {
+        world.transfer();
+    }
+    assert!(world.primary.has_marks());
+    world.primary.unmark();
+    // A periodic checkpoint would keep the mark until the one after it.
+    (0..Tuning::default().checkpoint_ms / TICK_MS / 2).for_each(|_| world.transfer());
+    assert!(!world.primary.has_marks() && world.primary.stage == Stage::Serving);
+}
