@@ -59,6 +59,7 @@ impl World {
             }
             DeviceState::Ready { .. } if !wanted => {
                 machine.device = None;
+                process.primary.unmark();
                 process.primary.detach();
             }
             _ => return false,
