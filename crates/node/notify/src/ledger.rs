@@ -25,7 +25,8 @@ pub(crate) struct Entry {
     /// The member that alone knew the finding, if the sender could not compute it.
     pub reporter: Option<String>,
     pub is_firing: bool,
-    /// Number of notifications so far. The higher one wins a merge.
+    /// Rises with each notification, at least to its time, so that it also rises if a ledger has started afresh. The
+    /// higher one wins a merge.
     pub version: u64,
     /// Unix time at which the finding last fired.
     pub since_ms: u64,
@@ -56,7 +57,7 @@ impl Ledger {
             finding,
             reporter: None,
             is_firing: true,
-            version: before.map_or(1, |entry| entry.version.saturating_add(1)),
+            version: before.map_or(1, |entry| entry.version.saturating_add(1)).max(now_ms),
             since_ms: now_ms,
             changed_ms: now_ms,
             flaps: flapped.map_or(0, |entry| entry.flaps.saturating_add(1)),
@@ -93,7 +94,7 @@ impl Entry {
     pub(crate) fn resolve(&self, now_ms: u64) -> Self {
         Self {
             is_firing: false,
-            version: self.version.saturating_add(1),
+            version: self.version.saturating_add(1).max(now_ms),
             changed_ms: now_ms.max(self.since_ms),
             ..self.clone()
         }
@@ -129,6 +130,16 @@ mod tests {
             ..Ledger::default()
         };
         assert!(!other.merge(left));
+    }
+
+    #[test]
+    fn new_ledger_keeps_its_alarm_against_an_earlier_resolution() {
+        let mut old = Ledger::default();
+        old.add([old.fire(dead("n3"), 1000).resolve(2000)]);
+        let mut restored = Ledger::default();
+        restored.add([restored.fire(dead("n3"), 3000)]);
+        assert!(!restored.merge(old.clone()) && old.merge(restored));
+        assert_eq!(old.firing().count(), 1);
     }
 
     #[test]
