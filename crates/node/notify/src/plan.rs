@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_host::announce::NotifierReport;
-use engenho_survival::reboot;
+use engenho_survival::reboot::Reboot;
 use foundation::escape::clean;
 use foundation::finding::{Finding, Severity};
 use revoada_core::MemberId;
@@ -92,7 +92,7 @@ pub(crate) struct Observation {
     /// The findings about the whole cluster, of every severity.
     general: Vec<Finding>,
     /// The machine that is being rebooted.
-    rebooting: Option<String>,
+    rebooting: Option<Reboot>,
     /// False if any finding may be missing, as without a quorum. None is resolved then.
     pub is_complete: bool,
     /// The members whose own findings are unknown. Those that were sent are not resolved.
@@ -102,12 +102,14 @@ pub(crate) struct Observation {
 impl Observation {
     /// Keeps one finding for each code and subject, and counts the others in its message.
     pub(crate) fn of(all: impl IntoIterator<Item = Reported>) -> Self {
-        let mut seen = Self::default();
+        let all = Vec::from_iter(all);
+        let local = all.iter().filter(|(_, reporter)| reporter.is_none());
+        let mut seen = Self {
+            rebooting: Reboot::of(local.map(|(finding, _)| finding)),
+            ..Self::default()
+        };
         let mut messages: BTreeMap<Key, BTreeSet<String>> = BTreeMap::new();
         for (finding, reporter) in all {
-            if reboot::is_maintenance(&finding) && reporter.is_none() {
-                seen.rebooting = finding.member().map(str::to_owned);
-            }
             if finding.subject == "cluster" {
                 seen.general.push(finding.clone());
             }
@@ -128,9 +130,9 @@ impl Observation {
     }
 
     fn unexpected(&self) -> impl Iterator<Item = (&Key, &Reported)> {
-        let machine = self.rebooting.as_deref();
+        let rebooting = self.rebooting.as_ref();
         let all = self.findings.iter();
-        all.filter(move |(_, (finding, _))| machine.is_none_or(|machine| !reboot::explains(machine, finding)))
+        all.filter(move |(_, (finding, _))| rebooting.is_none_or(|reboot| !reboot.explains(finding)))
     }
 
     /// Returns true if the heartbeat may be sent.
@@ -395,11 +397,8 @@ mod tests {
         assert!(seen(&all).is_well());
         assert_eq!(world.pass(100, &seen(&all)), NONE);
         all.push(dead("n3"));
-        assert_eq!(world.pass(100, &seen(&all)), ["108 +MemberDead"]);
-        assert_eq!(
-            world.pass(100, &seen(&all[1..])),
-            ["208 +MemberDead", "208 +QuorumAtRisk"]
-        );
+        assert_eq!(world.pass(100, &seen(&all)), ["108 +MemberDead", "108 +QuorumAtRisk"]);
+        assert_eq!(world.pass(100, &seen(&all[1..])), ["208 +MemberDead"]);
     }
 
     #[test]

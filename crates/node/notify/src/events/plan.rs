@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_survival::{is_workload_problem, reboot};
+use engenho_survival::{is_workload_problem, reboot::Reboot};
 use foundation::finding::{Finding, Severity};
 use foundation::human::rfc3339;
 use serde_json::{Value, json};
@@ -45,10 +45,10 @@ impl Tracker {
     /// Returns the findings to record, the most severe first. They stay due until [`Self::recorded`].
     pub(super) fn due(&mut self, all: &[Reported], now_ms: u64) -> Vec<Finding> {
         let local = all.iter().filter(|(_, reporter)| reporter.is_none());
-        let rebooting = reboot::machine(local.map(|(finding, _)| finding));
+        let rebooting = Reboot::of(local.map(|(finding, _)| finding));
         let mut current = BTreeMap::new();
         for (finding, _) in all {
-            if has_event(finding) && rebooting.is_none_or(|machine| !reboot::explains(machine, finding)) {
+            if has_event(finding) && rebooting.as_ref().is_none_or(|reboot| !reboot.explains(finding)) {
                 let finding = bounded(finding);
                 current.entry(key(&finding)).or_insert(finding);
             }
