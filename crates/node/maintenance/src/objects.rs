@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_apimachinery::maintenance::{DRAINED, has};
-use engenho_client::{Client, Kind, Patch, Selector};
+use engenho_client::{Client, DeleteOptions, Kind, Patch, Preconditions, Selector};
 use engenho_lifecycle::replacement::REPLACE;
 use engenho_member::settings::ClusterSettings;
 use engenho_volume_api::Volume;
@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use revoada::Member;
 use serde_json::{Value, json};
 
+use crate::pods::plan::FORCED_GRACE_S;
 use crate::pods::{Snapshot, is_cordoned};
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -121,6 +122,32 @@ impl Objects {
         let namespace = metadata.namespace.as_deref().unwrap_or_default();
         self.patch::<Pod>(namespace, metadata.name.as_deref().unwrap_or_default(), &patch)
             .await
+    }
+
+    /// Shortens the grace period of a stopping pod, unless it is gone.
+    pub(crate) async fn hurry(&self, pod: &Pod) -> Result<()> {
+        let metadata = &pod.metadata;
+        let options = DeleteOptions {
+            grace_period_seconds: Some(FORCED_GRACE_S),
+            preconditions: Some(Preconditions {
+                uid: metadata.uid.clone(),
+                resource_version: None,
+            }),
+            ..DeleteOptions::default()
+        };
+        let pods = self
+            .client
+            .namespaced::<Pod>(metadata.namespace.as_deref().unwrap_or_default());
+        bounded(async {
+            match pods
+                .delete(metadata.name.as_deref().unwrap_or_default(), &options)
+                .await
+            {
+                Err(error) if matches!(error.code(), Some(404 | 409)) => Ok(()),
+                deleted => deleted,
+            }
+        })
+        .await
     }
 
     /// Withdraws the requests for the replacement of a Node's pods.

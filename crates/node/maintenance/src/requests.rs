@@ -452,6 +452,8 @@ impl Maintenance {
                 ));
             }
         }
+        let lingering = snapshot.lingering(name, &fates);
+        (plan.actions).extend(lingering.iter().map(|what| format!("wait for {what}")));
         let has_work = !plan.actions.is_empty();
         plan.warnings.extend(staying(&fates, name));
         if operation.kind == Kind::Drain {

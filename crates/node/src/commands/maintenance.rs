@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
-use engenho_admin::api::{ChangeRole, RoleRequest};
+use engenho_admin::api::{ChangeRole, GetStatus, RoleRequest};
 use engenho_admin::{Client, ClientError, Target};
 use engenho_admin_service::CheckDrain;
 use engenho_maintenance::api::{
     Abort, Drain, GetOperation, Kind, Operation, Options, Outcome, Reboot, RebootWithCommand, Release, Started, Step,
 };
+use engenho_survival::guard::lost_failover;
 use foundation::escape::escape_line;
 use serde_json::{Value, json};
 
@@ -65,7 +66,7 @@ pub struct DrainArgs {
     /// Member name, ID or ID prefix
     #[arg(value_name = "MEMBER", group = "action")]
     pub member: Option<String>,
-    /// Ignore disruption budgets, and drain even if the member has the last good copy of a volume
+    /// Ignore disruption budgets and long grace periods, and drain even if the member has the last good copy of a volume
     #[arg(long, conflicts_with_all = ["watch", "abort"])]
     pub force: bool,
     #[command(flatten)]
@@ -119,7 +120,7 @@ pub struct RebootArgs {
     /// Shell command to run on each drained machine before its reboot; needs cluster-admin, and is recorded in the chain
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["watch", "abort"])]
     pub exec: Option<String>,
-    /// Ignore disruption budgets
+    /// Ignore disruption budgets and long grace periods
     #[arg(long, conflicts_with_all = ["watch", "abort"])]
     pub force: bool,
     /// Do not ask for confirmation
@@ -184,13 +185,19 @@ async fn drain(args: DrainArgs, target: &Target) -> Result<(), CommandError> {
         request: RoleRequest::Drain,
         force: args.force,
     };
+    let voters = async || Some(client.call(&GetStatus).await.ok()?.cluster.formation.voters);
+    let voters_before = voters().await;
+    warn(planned.plan.iter().flat_map(|machine| &machine.warnings));
     client.call(&role).await?;
     let name = escape_line(&member);
     if is_outdated {
         return print_result(output, &result, &format!("{name} is drained of its replica role only"));
     }
     let options = args.flags.options(false, args.force);
-    result["operation"] = move_pods(&client, Some(member.clone()), options, output).await?;
+    let moved = move_pods(&client, Some(member.clone()), options, output).await;
+    let counts = voters_before.zip(voters().await);
+    warn(counts.and_then(|(before, after)| lost_failover(before, after)).iter());
+    result["operation"] = moved?;
     let words = format!("{name} is drained; `engenho release {name}` brings it back");
     print_result(output, &result, &words)
 }

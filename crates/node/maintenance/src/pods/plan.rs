@@ -30,6 +30,9 @@ pub(crate) enum Fate {
     Stay(String),
 }
 
+/// The longest grace period of a pod in a forced drain.
+pub(crate) const FORCED_GRACE_S: i64 = 60;
+
 /// The limits of a drain's waits.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Patience {
@@ -44,6 +47,8 @@ pub(crate) struct Patience {
 pub(crate) struct Moves<'a> {
     /// The pods to annotate, each with the value of `REPLACE`.
     pub requests: Vec<(&'a Pod, &'static str)>,
+    /// The stopping pods whose grace period is to become [`FORCED_GRACE_S`].
+    pub hurried: Vec<&'a Pod>,
     /// The things to wait for. The drain is complete if there are none.
     pub waiting_for: Vec<String>,
 }
@@ -364,20 +369,28 @@ impl Snapshot {
             };
             moves.waiting_for.push(wait);
         }
-        let stopping = self.pods_on(node).into_iter().filter(|pod| is_terminating(pod));
-        (moves.waiting_for).extend(stopping.map(|pod| format!("pod {} to stop", title(&pod.metadata))));
+        let is_slow = |pod: &&Pod| force && pod.metadata.deletion_grace_period_seconds > Some(FORCED_GRACE_S);
+        moves.hurried.extend(self.pods_on(node).into_iter().filter(is_slow));
+        moves.waiting_for.extend(self.lingering(node, fates));
         if !(force && is_overdue) {
             moves.waiting_for.extend(self.unready(ready_pods, false));
         }
+        moves
+    }
+
+    /// Returns what is already leaving a node, as things to wait for: stopping pods, and volumes without a pod.
+    pub(crate) fn lingering(&self, node: &str, fates: &[(&Pod, Fate)]) -> Vec<String> {
+        let stopping = self.pods_on(node).into_iter().filter(|pod| is_terminating(pod));
+        let mut lingering = Vec::from_iter(stopping.map(|pod| format!("pod {} to stop", title(&pod.metadata))));
         let kept = BTreeSet::from_iter(fates.iter().flat_map(|(pod, _)| engenho_volumes::users::claims(pod)));
         for volume in &self.volumes {
             let claim = volume.spec.claim.as_ref();
             let is_kept = claim.is_none_or(|it| kept.contains(&engenho_client::Key::new(&it.namespace, &it.name)));
             if volume.spec.attached_node.as_deref() == Some(node) && !is_kept {
-                (moves.waiting_for).push(format!("the volume {} to be unmounted", volume_title(volume)));
+                lingering.push(format!("the volume {} to be unmounted", volume_title(volume)));
             }
         }
-        moves
+        lingering
     }
 }
 

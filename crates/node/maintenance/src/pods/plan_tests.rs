@@ -200,3 +200,26 @@ fn pod_whose_data_devices_or_image_cannot_follow_stays() {
         cluster.persistent_volumes[0].spec = typed(json!({"hostPath": {"path": "/srv"}}));
     }));
 }
+
+#[test]
+fn stopping_pod_is_awaited_and_only_force_shortens_its_grace_period() {
+    let stopping = |name, grace_s| {
+        let mut pod = pod(name, "n1", "StatefulSet", &json!({}));
+        pod.metadata.deletion_timestamp = typed(json!("2030-01-01T00:00:00Z"));
+        pod.metadata.deletion_grace_period_seconds = Some(grace_s);
+        pod
+    };
+    let cluster = cluster(vec![stopping("slow-0", 9999), stopping("quick-0", FORCED_GRACE_S)]);
+    let fates = cluster.fates("n1");
+    assert!(fates.is_empty());
+    let expected = ["pod ns/slow-0 to stop", "pod ns/quick-0 to stop"];
+    assert_eq!(cluster.lingering("n1", &fates), expected);
+    for (force, expected) in [(false, &[][..]), (true, &["slow-0"])] {
+        let patience = Patience {
+            force,
+            is_overdue: false,
+        };
+        let hurried = cluster.moves("n1", &fates, &BTreeMap::new(), patience).hurried;
+        assert_eq!(Vec::from_iter(hurried.iter().map(|pod| name(&pod.metadata))), expected);
+    }
+}

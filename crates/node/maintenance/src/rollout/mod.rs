@@ -352,6 +352,9 @@ impl Maintenance {
         for (pod, mode) in moves.requests {
             self.objects.replace(pod, Some(mode)).await?;
         }
+        for pod in moves.hurried {
+            self.objects.hurry(pod).await?;
+        }
         let progress = timers.settle(moves.waiting_for);
         if matches!(progress, Progress::Done) {
             operation.warn(staying(&fates, name));
