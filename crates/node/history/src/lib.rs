@@ -1,0 +1,1 @@
+//! The history of changes to the cluster's objects.

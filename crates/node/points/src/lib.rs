@@ -1,0 +1,1 @@
+//! Recovery points of the whole cluster, and the kit that opens them.

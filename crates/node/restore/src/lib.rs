@@ -1,0 +1,1 @@
+//! Restore of namespaces and objects in a running cluster.
