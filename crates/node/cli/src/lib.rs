@@ -16,4 +16,5 @@ pub mod setting_table;
 pub mod stream;
 pub mod sudo;
 pub mod ticket;
+pub mod time;
 pub mod values;
