@@ -59,6 +59,30 @@ fn create_parents(path: &Path, levels: usize) -> io::Result<()> {
     }
 }
 
+/// Gives the file `staged` the name `path`, unless that exists.
+fn place_if_absent(staged: &Path, path: &Path) -> io::Result<()> {
+    let is_unsupported = |error: &io::Error| error.kind() != ErrorKind::AlreadyExists;
+    // NFS has only the first way, and FAT only the second.
+    match fs::hard_link(staged, path) {
+        Err(error) if is_unsupported(&error) => {}
+        linked => return linked,
+    }
+    match renameat_with(CWD, staged, CWD, path, RenameFlags::NOREPLACE).map_err(io::Error::from) {
+        Err(error) if is_unsupported(&error) => rename_if_absent(staged, path),
+        renamed => renamed,
+    }
+}
+
+/// For cloud drives, which have no atomic creation. The lock orders the processes of this machine.
+fn rename_if_absent(staged: &Path, path: &Path) -> io::Result<()> {
+    let directory = File::open(path.parent().unwrap_or(path))?;
+    directory.lock()?;
+    match path.try_exists()? {
+        true => Err(ErrorKind::AlreadyExists.into()),
+        false => fs::rename(staged, path),
+    }
+}
+
 impl Storage for Directory {
     fn location(&self) -> String {
         self.0.display().to_string()
@@ -120,13 +144,7 @@ impl Storage for Directory {
             let mut staged = Staged::create(&self.0.join(hex(&Id::random())), PRIVATE)?;
             staged.write_all(&content)?;
             staged.as_file().sync_all()?;
-            // NFS has only the first way, and FAT only the second.
-            let placed = match fs::hard_link(staged.path(), path) {
-                Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                    renameat_with(CWD, staged.path(), CWD, path, RenameFlags::NOREPLACE).map_err(io::Error::from)
-                }
-                linked => linked,
-            };
+            let placed = place_if_absent(staged.path(), path);
             match placed {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
                 _ => file::sync_directory(&self.0),
@@ -159,5 +177,29 @@ impl Storage for Directory {
             })?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_rename_wins_without_links_and_rename_flags() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("proposal");
+        let propose = |number: usize| {
+            let staged = home.path().join(number.to_string());
+            fs::write(&staged, number.to_string()).unwrap();
+            rename_if_absent(&staged, &path).map(|()| number.to_string()).ok()
+        };
+        let winners: Vec<String> = std::thread::scope(|scope| {
+            let threads = Vec::from_iter((0..16).map(|number| scope.spawn(move || propose(number))));
+            threads
+                .into_iter()
+                .filter_map(|thread| thread.join().unwrap())
+                .collect()
+        });
+        assert_eq!(winners, [fs::read_to_string(&path).unwrap()]);
     }
 }
