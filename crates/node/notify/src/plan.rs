@@ -85,6 +85,12 @@ fn may_hide(cause: &Finding, finding: &Finding) -> bool {
 /// A finding, with the member that alone knows it.
 pub(crate) type Reported = (Finding, Option<String>);
 
+/// Returns the reboot that this member's own findings report.
+pub(crate) fn reboot_in(all: &[Reported]) -> Option<Reboot> {
+    let local = all.iter().filter(|(_, reporter)| reporter.is_none());
+    Reboot::of(local.map(|(finding, _)| finding))
+}
+
 /// The sender's knowledge at one moment.
 #[derive(Default)]
 pub(crate) struct Observation {
@@ -103,9 +109,8 @@ impl Observation {
     /// Keeps one finding for each code and subject, and counts the others in its message.
     pub(crate) fn of(all: impl IntoIterator<Item = Reported>) -> Self {
         let all = Vec::from_iter(all);
-        let local = all.iter().filter(|(_, reporter)| reporter.is_none());
         let mut seen = Self {
-            rebooting: Reboot::of(local.map(|(finding, _)| finding)),
+            rebooting: reboot_in(&all),
             ..Self::default()
         };
         let mut messages: BTreeMap<Key, BTreeSet<String>> = BTreeMap::new();

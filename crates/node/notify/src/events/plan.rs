@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use engenho_survival::{is_workload_problem, reboot::Reboot};
+use engenho_survival::is_workload_problem;
 use foundation::finding::{Finding, Severity};
 use foundation::human::rfc3339;
 use serde_json::{Value, json};
 
 use crate::ledger::{Key, key};
-use crate::plan::{FIRING_MAX, RAISE_MS, Reported, bounded};
+use crate::plan::{FIRING_MAX, RAISE_MS, Reported, bounded, reboot_in};
 
 /// Time for which a recorded finding must be gone before its return is recorded.
 const FORGET_MS: u64 = 10 * 60 * 1000;
@@ -44,8 +44,7 @@ fn delay_ms(finding: &Finding) -> u64 {
 impl Tracker {
     /// Returns the findings to record, the most severe first. They stay due until [`Self::recorded`].
     pub(super) fn due(&mut self, all: &[Reported], now_ms: u64) -> Vec<Finding> {
-        let local = all.iter().filter(|(_, reporter)| reporter.is_none());
-        let rebooting = Reboot::of(local.map(|(finding, _)| finding));
+        let rebooting = reboot_in(all);
         let mut current = BTreeMap::new();
         for (finding, _) in all {
             if has_event(finding) && rebooting.as_ref().is_none_or(|reboot| !reboot.explains(finding)) {
