@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use engenho_host::announcer::Announcer;
 use engenho_host::systemd::with_extended_timeout;
-use engenho_member::announce::NodeAnnouncement;
+use engenho_member::announce::{KubeletReport, NodeAnnouncement};
 use engenho_volume_agent::is_host_shutting_down;
 use futures_util::future::LocalBoxFuture;
 use revoada::Member;
@@ -13,8 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::KubeletSlot;
 
-/// The kubelet's reason for a Node that is not ready, as upstream words it.
-const SHUTTING_DOWN: &str = "node is shutting down";
 /// The least part of a container's stop timeout that its pods leave for the volumes and the member.
 const AFTER_PODS_MIN: Duration = Duration::from_secs(4);
 /// The last part of that, for the data path and consensus to stop.
@@ -46,7 +44,7 @@ pub fn graceful_node_shutdown(slot: &KubeletSlot) -> LocalBoxFuture<'_, ()> {
 pub fn announce_shutdown(announcer: &Announcer) {
     announcer.update(|_, extra| {
         if let Some(kubelet) = &mut extra.agent {
-            (kubelet.not_ready, kubelet.starting) = (Some(SHUTTING_DOWN.to_owned()), false);
+            (kubelet.not_ready, kubelet.starting) = (Some(KubeletReport::SHUTTING_DOWN.to_owned()), false);
         }
     });
 }
@@ -90,7 +88,5 @@ pub(crate) fn is_announced(member: &Member, node: &str) -> bool {
         .and_then(|(id, _)| peer_states.get(id));
     let alive = state.filter(|state| state.liveness.is_alive());
     let kubelet = alive.and_then(|state| NodeAnnouncement::of(&state.announcement).agent);
-    kubelet
-        .and_then(|kubelet| kubelet.not_ready)
-        .is_some_and(|reason| reason.contains(SHUTTING_DOWN))
+    kubelet.is_some_and(|kubelet| kubelet.is_shutting_down())
 }

@@ -158,7 +158,11 @@ impl AdminService {
             let message = format!("clock skew keeps this member from connecting to {skewed}");
             Finding::warning("ClockSkew", message, "correct the clocks, for example with NTP")
         });
-        let kubelet = self.announcer.extra().agent.filter(|agent| !agent.starting);
+        let kubelet = self
+            .announcer
+            .extra()
+            .agent
+            .filter(|agent| !agent.starting && !agent.is_shutting_down());
         let not_ready = kubelet.and_then(|agent| agent.not_ready).map(|reason| {
             Finding::warning(
                 "NodeNotReady",

@@ -195,6 +195,16 @@ pub struct KubeletReport {
     pub static_pod_references: Option<StaticPodReferences>,
 }
 
+impl KubeletReport {
+    /// The reason of a Node that shuts down, as upstream words it.
+    pub const SHUTTING_DOWN: &str = "node is shutting down";
+
+    /// Returns whether the Node is not ready because it shuts down. The kubelet may list further reasons.
+    pub fn is_shutting_down(&self) -> bool {
+        (self.not_ready.as_ref()).is_some_and(|reason| reason.contains(Self::SHUTTING_DOWN))
+    }
+}
+
 /// A member's static pods that refer to API objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
