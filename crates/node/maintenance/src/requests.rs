@@ -457,7 +457,6 @@ impl Maintenance {
         let has_work = !plan.actions.is_empty();
         plan.warnings.extend(staying(&fates, name));
         if operation.kind == Kind::Drain {
-            plan.warnings.extend((self.obstacle)(name));
             return (plan, has_work);
         }
         if self.moves_role(machine.id) {

@@ -1,15 +1,15 @@
 //! `engenho drain`, `release` and `reboot`. The leader does the work, and the commands follow its record.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
-use engenho_admin::api::{ChangeRole, GetStatus, RoleRequest};
+use engenho_admin::api::{ChangeRole, RoleRequest};
 use engenho_admin::{Client, ClientError, Target};
 use engenho_admin_service::CheckDrain;
 use engenho_maintenance::api::{
     Abort, Drain, GetOperation, Kind, Operation, Options, Outcome, Reboot, RebootWithCommand, Release, Started, Step,
 };
-use engenho_survival::guard::lost_failover;
 use foundation::escape::escape_line;
 use serde_json::{Value, json};
 
@@ -66,7 +66,7 @@ pub struct DrainArgs {
     /// Member name, ID or ID prefix
     #[arg(value_name = "MEMBER", group = "action")]
     pub member: Option<String>,
-    /// Ignore disruption budgets and long grace periods, and drain even if the member has the last good copy of a volume
+    /// Ignore disruption budgets and long grace periods, and drain even if the member has the last good copy of a volume, or another voter is unhealthy
     #[arg(long, conflicts_with_all = ["watch", "abort"])]
     pub force: bool,
     #[command(flatten)]
@@ -170,13 +170,17 @@ async fn drain(args: DrainArgs, target: &Target) -> Result<(), CommandError> {
         warn_of_outdated(&planned, &member);
     }
     let mut result = json!({"member": member, "request": RoleRequest::Drain, "plan": planned.plan});
+    let check = CheckDrain {
+        member: member.clone(),
+        force: args.force,
+    };
+    let lost_failover = match client.call(&check).await {
+        Err(error) if error.is_usage() && client.is_previous_release().await => None,
+        checked => checked?,
+    };
+    let mut warnings = Warnings::default();
     if args.flags.dry_run {
-        if !args.force {
-            match client.call(&CheckDrain { member: member.clone() }).await {
-                Err(error) if error.is_usage() && client.is_previous_release().await => {}
-                checked => checked?,
-            }
-        }
+        warnings.print(lost_failover.map(|lost| format!("after the drain, {lost}")).iter());
         let role = format!("{} would give up any replica role", escape_line(&member));
         return print_result(output, &result, &[role, plan_text(&planned)].join("\n"));
     }
@@ -185,19 +189,15 @@ async fn drain(args: DrainArgs, target: &Target) -> Result<(), CommandError> {
         request: RoleRequest::Drain,
         force: args.force,
     };
-    let voters = async || Some(client.call(&GetStatus).await.ok()?.cluster.formation.voters);
-    let voters_before = voters().await;
-    warn(planned.plan.iter().flat_map(|machine| &machine.warnings));
+    warnings.print(planned.plan.iter().flat_map(|machine| &machine.warnings));
     client.call(&role).await?;
+    warnings.print(lost_failover.iter());
     let name = escape_line(&member);
     if is_outdated {
         return print_result(output, &result, &format!("{name} is drained of its replica role only"));
     }
     let options = args.flags.options(false, args.force);
-    let moved = move_pods(&client, Some(member.clone()), options, output).await;
-    let counts = voters_before.zip(voters().await);
-    warn(counts.and_then(|(before, after)| lost_failover(before, after)).iter());
-    result["operation"] = moved?;
+    result["operation"] = move_pods(&client, Some(member.clone()), options, output, &mut warnings).await?;
     let words = format!("{name} is drained; `engenho release {name}` brings it back");
     print_result(output, &result, &words)
 }
@@ -208,16 +208,17 @@ async fn move_pods(
     member: Option<String>,
     options: Options,
     output: Output,
+    warnings: &mut Warnings,
 ) -> Result<Value, CommandError> {
     let started = plan_drain(client, member, options).await?;
     if !started.outdated.is_empty() {
         warn_of_outdated(&started, "NODE");
     }
     let Some(operation) = started.operation else {
-        warn(started.plan.iter().flat_map(|machine| &machine.warnings));
+        warnings.print(started.plan.iter().flat_map(|machine| &machine.warnings));
         return Ok(Value::Null);
     };
-    let operation = follow(client, operation, output).await?;
+    let operation = follow(client, operation, output, warnings).await?;
     require_completed(&operation)?;
     Ok(json!(operation))
 }
@@ -229,7 +230,9 @@ pub(super) async fn drain_self(client: &Client, output: Output) -> Result<(), Co
         force: false,
         timeout_s: TIMEOUT_S,
     };
-    move_pods(client, None, options, output).await.map(drop)
+    move_pods(client, None, options, output, &mut Warnings::default())
+        .await
+        .map(drop)
 }
 
 async fn release(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
@@ -286,19 +289,23 @@ async fn reboot(args: RebootArgs, target: &Target) -> Result<(), CommandError> {
     let Some(operation) = start(false).await?.operation else {
         return Err(CommandError::failed("the leader started no reboot", "see its log"));
     };
-    report(&follow(&client, operation, output).await?, output)
+    report(
+        &follow(&client, operation, output, &mut Warnings::default()).await?,
+        output,
+    )
 }
 
 async fn watch_or_abort(client: &Client, kind: Kind, flags: &OperationFlags) -> Result<(), CommandError> {
     let output = flags.output.output;
+    let warnings = &mut Warnings::default();
     if flags.abort {
-        let operation = follow(client, client.call(&Abort(kind)).await?, output).await?;
+        let operation = follow(client, client.call(&Abort(kind)).await?, output, warnings).await?;
         let reason = operation.end.as_ref().map_or("", |end| &end.reason);
         let words = format!("the {kind} has stopped: {}", escape_line(reason));
         return print_result(output, &json!({"operation": operation}), &words);
     }
     match client.call(&GetOperation).await?.filter(|it| it.kind == kind) {
-        Some(operation) => report(&follow(client, operation, output).await?, output),
+        Some(operation) => report(&follow(client, operation, output, warnings).await?, output),
         None => print_result(
             output,
             &json!({"operation": null}),
@@ -318,8 +325,16 @@ fn plan_text(started: &Started) -> String {
     Vec::from_iter(lines.iter().map(|line| escape_line(line))).join("\n")
 }
 
-fn warn<'a>(warnings: impl Iterator<Item = &'a String>) {
-    warnings.for_each(|warning| note(&format!("warning: {}", escape_line(warning))));
+/// The warnings that a command has printed. A plan and its operation have some in common.
+#[derive(Default)]
+struct Warnings(BTreeSet<String>);
+
+impl Warnings {
+    fn print<'a>(&mut self, warnings: impl Iterator<Item = &'a String>) {
+        for warning in warnings.filter(|warning| self.0.insert((*warning).clone())) {
+            note(&format!("warning: {}", escape_line(warning)));
+        }
+    }
 }
 
 fn progress(operation: &Operation) -> Option<String> {
@@ -343,15 +358,18 @@ fn progress(operation: &Operation) -> Option<String> {
 }
 
 /// Prints an operation's progress and warnings until it has finished.
-async fn follow(client: &Client, mut operation: Operation, output: Output) -> Result<Operation, CommandError> {
+async fn follow(
+    client: &Client,
+    mut operation: Operation,
+    output: Output,
+    warnings: &mut Warnings,
+) -> Result<Operation, CommandError> {
     let kind = operation.kind;
     let hint = format!("it continues without this command: follow it with `engenho {kind} --watch`");
     let mut shown = None;
-    let mut warned = 0;
     let mut answered = Instant::now();
     loop {
-        warn(operation.warnings.iter().skip(warned));
-        warned = operation.warnings.len();
+        warnings.print(operation.warnings.iter());
         if operation.is_finished() {
             return Ok(operation);
         }

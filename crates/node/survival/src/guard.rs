@@ -55,20 +55,29 @@ fn stakes<'a>(volumes: &'a [Volume], node: &str, up: &BTreeSet<String>) -> Vec<(
     volumes.iter().map(stake).collect()
 }
 
-/// Checks a restart or a reboot. With one or two voters, every outage of a voter stops writes, so that is no reason.
-pub fn check_outage(machines: &[Machine], volumes: &[Volume], name: &str) -> Result<(), Refusal> {
-    let Some(machine) = machines.iter().find(|machine| machine.name == name) else {
+/// Fails if the voter `name` is needed for the quorum because another voter is unhealthy. With one or two voters, every
+/// outage of a voter stops writes, so that alone is no reason.
+pub fn check_quorum(machines: &[Machine], name: &str) -> Result<(), Refusal> {
+    let Some(machine) = machines.iter().find(|it| it.name == name && it.role.votes()) else {
         return Ok(());
     };
-    let outage = Outage::new(machines, machine);
     let voters = machines.iter().filter(|other| other.role.votes() && other.name != name);
     let failed = Vec::from_iter(voters.filter(|other| !other.stores_writes()).map(|other| &other.name));
-    if machine.role.votes() && !failed.is_empty() && quorum::after(&outage) == Quorum::Lost {
-        let failed = listed(&failed, "and");
-        return Err(Refusal(format!(
-            "the quorum needs {name} while {failed} is not healthy; start or repair {failed} first"
-        )));
+    if failed.is_empty() || quorum::after(&Outage::new(machines, machine)) != Quorum::Lost {
+        return Ok(());
     }
+    let failed = listed(&failed, "and");
+    Err(Refusal(format!(
+        "the quorum needs {name} while {failed} is not healthy; start or repair {failed} first"
+    )))
+}
+
+/// Checks a restart or a reboot.
+pub fn check_outage(machines: &[Machine], volumes: &[Volume], name: &str) -> Result<(), Refusal> {
+    if machines.iter().all(|machine| machine.name != name) {
+        return Ok(());
+    }
+    check_quorum(machines, name)?;
     let is_up = |other: &str| machines.iter().any(|it| it.name == other && it.is_up());
     let waiting = volumes.iter().filter(|volume| volume.awaits_second_copy(name, is_up));
     let advice = format!(

@@ -168,11 +168,30 @@ async fn leader_killed(cluster: &mut Cluster) -> anyhow::Result<LoadRecord> {
         .with_context(|| cluster.tails(20))?;
     let next = cluster.leader().await?;
     ensure!(next != leader);
+    needed_voter_is_not_removed(cluster, &next).await?;
     cluster.member_mut(&leader)?.up()?;
     cluster.settled(SETTLED).await?;
     let record = load.stop().await?;
     require_all(&cluster.member(&leader)?.api()?, LOADS, &record).await?;
     Ok(record)
+}
+
+/// Beside a dead voter, a drain or a leave would leave one replica of the store.
+async fn needed_voter_is_not_removed(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+    let member = cluster.member(name)?;
+    let noticed = member.until("a voter is down", SETTLED, |status| match status.live_votes() {
+        2 => Ok(()),
+        count => Err(format!("{count} live votes")),
+    });
+    noticed.await?;
+    let drain = ["drain", name];
+    let (drain, leave) = tokio::join!(member.cli(&drain), member.cli(&["leave"]));
+    for output in [drain?, leave?] {
+        let error = output.refused(4)?;
+        ensure!(error.contains(&format!("the quorum needs {name}")), "{error}");
+    }
+    ensure!(member.status().await?.names_of("voter").len() == 3);
+    Ok(())
 }
 
 /// Sends SIGTERM to the leader, which must transfer leadership and exit within ten seconds.

@@ -336,16 +336,16 @@ impl AdminService {
         Ok((self.diagnostics)())
     }
 
-    /// Fails if the operation would remove the last good copy of a volume or an image, or the only relay. Returns false
-    /// if the member's images could not be checked.
+    /// Fails if the operation would remove the last good copy of a volume or an image, the only relay, or a vote that
+    /// the quorum needs. Returns false if the member's images could not be checked.
     async fn guard_removal(&self, removal: Removal<'_>) -> Result<bool, Failure> {
+        let (id, _) = self.subject_of(removal)?;
+        survival::check_quorum(&self.member, id).await.map_err(refused)?;
         self.guard_copies(removal).await?;
-        let id = match removal {
-            // A drained member still relays.
-            Removal::Drain(_) => return Ok(true),
-            Removal::Expel(member) => self.find(member)?,
-            Removal::Leave => self.member.id(),
-        };
+        // A drained member still relays.
+        if matches!(removal, Removal::Drain(_)) {
+            return Ok(true);
+        }
         let checked = match guard::check_relay(&survival::machines(&self.member), &member_name(&self.member, &id)) {
             Ok(()) => self.guard_images(id).await,
             Err(refusal) => Err(refused(refusal)),
@@ -485,7 +485,7 @@ impl AdminService {
         }
         self.guard_removal(Removal::Leave).await?;
         self.cancel_departure(self.member.id()).await;
-        Ok(survival::failover_lost_by_leaving(&self.member))
+        Ok(survival::failover_lost_without(&self.member, self.member.id()))
     }
 
     async fn leave(&self, Leave(options): Leave) -> Result<(), Failure> {

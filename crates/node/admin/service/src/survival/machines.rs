@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use engenho_content::Reference;
-use engenho_images::ImportedImages;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
 use engenho_survival::{Machine, Presence, SoleRelay, Traffic};
 use revoada::Member;
 use revoada::member::MemberStatus;
-use revoada_core::{Class, MemberId};
+use revoada_core::{Class, MemberId, format};
+
+use super::Members;
 
 /// Returns all members, with their IDs, without their images.
 pub(super) fn list(member: &Member) -> Vec<(MemberId, Machine)> {
@@ -62,12 +63,21 @@ pub(super) fn list(member: &Member) -> Vec<(MemberId, Machine)> {
     member.status().members.into_iter().map(machine).collect()
 }
 
+/// Returns whether a member that is up runs 0.4.0, which may have a copy of any image without reporting it.
+pub(super) fn has_unreported_images(member: &Member) -> bool {
+    let view = member.membership_view();
+    let peers = member.watch_peer_states().borrow().clone();
+    peers.iter().any(|(id, peer)| {
+        let levels = peer.heartbeat.levels;
+        let is_older = levels != Default::default() && !format::has_custody(levels.max);
+        is_older && peer.liveness.is_alive() && view.chain().class(id).is_some_and(|class| class != Class::Witness)
+    })
+}
+
 /// Gives each member those of the `needed` images of which it has the only copy that is up.
-pub(super) fn with_images(
-    members: &[(MemberId, Machine)],
-    imported: &ImportedImages,
-    needed: &BTreeSet<String>,
-) -> Vec<Machine> {
+pub(super) fn with_images(all: &Members, needed: &BTreeSet<String>) -> Vec<Machine> {
+    let members = &all.machines;
+    let imported = &all.imported;
     let up = members.iter().filter(|(_, machine)| machine.presence == Presence::Up);
     let up = BTreeSet::from_iter(up.map(|(id, _)| *id));
     let qualified = needed
@@ -81,8 +91,10 @@ pub(super) fn with_images(
             .filter(|image| image.holders.intersection(&up).eq([id]));
         let sole = BTreeSet::from_iter(sole.flat_map(|image| &image.references));
         let names = qualified.iter().filter(|(_, reference)| sole.contains(reference));
+        let names = BTreeSet::from_iter(names.map(|(name, _)| (*name).clone()));
+        let is_known = !imported.unknown.contains(id) && (names.is_empty() || !all.has_unreported_images);
         Machine {
-            sole_images: (!imported.unknown.contains(id)).then(|| names.map(|(name, _)| (*name).clone()).collect()),
+            sole_images: is_known.then_some(names),
             ..machine.clone()
         }
     };

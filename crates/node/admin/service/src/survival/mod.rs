@@ -19,7 +19,7 @@ use engenho_client::read_body;
 use engenho_control::{SchedulerConfig, Settings};
 use engenho_features::Features;
 use engenho_images::{ImageService, ImportedImages};
-use engenho_member::api::{ApiRouter, LocalApi, MeshApi, Stores};
+use engenho_member::api::{ApiRouter, LocalApi, MeshApi, Stores, member_name};
 use engenho_store::Store;
 use engenho_survival::{
     Machine, Report, State, Workloads, guard, predict, reboot, risks, unchecked_workloads, workloads,
@@ -28,7 +28,7 @@ use foundation::finding::Finding;
 use revoada::Member;
 use revoada_core::{Class, MemberId};
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::reader::Reader;
 
@@ -36,6 +36,9 @@ use self::reader::Reader;
 const READ_DEADLINE: Duration = Duration::from_secs(5);
 /// Time that a member without a replica waits for another's answer.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
+/// Time that a removal waits for an unhealthy voter, and the interval between its checks.
+const VOTER_PATIENCE: Duration = Duration::from_secs(5);
+const VOTER_RETRY: Duration = Duration::from_millis(200);
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// A result is reused for this multiple of the time that it took, so that polling cannot occupy a core.
 const REST_FACTOR: u32 = 4;
@@ -52,19 +55,33 @@ pub(crate) fn machines(member: &Member) -> Vec<Machine> {
     machines::list(member).into_iter().map(|(_, machine)| machine).collect()
 }
 
-/// Describes the failover that the cluster would lose without this member.
-pub(crate) fn failover_lost_by_leaving(member: &Member) -> Option<String> {
+/// Fails if a member must keep its vote, because another voter is unhealthy. Gossip gets time to report a voter that
+/// has just started.
+pub(crate) async fn check_quorum(member: &Member, id: MemberId) -> Result<(), String> {
+    let deadline = Instant::now() + VOTER_PATIENCE;
+    loop {
+        match guard::check_quorum(&machines(member), &member_name(member, &id)) {
+            // Without a quorum, the removal fails with an error of its own.
+            Err(_) if !member.status().quorum => return Ok(()),
+            Err(_) if Instant::now() < deadline => sleep(VOTER_RETRY).await,
+            checked => return checked.map_err(|refusal| format!("{refusal}, or pass --force")),
+        }
+    }
+}
+
+/// Describes the failover that the cluster would lose without the vote of a member.
+pub(crate) fn failover_lost_without(member: &Member, id: MemberId) -> Option<String> {
     let status = member.status();
-    let me = status.members.iter().find(|it| it.is_self)?;
+    let subject = status.members.iter().find(|it| it.id == id)?;
     let view = member.membership_view();
     let mut eligible = view.eligible();
-    let kind = match me.class {
+    let kind = match subject.class {
         Class::Control => &mut eligible.voters,
         Class::Witness => &mut eligible.witnesses,
         Class::Node => return None,
     };
     // A member that is held below voter is not counted.
-    let is_counted = matches!(me.hold.as_deref(), None | Some("voter" | "witness"));
+    let is_counted = matches!(subject.hold.as_deref(), None | Some("voter" | "witness"));
     *kind = kind.saturating_sub(usize::from(is_counted));
     guard::lost_failover(
         status.formation.voters,
@@ -93,6 +110,8 @@ pub fn restart_obstacle_without(member: &Member, stores: &Stores, name: &str, si
 struct Members {
     machines: Vec<(MemberId, Machine)>,
     imported: ImportedImages,
+    /// True while a member that is up runs a release that does not report its images.
+    has_unreported_images: bool,
     has_quorum: bool,
 }
 
@@ -183,7 +202,7 @@ impl Cache {
         }
         let started = Instant::now();
         let state = &self.reader.state;
-        let machines = machines::with_images(&members.machines, &members.imported, &state.images());
+        let machines = machines::with_images(&members, &state.images());
         let (workloads, expires_ms) = workloads(state, &machines, now_ms);
         let assessment = Arc::new(Assessment {
             report: predict(&machines, members.has_quorum, Ok(state)),
@@ -299,6 +318,7 @@ impl Observer {
         Members {
             machines: machines::list(&self.member),
             imported: self.images.imported_images(),
+            has_unreported_images: machines::has_unreported_images(&self.member),
             has_quorum: self.member.status().quorum,
         }
     }

@@ -21,22 +21,24 @@ use serde_json::{Value, json};
 use super::empty::without_empty;
 use super::plan::{self, DRAINING_UNTIL, LEAVING_UNTIL};
 use super::{COMMANDS_USER, alive, call, refused, stored};
-use crate::{AdminService, failed};
+use crate::{AdminService, failed, survival};
 
 /// Lifetime of an announcement. It outlasts the request, whose outcome may be unknown, and allows for clock skew.
 const ANNOUNCED_MS: u64 = 180_000;
 const NODES: &str = "/api/v1/nodes";
 const PERSISTENT_VOLUMES: &str = "/api/v1/persistentvolumes";
 
-/// Fails if the guard of last copies would refuse a drain now. It changes nothing.
+/// Fails if the guards would refuse a drain now, and otherwise describes the failover that it ends. It changes nothing.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CheckDrain {
     /// The member's name, ID or ID prefix.
     pub member: String,
+    /// Skips the guards.
+    pub force: bool,
 }
 
-engenho_admin::call!(CheckDrain => (), Route::post("/v1/drain/check", Reach::Cluster));
+engenho_admin::call!(CheckDrain => Option<String>, Route::post("/v1/drain/check", Reach::Cluster));
 
 impl AdminService {
     /// Returns a client that may list Nodes and PersistentVolumes, also on a member of the class node.
@@ -123,7 +125,7 @@ impl AdminService {
     }
 
     /// Returns the member that a removal concerns, and the annotation that announces it.
-    fn subject_of(&self, removal: Removal<'_>) -> Result<(MemberId, &'static str), Failure> {
+    pub(crate) fn subject_of(&self, removal: Removal<'_>) -> Result<(MemberId, &'static str), Failure> {
         Ok(match removal {
             Removal::Drain(member) => (self.find(member)?, DRAINING_UNTIL),
             Removal::Expel(member) => (self.find(member)?, LEAVING_UNTIL),
@@ -131,10 +133,14 @@ impl AdminService {
         })
     }
 
-    pub(super) async fn check_drain(&self, request: CheckDrain) -> Result<(), Failure> {
+    pub(super) async fn check_drain(&self, request: CheckDrain) -> Result<Option<String>, Failure> {
         let removal = Removal::Drain(&request.member);
         let (id, _) = self.subject_of(removal)?;
-        self.check_unannounced(id, removal).await.map(drop)
+        if !request.force {
+            survival::check_quorum(&self.member, id).await.map_err(refused)?;
+            self.check_unannounced(id, removal).await?;
+        }
+        Ok(survival::failover_lost_without(&self.member, id))
     }
 
     /// Runs the guard without a write. Returns the member's local volumes, or `None` if it has no data at stake.
