@@ -45,6 +45,8 @@ pub enum Error {
     OverLimit,
     #[error("no single backup has the ID {id:?}: check the list of backups")]
     NoSnapshot { id: String },
+    #[error("the backup has no file or folder {path:?}: give the path from the root of the volume")]
+    NoFile { path: PathBuf },
     #[error("{0}")]
     InvalidInput(&'static str),
     /// The repository's directory or bucket cannot be read or written.

@@ -1,12 +1,14 @@
 //! The size of one snapshot, and its verification, without a restore.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use rustic_core::Id;
 use rustic_core::repofile::{BlobType, Node};
 
+use crate::entry::lookup;
 use crate::error::{Error, Result};
-use crate::reader::Reader;
+use crate::reader::{Reader, subtree};
 use crate::repository::Repository;
 use crate::restore::{BLOCK_BYTES, Restored, hard_link_key, top_directory};
 use crate::storage::hash;
@@ -31,20 +33,34 @@ pub struct SnapshotSize {
 impl Repository {
     /// Measures the snapshot whose ID begins with `id`. Reads its trees, but no file content.
     pub fn size(&self, id: &str) -> Result<SnapshotSize> {
+        self.size_of_path(id, Path::new(""))
+    }
+
+    /// Measures what [`Self::restore_path`] would write.
+    pub fn size_of_path(&self, id: &str, path: &Path) -> Result<SnapshotSize> {
         let _lock = self.lock_if_possible()?;
         let snapshot = self.find(id)?;
         self.with_reader(|reader| {
             let zeros = hash(&vec![0; ZERO_BLOB_BYTES]);
             let mut size = SnapshotSize::default();
             let mut linked = BTreeSet::new();
-            reader.walk(top_directory(reader, &snapshot)?.0, &mut |node| {
+            let mut add = |node: &Node| {
                 if hard_link_key(node).is_none_or(|key| linked.insert(key)) {
                     size.inodes += 1;
                     size.directories += u64::from(node.is_dir());
                     add_content(reader, node, zeros, &mut size)?;
                 }
                 Ok(())
-            })?;
+            };
+            match lookup(reader, &snapshot, path)? {
+                None => reader.walk(top_directory(reader, &snapshot)?.0, &mut add)?,
+                Some(node) => {
+                    add(&node)?;
+                    if node.is_dir() {
+                        reader.walk(subtree(&node)?, &mut add)?;
+                    }
+                }
+            }
             Ok(size)
         })
     }

@@ -17,6 +17,7 @@ use crate::backend::Backend;
 use crate::directory::Directory;
 use crate::error::{Error, Result};
 use crate::lock::{Access, Lock};
+use crate::read_only::ReadOnly;
 use crate::reader::Reader;
 use crate::s3::S3;
 use crate::storage::{CONFIG, Storage, file_name, hash, hex};
@@ -98,6 +99,12 @@ impl Repository {
     /// Opens an existing repository.
     pub fn open(location: Location, passphrase: &str) -> Result<Self> {
         Self::unlock(location.storage()?, passphrase)
+    }
+
+    /// Opens an existing repository so that nothing is written to it, not even a lock. A prune that runs meanwhile can
+    /// make a read fail.
+    pub fn open_read_only(location: Location, passphrase: &str) -> Result<Self> {
+        Self::unlock(Arc::new(ReadOnly(location.storage()?)), passphrase)
     }
 
     /// Opens a repository, and first creates it if the location is missing or empty.
@@ -283,6 +290,9 @@ impl Repository {
 
     /// Takes a shared lock, unless the storage is read-only or full.
     pub(crate) fn lock_unless_read_only(&self) -> Result<Option<Lock>> {
+        if self.storage.is_read_only() {
+            return Ok(None);
+        }
         match self.lock(Access::Shared) {
             Err(error @ Error::Storage(_)) => {
                 tracing::warn!(%error, "failed to lock backup repository; continuing without a lock");

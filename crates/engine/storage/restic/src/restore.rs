@@ -15,6 +15,7 @@ use rustic_core::{DataId, Id};
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
+use crate::entry::lookup;
 use crate::error::{Error, Result};
 use crate::metadata::{self, DEPTH_MAX, path_of, pin, pin_directory};
 use crate::reader::{Reader, subtree};
@@ -53,13 +54,19 @@ impl Repository {
     /// Restores the snapshot whose ID begins with `id`, and syncs it. `target` is an empty directory that nobody else
     /// writes to, and gets the metadata of the directory that was backed up. After an error it holds a part of the files.
     pub fn restore(&self, id: &str, target: &Path) -> Result<Restored> {
+        self.restore_path(id, Path::new(""), target)
+    }
+
+    /// Restores the file or folder at `path` of a snapshot into the empty directory `target`, under its own name. An
+    /// empty path or `/` restores everything, as [`Self::restore`] does.
+    pub fn restore_path(&self, id: &str, path: &Path, target: &Path) -> Result<Restored> {
         let failed = |error: io::Error| Error::file("restore into", target, error);
         // It is opened first, because syncfs reports the write errors since then.
         let root = pin_directory(target)
             .and_then(|handle| File::open(path_of(&handle)))
             .map_err(failed)?;
-        let path = path_of(&root).join(".");
-        if fs::read_dir(&path).map_err(failed)?.next().is_some() {
+        let inside = path_of(&root).join(".");
+        if fs::read_dir(&inside).map_err(failed)?.next().is_some() {
             return Err(Error::NotEmpty {
                 location: target.display().to_string(),
             });
@@ -74,7 +81,13 @@ impl Repository {
             }
         }
         self.with_reader(|reader| {
-            let (tree, top) = top_directory(reader, &snapshot)?;
+            let (nodes, top) = match lookup(reader, &snapshot, path)? {
+                Some(node) => (vec![node], None),
+                None => {
+                    let (tree, top) = top_directory(reader, &snapshot)?;
+                    (reader.tree(tree)?.nodes, top)
+                }
+            };
             let mut writer = Writer {
                 reader,
                 root: &root,
@@ -82,11 +95,11 @@ impl Repository {
                 batch: Batch::default(),
                 restored: Restored::default(),
             };
-            writer.fill(&root, Path::new(""), tree)?;
+            writer.fill(&root, Path::new(""), &nodes)?;
             writer.write_batch()?;
-            writer.apply_metadata(&root, Path::new(""), tree)?;
+            writer.apply_metadata(&root, Path::new(""), &nodes)?;
             if let Some(node) = &top {
-                metadata::apply(&path, node).map_err(failed)?;
+                metadata::apply(&inside, node).map_err(failed)?;
             }
             rustix::fs::syncfs(&root).map_err(|error| failed(error.into()))?;
             Ok(writer.restored)
@@ -109,7 +122,7 @@ pub(crate) fn top_directory(reader: &Reader, snapshot: &SnapshotFile) -> Result<
         let Some(node) = nodes.pop().filter(|node| nodes.is_empty() && node.is_dir()) else {
             break;
         };
-        tree = subtree(&node)?;
+        tree = subtree(node)?;
         walked.push(node.name());
         if path.ends_with(&walked) {
             top = (tree, Some(node));
@@ -166,27 +179,28 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Creates the inodes of `tree` in `directory`, which is at `relative` below the root.
-    fn fill(&mut self, directory: &File, relative: &Path, tree: Id) -> Result<()> {
+    /// Creates the inodes of `nodes` in `directory`, which is at `relative` below the root.
+    fn fill(&mut self, directory: &File, relative: &Path, nodes: &[Node]) -> Result<()> {
         if relative.components().count() > DEPTH_MAX {
             return Err(Error::file("restore", relative, "too many nested directories"));
         }
-        for node in self.reader.tree(tree)?.nodes {
-            let name = file_name(&node)?;
+        for node in nodes {
+            let name = file_name(node)?;
             let (path, relative) = (path_of(directory).join(&name), relative.join(&name));
             let failed = |error: io::Error| Error::file("restore", &relative, error);
-            self.restored.count(&node);
-            if let Some(key) = hard_link_key(&node) {
+            self.restored.count(node);
+            if let Some(key) = hard_link_key(node) {
                 if let Some(first) = self.links.get(&key) {
                     self.at(first, |first| fs::hard_link(first, &path)).map_err(failed)?;
                     continue;
                 }
                 self.links.insert(key, relative.clone());
             }
-            if let Some(file) = create(&path, &node).map_err(failed)? {
-                self.plan_content(&file, &relative, &node)?;
+            if let Some(file) = create(&path, node).map_err(failed)? {
+                self.plan_content(&file, &relative, node)?;
             } else if node.is_dir() {
-                self.fill(&pin(directory, &name).map_err(failed)?, &relative, subtree(&node)?)?;
+                let below = self.reader.tree(subtree(node)?)?.nodes;
+                self.fill(&pin(directory, &name).map_err(failed)?, &relative, &below)?;
             }
         }
         Ok(())
@@ -256,15 +270,16 @@ impl Writer<'_> {
     }
 
     /// A write would change the times, and clear the setuid bit and capabilities, so this comes after all of them.
-    fn apply_metadata(&self, directory: &File, relative: &Path, tree: Id) -> Result<()> {
-        for node in self.reader.tree(tree)?.nodes {
-            let name = file_name(&node)?;
+    fn apply_metadata(&self, directory: &File, relative: &Path, nodes: &[Node]) -> Result<()> {
+        for node in nodes {
+            let name = file_name(node)?;
             let relative = relative.join(&name);
             let failed = |error: io::Error| Error::file("restore", &relative, error);
             if node.is_dir() {
-                self.apply_metadata(&pin(directory, &name).map_err(failed)?, &relative, subtree(&node)?)?;
+                let below = self.reader.tree(subtree(node)?)?.nodes;
+                self.apply_metadata(&pin(directory, &name).map_err(failed)?, &relative, &below)?;
             }
-            metadata::apply(&path_of(directory).join(&name), &node).map_err(failed)?;
+            metadata::apply(&path_of(directory).join(&name), node).map_err(failed)?;
         }
         Ok(())
     }

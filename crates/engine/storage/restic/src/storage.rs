@@ -53,6 +53,11 @@ pub(crate) trait Storage: Send + Sync {
         Ok(None)
     }
 
+    /// Returns whether every change is refused, so that no lock is tried.
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
     /// Returns whether requests cross a network, so that they are slow and their errors are not those of one file.
     fn is_remote(&self) -> bool {
         false

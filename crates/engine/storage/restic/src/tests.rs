@@ -1,6 +1,7 @@
 //! Tests on repositories in temporary directories, also against the restic program.
 
 mod damage;
+mod entries;
 mod remote;
 
 use std::ffi::OsStr;
