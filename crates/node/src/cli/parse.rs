@@ -117,7 +117,7 @@ pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
         (parsed, Parsed::Config(ConfigCommand::Settings(_))) => Ok(parsed.unwrap_or(cli)),
         (Err(error), Parsed::Up(_) | Parsed::Join(_) | Parsed::Config(_)) => Err(error),
         // These commands would act on the default data directory, which may be the wrong one.
-        (Err(error), Parsed::Reset(_) | Parsed::Snapshot(_) | Parsed::Volume(_)) => Err(error),
+        (Err(error), Parsed::Reset(_) | Parsed::Restore(_) | Parsed::Snapshot(_) | Parsed::Volume(_)) => Err(error),
         // A member keeps running with an invalid file, and `status` must still work to report it.
         (parsed, _) => Ok(parsed.unwrap_or(cli)),
     }

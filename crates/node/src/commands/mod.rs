@@ -35,6 +35,7 @@ mod ready;
 mod recover;
 mod release_keys;
 mod reset;
+mod restore;
 mod role;
 mod shutdown;
 pub(crate) mod snapshot;
@@ -105,6 +106,7 @@ declare::commands! {
         #[command(subcommand)] Caixa(caixa::CaixaCommand),
     }
     "Back up, move and upgrade" {
+        Restore(restore::RestoreArgs),
         #[command(subcommand)] Snapshot(snapshot::SnapshotCommand),
         Recover(recover::RecoverArgs),
         Import(import::ImportArgs),
