@@ -117,7 +117,8 @@ impl Passphrases {
         Ok(all)
     }
 
-    pub(super) fn to_lines(&self) -> Vec<String> {
+    /// Returns the texts, with the one that encrypts first.
+    pub fn to_lines(&self) -> Vec<String> {
         self.iter().map(|passphrase| passphrase.text().to_owned()).collect()
     }
 
@@ -150,7 +151,8 @@ impl Passphrases {
         std::iter::once(&self.first).chain(&self.others)
     }
 
-    pub(super) fn extend(&mut self, more: impl IntoIterator<Item = Passphrase>) {
+    /// Adds passphrases to try after the known ones.
+    pub fn extend(&mut self, more: impl IntoIterator<Item = Passphrase>) {
         let mut known: std::collections::BTreeSet<String> = self.iter().map(|known| known.text().to_owned()).collect();
         let new = more
             .into_iter()

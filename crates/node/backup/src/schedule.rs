@@ -137,12 +137,31 @@ impl Snapshots {
 
     /// Saves a snapshot to the absolute `path`, also without a quorum. Its manifest says which.
     pub fn save(&self, path: PathBuf, passphrase: Passphrase) -> BoxFuture<'_, Result<Manifest>> {
-        self.write(path, passphrase, false)
+        self.write_and_record(path, passphrase, false)
     }
 
     /// Saves a snapshot with every acknowledged write, or none. Old state under a new date would pass for the newest.
     fn save_current(&self, path: PathBuf, passphrase: Passphrase) -> BoxFuture<'_, Result<Manifest>> {
-        self.write(path, passphrase, true)
+        self.write_and_record(path, passphrase, true)
+    }
+
+    /// Saves the state of a recovery point to a temporary `path`. It needs a quorum, and is not the member's last snapshot.
+    pub async fn save_for_point(&self, path: PathBuf) -> Result<Manifest> {
+        let passphrase = self.passphrases().await?.first().clone();
+        self.write(path, passphrase, true).await
+    }
+
+    fn write_and_record(
+        &self,
+        path: PathBuf,
+        passphrase: Passphrase,
+        needs_quorum: bool,
+    ) -> BoxFuture<'_, Result<Manifest>> {
+        Box::pin(async move {
+            let manifest = self.write(path.clone(), passphrase, needs_quorum).await?;
+            self.results.lock().last = SnapshotFile::at(path);
+            Ok(manifest)
+        })
     }
 
     fn write(&self, path: PathBuf, passphrase: Passphrase, needs_quorum: bool) -> BoxFuture<'_, Result<Manifest>> {
@@ -185,7 +204,6 @@ impl Snapshots {
             };
             let manifest = spawn_blocking(save).await??;
             tracing::info!(path = %path.display(), revision = manifest.revision, "saved a snapshot");
-            self.results.lock().last = SnapshotFile::at(path);
             Ok(manifest)
         })
     }
@@ -314,7 +332,7 @@ impl Snapshots {
 
     /// Returns the passphrase of automatic snapshots, and the earlier ones. Derived ones are also written to disk, with
     /// the protection of the keys, which they would expose in the snapshots.
-    async fn passphrases(&self) -> Result<Passphrases> {
+    pub async fn passphrases(&self) -> Result<Passphrases> {
         let derived = Passphrases::of_key_store(&self.key_store, &self.data_dir)?;
         let Some(file) = self.config.passphrase_file.clone() else {
             match self.key_store.provider() {
