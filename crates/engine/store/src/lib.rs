@@ -36,6 +36,7 @@ pub use lease::{LeaseClock, LeaseInfo};
 pub use model::{Event, EventKind, KeyRange, KeyValue, PreviousVersion, RangeRequest, RangeResponse};
 pub use response::{OpResult, StoreError, StoreResponse, TxnResponse, decode_response};
 pub use ring::registry_prefix;
+pub use snapshot::scan_snapshot;
 pub use store::{HashKv, Store, StoreOptions, StoreStats};
 pub use txn::RESPONSE_BYTES_MAX;
 pub use watch::{WatchBatch, WatchError, Watcher};

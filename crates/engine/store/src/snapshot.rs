@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::history::{SnapshotHash, SnapshotMarker};
+use crate::model::KeyValue;
 use crate::state::{Lease, LeaseTiming, State, StoredValue};
 
 const MAGIC: &[u8; 8] = b"engstore";
@@ -108,6 +109,44 @@ fn put_version(out: &mut FrameWriter<'_>, key: &[u8], stored: &StoredValue) -> s
 /// Reads a snapshot, consuming no input beyond its end. Returns the state and the snapshot's hash.
 pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, SnapshotHash)> {
     let mut frames = FrameReader::new(input);
+    let (mut state, kv_count) = read_head(&mut frames)?;
+    // Sorted input lets the map be built in one pass, which is several times faster than inserting.
+    let mut sorted: Vec<(Bytes, Arc<StoredValue>)> = Vec::new();
+    for _ in 0..kv_count {
+        let (key, stored) = read_version(&mut frames, state.revision)?;
+        if sorted.last().is_some_and(|(last, _)| *last >= key) {
+            return Err(invalid("keys are out of order"));
+        }
+        if stored.lease != 0 {
+            let lease = state
+                .leases
+                .get_mut(&stored.lease)
+                .ok_or_else(|| invalid("a key is attached to an unknown lease"))?;
+            lease.keys.insert(key.clone());
+        }
+        state.bytes += (key.len() + stored.value.len()) as u64;
+        sorted.push((key, Arc::new(stored)));
+    }
+    state.kv = sorted.into_iter().collect();
+    Ok((state, frames.finish()?))
+}
+
+/// Calls `visit` with each key of a snapshot, in order, and holds one at a time. Damage may be detected only at the end.
+pub fn scan_snapshot(
+    input: &mut dyn Read,
+    visit: &mut dyn FnMut(KeyValue) -> std::io::Result<()>,
+) -> std::io::Result<()> {
+    let mut frames = FrameReader::new(input);
+    let (state, kv_count) = read_head(&mut frames)?;
+    for _ in 0..kv_count {
+        let (key, stored) = read_version(&mut frames, state.revision)?;
+        visit(stored.key_value(&key, false))?;
+    }
+    frames.finish().map(drop)
+}
+
+/// Reads the header and the leases. Returns a state without keys, and the number of keys that follow.
+fn read_head(frames: &mut FrameReader<'_>) -> std::io::Result<(State, u64)> {
     let mut magic = [0; 10];
     frames.read_exact(&mut magic)?;
     if magic[..8] != MAGIC[..] {
@@ -139,32 +178,14 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, SnapshotHash
         let keys = BTreeSet::new();
         leases.insert(id, Lease { timing, keys });
     }
-    let mut state = State {
+    let state = State {
         kv: BTreeMap::new(),
         leases,
         revision,
         compacted,
         bytes: 0,
     };
-    // Sorted input lets the map be built in one pass, which is several times faster than inserting.
-    let mut sorted: Vec<(Bytes, Arc<StoredValue>)> = Vec::new();
-    for _ in 0..kv_count {
-        let (key, stored) = read_version(&mut frames, revision)?;
-        if sorted.last().is_some_and(|(last, _)| *last >= key) {
-            return Err(invalid("keys are out of order"));
-        }
-        if stored.lease != 0 {
-            let lease = state
-                .leases
-                .get_mut(&stored.lease)
-                .ok_or_else(|| invalid("a key is attached to an unknown lease"))?;
-            lease.keys.insert(key.clone());
-        }
-        state.bytes += (key.len() + stored.value.len()) as u64;
-        sorted.push((key, Arc::new(stored)));
-    }
-    state.kv = sorted.into_iter().collect();
-    Ok((state, frames.finish()?))
+    Ok((state, kv_count))
 }
 
 fn read_version(frames: &mut FrameReader<'_>, revision: u64) -> std::io::Result<(Bytes, StoredValue)> {

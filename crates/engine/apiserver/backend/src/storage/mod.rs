@@ -25,7 +25,7 @@ use serde_json::Value;
 
 use crate::object::{self, Encoded};
 use crate::status::Status;
-use crate::storage::encryption::{EncryptionPolicy, MAGIC};
+use crate::storage::encryption::{EncryptionPolicy, Encryptor, MAGIC};
 use crate::storage::group_commit::GroupCommit;
 use crate::storage::quota::{StoreQuota, Writer};
 use crate::storage::retry::{SlotError, Slots};
@@ -341,19 +341,7 @@ impl Storage {
 
     /// Returns the JSON in a stored value, decrypting it if necessary.
     pub fn open_value(&self, key: &[u8], value: &Bytes, revision: u64) -> Result<Bytes, Status> {
-        let Some(rest) = value.strip_prefix(MAGIC) else {
-            return Ok(value.clone());
-        };
-        let Some((offset, ciphertext)) = rest.split_at_checked(4) else {
-            return Err(Status::internal("encrypted value is truncated"));
-        };
-        let offset = u32::from_le_bytes(offset.try_into().unwrap_or_default());
-        let plain = self
-            .encryption
-            .encryptor
-            .open(key, ciphertext)
-            .map_err(Status::internal)?;
-        Ok(object::splice(&plain, offset, revision))
+        open_value_with(&*self.encryption.encryptor, key, value, revision)
     }
 
     /// Returns the operation that writes an object, encrypted if its resource requires that.
@@ -507,6 +495,19 @@ fn stale_text(missing: &[String]) -> String {
         format!(", missing voters: {}", missing.join(", "))
     };
     format!("stale read: no quorum{voters}; this replica may be behind")
+}
+
+/// Like [`Storage::open_value`], with other keys, such as those of a snapshot.
+pub fn open_value_with(encryptor: &dyn Encryptor, key: &[u8], value: &Bytes, revision: u64) -> Result<Bytes, Status> {
+    let Some(rest) = value.strip_prefix(MAGIC) else {
+        return Ok(value.clone());
+    };
+    let Some((offset, ciphertext)) = rest.split_at_checked(4) else {
+        return Err(Status::internal("encrypted value is truncated"));
+    };
+    let offset = u32::from_le_bytes(offset.try_into().unwrap_or_default());
+    let plain = encryptor.open(key, ciphertext).map_err(Status::internal)?;
+    Ok(object::splice(&plain, offset, revision))
 }
 
 /// Returns whether a stored value is encrypted.
