@@ -62,6 +62,9 @@ pub struct FullStatus {
     /// The cluster's Kubernetes version and settings.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub kubernetes: Option<KubernetesStatus>,
+    /// The last recovery point; `None` also on a member without a replica of the store.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub recovery_point: Option<PointSummary>,
     /// The backup state of claims.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub volume_backups: Vec<VolumeBackup>,
@@ -86,6 +89,30 @@ pub struct FullStatus {
     /// What runs, and its problems; `None` if this member does not know the cluster's objects.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub workloads: Option<Workloads>,
+}
+
+/// A recovery point, without the list of its parts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PointSummary {
+    /// ID of its restic snapshot.
+    pub id: String,
+    /// Time of the cluster's state, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// Its place among the points: its time, or one more than the highest before it.
+    pub version: u64,
+    /// True if the schedule made it.
+    pub scheduled: bool,
+    /// Number of stored claims.
+    pub claims: u64,
+    /// Number of stored images.
+    pub images: u64,
+    /// Number of parts that it lacks.
+    pub lacking: u64,
+    /// Size of the state and of all stored parts, before deduplication.
+    pub bytes: u64,
+    /// True if its snapshot file is damaged or missing.
+    pub is_damaged: bool,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.

@@ -393,6 +393,7 @@ pub(crate) mod tests {
             snapshot: Default::default(),
             upgrade: None,
             kubernetes: None,
+            recovery_point: None,
             volume_backups: Vec::new(),
             backup_verifications: Vec::new(),
             volumes: Vec::new(),

@@ -110,6 +110,8 @@ pub struct AdminService {
     pub snapshots: Arc<Snapshots>,
     /// Returns the backup state of this member's claims.
     pub volume_backups: Box<dyn Fn() -> Vec<VolumeBackup> + Send + Sync>,
+    /// Returns the last recovery point.
+    pub recovery_point: Box<dyn Fn() -> Option<engenho_admin::api::PointSummary> + Send + Sync>,
     /// Upgrade service.
     pub upgrades: Arc<Upgrades>,
     /// Cosignatures, receipts and the compliance scan.
@@ -310,6 +312,7 @@ impl AdminService {
             pod_encryption: pod_encryption::summary(&self.member),
             pods_not_ready: self.announcer.extra().agent.and_then(|agent| agent.not_ready),
             kubernetes: engenho_upgrade::kubernetes::status_with_nodes(&self.member, &self.local),
+            recovery_point: (self.recovery_point)(),
             volume_backups: self.backup_records(),
             backup_verifications: volume_backups::verifications(&self.member, &self.stores, &self.backup_report()),
             volumes: self.stored_rows(),

@@ -45,6 +45,7 @@ impl AdminSocket {
             content: Arc::clone(&pods.images),
             snapshots: Arc::clone(&maintenance.snapshots),
             volume_backups: Box::new(move || volume_backups.records()),
+            recovery_point: Box::new(|| None),
             upgrades: Arc::clone(&maintenance.upgrades),
             attestation: Arc::clone(&control_plane.attestation),
             rotator: Arc::clone(&credentials.rotator),
