@@ -40,6 +40,8 @@ pub(crate) struct Request {
     pub created: i64,
     /// The addresses that it asks for. Without any, it gets one of each IP family.
     pub addresses: Vec<IpAddr>,
+    /// The addresses that it takes before any other, if they are free.
+    pub preferred: Vec<IpAddr>,
     pub need: Need,
 }
 
@@ -96,6 +98,7 @@ pub(crate) fn plan(view: &View<'_>) -> (Allocations, BTreeMap<IpAddr, Assignment
         owner: API_OWNER.to_owned(),
         created: 0,
         addresses: Vec::new(),
+        preferred: Vec::new(),
         need: Need::Api,
     };
     // A member's own address cannot move.
@@ -123,7 +126,14 @@ pub(crate) fn plan(view: &View<'_>) -> (Allocations, BTreeMap<IpAddr, Assignment
             }
         }
         let mut requests: Vec<&Request> = view.requests.iter().collect();
-        requests.order_by_key(|request| (request.addresses.is_empty(), request.created, &request.owner));
+        requests.order_by_key(|request| {
+            (
+                request.addresses.is_empty(),
+                request.preferred.is_empty(),
+                request.created,
+                &request.owner,
+            )
+        });
         for request in requests {
             let allocated = allocate(request, pool, &owners, view);
             for address in allocated.iter().flatten() {
@@ -144,6 +154,7 @@ pub(crate) fn reservations(stored: &BTreeMap<IpAddr, Assignment>, unknown: &[Str
         owner: old.owner.clone(),
         created: i64::MIN,
         addresses: vec![*address],
+        preferred: Vec::new(),
         need: Need::Service {
             families: vec![address.is_ipv6()],
             nodes: old.holder.iter().cloned().collect(),
@@ -218,8 +229,10 @@ fn allocate(request: &Request, pool: &Pool, owners: &Users<'_>, view: &View<'_>)
     }
     let of_family = |is_v6: bool| {
         let used = || owners.keys().copied().filter(move |address| address.is_ipv6() == is_v6);
+        let is_usable = |address: &IpAddr| address.is_ipv6() == is_v6 && pool.contains(*address) && is_free(address);
         used()
             .find(is_own)
+            .or_else(|| request.preferred.iter().copied().find(is_usable))
             .or_else(|| used().find(|address| may_join(request, *address, owners).is_ok()))
             .or_else(|| pool.addresses(is_v6).find(is_free))
     };
@@ -329,8 +342,33 @@ mod tests {
             owner: name.to_owned(),
             created,
             addresses: addresses.to_vec(),
+            preferred: Vec::new(),
             need: Need::Gateway,
         }
+    }
+
+    #[test]
+    fn preferred_address_is_taken_only_if_it_is_free() {
+        let prefers = |name: &str, last: u8| Request {
+            preferred: vec![ip(last)],
+            ..gateway(name, 2, &[])
+        };
+        let (allocations, _) = plan(&View {
+            pool: Some(&"192.0.2.10-192.0.2.13".parse().unwrap()),
+            api_vip: None,
+            requests: &[
+                gateway("any", 1, &[]),
+                prefers("a", 12),
+                prefers("b", 12),
+                prefers("c", 99),
+            ],
+            stored: &BTreeMap::new(),
+            hosts: &hosts(),
+            taken: &BTreeSet::new(),
+            external: &BTreeMap::new(),
+        });
+        let given = ["a", "b", "c", "any"].map(|name| allocations.by_owner[name].clone().unwrap()[0]);
+        assert_eq!(given, [12, 10, 11, 13].map(ip));
     }
 
     #[test]

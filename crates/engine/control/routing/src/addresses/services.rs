@@ -23,6 +23,8 @@ const HINT_ANNOTATIONS: [&str; 4] = [
     "lbipam.cilium.io/ips",
     "io.cilium/lb-ipam-ips",
 ];
+/// The addresses that a restored Service had. It gets them again if they are free.
+const PREFERRED_ANNOTATION: &str = "engenho.io/preferred-load-balancer-ips";
 const SHARING_KEY_ANNOTATIONS: [&str; 5] = [
     "engenho.io/allow-shared-ip",
     "metallb.io/allow-shared-ip",
@@ -233,6 +235,9 @@ pub(crate) fn request(
         owner: owner(service),
         created: created.map_or(0, |time| times::unix_ms(time) as i64 / 1_000),
         addresses,
+        preferred: annotation(service, &[PREFERRED_ANNOTATION])
+            .and_then(|(_, list)| parse_addresses(list).ok())
+            .unwrap_or_default(),
         need: Need::Service {
             families,
             nodes,

@@ -179,6 +179,7 @@ impl Assembly<'_> {
             owner: owner.to_owned(),
             created,
             addresses: wanted.to_vec(),
+            preferred: Vec::new(),
             need: Need::Gateway,
         });
         let own = |addresses: &[IpAddr]| Placement {
