@@ -16,9 +16,11 @@ use crate::survey::Survey;
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const BUNDLED: &str = "engenho.io/bundled";
+/// The label of the objects that run Helm for a HelmChart.
+pub(crate) const HELM_RUN: &str = "helm.engenho.io/chart";
 
 const OURS: Reason = reason("built-in", "it belongs to a component of engenho");
-const FINISHED: Reason = reason("finished", "it has finished, and would run again");
+pub(crate) const FINISHED: Reason = reason("finished", "it has finished, and would run again");
 const UNOWNED: Reason = reason("owner-removed", "it loses its owners, whose uids will differ");
 const ADDRESS: Reason = reason("cluster-ip", "the new cluster assigns its cluster IP");
 const REBOUND: Reason = reason("rebound", "claim and volume bind again by name");
@@ -108,15 +110,9 @@ impl Export {
         if is_terminating(object) {
             return Some(TERMINATING);
         }
-        let owner = controller(object).map_or("", |owner| text(&owner["kind"]));
         let is_built_in = match edit.resource.group_kind() {
             ("", "Pod") | ("batch", "Job") if is_finished(object) => return Some(FINISHED),
-            ("apps", "ReplicaSet" | "ControllerRevision") | ("batch", "Job") if !owner.is_empty() => {
-                return Some(DERIVED);
-            }
-            ("", "PersistentVolumeClaim") | ("resource.k8s.io", "ResourceClaim") if owner == "Pod" => {
-                return Some(DERIVED);
-            }
+            _ if is_of_controller(edit.resource, object) => return Some(DERIVED),
             ("", "ServiceAccount") if name(object) == "default" && !has_settings(object) => return Some(BOOTSTRAP),
             ("", "ConfigMap" | "Secret") => is_in(
                 "kube-system/engenho-acme* kube-system/engenho-hosts.* kube-system/engenho-gateway \
@@ -132,7 +128,7 @@ impl Export {
             (SNAPSHOT, _) => object["driver"] == OUR_DRIVER || object["spec"]["driver"] == OUR_DRIVER,
             _ => false,
         };
-        let is_of_helm_run = !label(object, "helm.engenho.io/chart").is_empty();
+        let is_of_helm_run = !label(object, HELM_RUN).is_empty();
         (is_built_in || is_of_helm_run || self.survey.is_replaced(edit.resource, object)).then_some(OURS)
     }
 
@@ -158,6 +154,7 @@ impl Export {
             );
         }
         check_progress(edit);
+        remove_assigned(edit);
         match edit.resource.group_kind() {
             CRD => edit.note(
                 "crds-first",
@@ -169,24 +166,7 @@ impl Export {
                 "webhooks are applied last, and can then reject writes until their pods run",
                 "wait for those pods before you apply DIR again, and restart the workloads that a webhook must mutate",
             ),
-            ("", "Secret") => generated::clear_token(edit),
             ("", "Service") => service(edit),
-            ("", "Pod") => {
-                let fields = if is_pinned(edit.object) {
-                    "ephemeralContainers"
-                } else {
-                    "ephemeralContainers nodeName"
-                };
-                edit.remove("spec", fields, UNSCHEDULED);
-                // Admission computes these, and rejects other values.
-                remove(edit.object, "spec", "priority preemptionPolicy overhead");
-            }
-            ("batch", "Job") if *at(edit.object, "spec.manualSelector") != true => {
-                edit.remove("spec", "selector", SELECTOR);
-                for path in ["metadata.labels", "spec.template.metadata.labels"] {
-                    edit.remove(path, "controller-uid batch.kubernetes.io/controller-uid", SELECTOR);
-                }
-            }
             ("", "PersistentVolume") => volume(edit),
             ("", "PersistentVolumeClaim") => {
                 let keys = "pv.kubernetes.io/* volume.kubernetes.io/selected-node *.kubernetes.io/storage-provisioner";
@@ -201,9 +181,6 @@ impl Export {
                 );
             }
             (SNAPSHOT, "VolumeSnapshot" | "VolumeSnapshotContent") => snapshot(edit),
-            (RBAC, "ClusterRole") if at(edit.object, "aggregationRule").is_object() => {
-                remove(edit.object, "", "rules");
-            }
             (NETWORKING, "Ingress") => self.ingress(edit),
             (GATEWAY, "Gateway") if at(edit.object, "spec.gatewayClassName") == OUR_CLASS => edit.warn(
                 "gateway-class",
@@ -267,6 +244,43 @@ impl Export {
         {
             remove(edit.object, "", "status");
         }
+    }
+}
+
+/// Returns whether an object is a revision or a run of its controller, or the claim of a pod.
+pub(crate) fn is_of_controller(resource: &Resource, object: &Value) -> bool {
+    let owner = controller(object).map_or("", |owner| text(&owner["kind"]));
+    match resource.group_kind() {
+        ("apps", "ReplicaSet" | "ControllerRevision") | ("batch", "Job") => !owner.is_empty(),
+        ("", "PersistentVolumeClaim") | ("resource.k8s.io", "ResourceClaim") => owner == "Pod",
+        _ => false,
+    }
+}
+
+/// Removes the values that the cluster has assigned, and that a new object must not have.
+pub(crate) fn remove_assigned(edit: &mut Edit<'_>) {
+    match edit.resource.group_kind() {
+        ("", "Secret") => generated::clear_token(edit),
+        ("", "Pod") => {
+            let fields = if is_pinned(edit.object) {
+                "ephemeralContainers"
+            } else {
+                "ephemeralContainers nodeName"
+            };
+            edit.remove("spec", fields, UNSCHEDULED);
+            // Admission computes these, and rejects other values.
+            remove(edit.object, "spec", "priority preemptionPolicy overhead");
+        }
+        ("batch", "Job") if *at(edit.object, "spec.manualSelector") != true => {
+            edit.remove("spec", "selector", SELECTOR);
+            for path in ["metadata.labels", "spec.template.metadata.labels"] {
+                edit.remove(path, "controller-uid batch.kubernetes.io/controller-uid", SELECTOR);
+            }
+        }
+        (RBAC, "ClusterRole") if at(edit.object, "aggregationRule").is_object() => {
+            remove(edit.object, "", "rules");
+        }
+        _ => {}
     }
 }
 

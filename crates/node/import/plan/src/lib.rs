@@ -11,6 +11,7 @@
 //! | changes and findings of an import, by subject | `import/` |
 //! | the later change to the built-in gateway | `switch/` |
 //! | manifests for upstream Kubernetes | `export.rs` |
+//! | the rules that a restore shares | `restore.rs` |
 
 mod decision;
 mod distribution;
@@ -23,6 +24,7 @@ mod object;
 mod originals;
 mod report;
 mod resources;
+mod restore;
 mod software;
 mod survey;
 mod switch;
@@ -36,5 +38,6 @@ pub use facts::{AnnotationCheck, Resource, Source, Target};
 pub use import::Plan;
 pub use originals::{ORIGINALS, rewrite_immutable};
 pub use report::{Counts, Finding, Report, Severity};
+pub use restore::{RESUME_HINT, RestoreRules, SUSPENDED_BY_RESTORE, hold_job};
 pub use survey::{Read, Survey};
 pub use switch::{Inventory, Site, Switch, Write};

@@ -11,7 +11,7 @@ use crate::report::{Finding, Report, Severity};
 use crate::survey::Survey;
 
 /// Resources that describe the running cluster and its machines.
-const TRANSIENT: &str = "events events.events.k8s.io nodes componentstatuses *.coordination.k8s.io *.metrics.k8s.io \
+pub(crate) const TRANSIENT: &str = "events events.events.k8s.io nodes componentstatuses *.coordination.k8s.io *.metrics.k8s.io \
     ipaddresses.networking.k8s.io csinodes.storage.k8s.io csistoragecapacities.storage.k8s.io \
     volumeattachments.storage.k8s.io resourceslices.resource.k8s.io certificatesigningrequests.certificates.k8s.io \
     podcertificaterequests.certificates.k8s.io *.internal.apiserver.k8s.io *.revoada.engenho.io *.storage.engenho.io \

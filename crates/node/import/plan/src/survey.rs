@@ -59,7 +59,7 @@ impl Fingerprints {
         hasher.finish()
     }
 
-    fn insert(&mut self, text: &str) {
+    pub(crate) fn insert(&mut self, text: &str) {
         self.0.insert(Self::of(text));
     }
 

@@ -31,4 +31,5 @@ pub use client::{Client, Error};
 pub use controller::{add_held_controller, finding};
 pub use service::{Cluster, install};
 pub use webhooks::add_webhook_controller;
+pub use webhooks::plan::{Need, need, selects};
 pub use wire::{BASELINE, Begin, Facts, PATH, Phase, Problem, Progress, Sample, Written};

@@ -7,18 +7,19 @@ use serde_json::Value;
 
 /// The part that a write has in starting the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
+pub enum Need {
     /// Nodes, pods or Services cannot work without it, and it starts no workload.
     Infrastructure,
     /// A controller starts a workload, which may be a webhook's.
     Workload,
     /// A pod writes a lock, a certificate or its configuration in its own namespace, which may be a webhook's.
     OwnState,
+    /// It has no part.
     None,
 }
 
 /// Classifies a write. `is_held` is true until the finish.
-pub(crate) fn need(user: &Identity, info: &RequestInfo, is_held: bool) -> Need {
+pub fn need(user: &Identity, info: &RequestInfo, is_held: bool) -> Need {
     let account = user.user.strip_prefix("system:serviceaccount:");
     let namespace = account.and_then(|account| Some(account.split_once(':')?.0));
     // Unlike a pod's token, the identity of a built-in controller has no uid.
@@ -67,7 +68,7 @@ pub(crate) fn can_wait(info: &RequestInfo, pod: &Value) -> bool {
 }
 
 /// Returns whether a Service selects an object, or the pods of its template.
-pub(crate) fn selects(service: &Value, object: &Value) -> bool {
+pub fn selects(service: &Value, object: &Value) -> bool {
     let labels = &object.pointer("/spec/template").unwrap_or(object)["metadata"]["labels"];
     let mut selector = fields(&service["spec"]["selector"]).peekable();
     selector.peek().is_some() && selector.all(|(name, value)| labels[name] == *value)
