@@ -3,6 +3,7 @@
 
 mod envelope;
 mod file;
+mod objects;
 pub mod offline;
 mod passphrase;
 mod restore;
@@ -14,6 +15,7 @@ mod target;
 pub use engenho_admin::snapshot::{LastSnapshot, LostWrites, Manifest, Passphrase, SnapshotFile};
 pub use envelope::work_factor;
 pub use file::{inspect, inspect_plaintext};
+pub use objects::read_objects;
 pub use passphrase::Passphrases;
 pub use retention::list;
 pub use schedule::{SnapshotConfig, Snapshots};

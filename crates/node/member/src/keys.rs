@@ -156,16 +156,20 @@ impl ClusterKeys {
         Ok(TokenKeys::from_pkcs8(key.secret_pkcs8_der())?)
     }
 
+    /// Returns all keys for encryption at rest, including one that a rotation has added.
+    pub fn encryption_keys(&self) -> Result<EncryptionKeys> {
+        let keys = EncryptionKeys::from_json(&self.sealing_keys)?;
+        match self.next_keys.as_ref().and_then(|next| next.sealing_key.as_ref()) {
+            Some(next) => Ok(EncryptionKeys::from_json(next)?.followed_by(&keys)?),
+            None => Ok(keys),
+        }
+    }
+
     fn open(self) -> Result<LoadedKeys> {
-        let (mut sealing_keys, mut token_keys) =
-            (EncryptionKeys::from_json(&self.sealing_keys)?, self.read_token_keys()?);
-        if let Some(next) = &self.next_keys {
-            if let Some(key) = &next.sealing_key {
-                sealing_keys = EncryptionKeys::from_json(key)?.followed_by(&sealing_keys)?;
-            }
-            if let Some(key) = &next.token_key {
-                token_keys = token_keys.accepting(&TokenKeys::from_json(key)?)?;
-            }
+        let sealing_keys = self.encryption_keys()?;
+        let mut token_keys = self.read_token_keys()?;
+        if let Some(key) = self.next_keys.as_ref().and_then(|next| next.token_key.as_ref()) {
+            token_keys = token_keys.accepting(&TokenKeys::from_json(key)?)?;
         }
         Ok(LoadedKeys {
             authority: ClusterCa::from_pem(&self.authority_pem)?,
