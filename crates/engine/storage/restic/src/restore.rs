@@ -122,7 +122,7 @@ pub(crate) fn top_directory(reader: &Reader, snapshot: &SnapshotFile) -> Result<
         let Some(node) = nodes.pop().filter(|node| nodes.is_empty() && node.is_dir()) else {
             break;
         };
-        tree = subtree(node)?;
+        tree = subtree(&node)?;
         walked.push(node.name());
         if path.ends_with(&walked) {
             top = (tree, Some(node));
