@@ -14,7 +14,7 @@ use engenho_client::{Client, Error, Key, Kind, Selector, Watch, WatchEvent};
 use engenho_mounts::secret_references;
 use engenho_podspec::References;
 use futures_util::future::try_join_all;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, Secret, Service};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -173,6 +173,16 @@ impl ApiObjects {
     /// Reads a RuntimeClass.
     pub(crate) async fn runtime_class(&self, name: &str) -> Result<Option<Arc<RuntimeClass>>, ReadError> {
         self.classes.read(&self.client, "", name).await
+    }
+
+    /// Returns the UID of the Namespace in which a pod was created, unless that is gone or cannot be read.
+    pub(crate) async fn namespace_uid(&self, pod: &Pod) -> Option<String> {
+        let created = pod.metadata.creation_timestamp.as_ref()?;
+        let name = pod.metadata.namespace.as_deref()?;
+        let namespace = self.namespaces.read(&self.reader, "", name).await.ok()??;
+        // A namespace that is younger than the pod has only inherited the name.
+        let is_own = namespace.metadata.creation_timestamp.as_ref()? <= created;
+        namespace.metadata.uid.clone().filter(|_| is_own)
     }
 
     /// Returns an annotation of a Namespace, or an empty string.

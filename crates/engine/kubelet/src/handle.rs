@@ -19,6 +19,7 @@ use crate::cgroups::Cgroups;
 use crate::clock;
 use crate::disk_state::{DiskCharges, full_claim};
 use crate::eviction::shared_disk::{DiskShare, SharedDisk};
+use crate::logs::last::LastLogs;
 use crate::metrics::Metrics;
 use crate::mirror_pods::MirrorPods;
 use crate::node_report::NodeStatusReport;
@@ -41,6 +42,8 @@ pub(crate) struct ServerDeps {
     pub tuning: Tuning,
     /// For `/metrics/cadvisor`.
     pub cgroups: Cgroups,
+    /// For `/lastLogs`.
+    pub last_logs: Arc<LastLogs>,
     /// Runs the streaming connections.
     pub tasks: TaskTracker,
     pub stop: CancellationToken,

@@ -1,4 +1,4 @@
-//! Periodic housekeeping: triggers image GC, and cleans up orphaned pods and dangling log symlinks.
+//! Periodic housekeeping: triggers image GC, and cleans up orphaned pods, expired last logs and dangling log symlinks.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -10,12 +10,13 @@ use foundation::ordered::Gather;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::blocking;
 use crate::dra::Dra;
 use crate::images::gc::ImageGc;
 use crate::logs;
+use crate::logs::last::LastLogs;
 use crate::pods::PodWorkers;
 use crate::source_sync::Progress;
+use crate::{blocking, clock};
 
 /// Interval of image GC.
 const IMAGE_GC_PERIOD: Duration = Duration::from_secs(300);
@@ -31,6 +32,7 @@ pub(crate) struct Housekeeping {
     pub dra: Arc<Dra>,
     /// Directory of the container log symlinks.
     pub log_links: Option<PathBuf>,
+    pub last_logs: Arc<LastLogs>,
     pub progress: Arc<Progress>,
 }
 
@@ -69,6 +71,8 @@ impl Housekeeping {
             pod.metadata.uid = Some(uid);
             self.workers.terminate_if_orphaned(pod).await;
         }
+        let last_logs = self.last_logs.clone();
+        blocking::run("last log expiry", move || last_logs.expire(clock::now_ms())).await;
         if let Some(links) = self.log_links.clone() {
             let removed = blocking::run("log symlink cleanup", move || logs::remove_dead_links(&links)).await;
             if let Some(Err(error)) = removed

@@ -33,6 +33,7 @@ use crate::images::verifier::Verifier;
 use crate::images::{ImageManager, ImageStoreLookup};
 use crate::instrumented::Instrumented;
 use crate::logs::LogRotator;
+use crate::logs::last::LastLogs;
 use crate::metrics::Metrics;
 use crate::mirror_client::MirrorClient;
 use crate::mirror_pods::MirrorPods;
@@ -137,6 +138,7 @@ struct Components {
     dir: PathBuf,
     static_pods: Option<PathBuf>,
     log_links: Option<PathBuf>,
+    last_logs: Arc<LastLogs>,
     tuning: Tuning,
     metrics: Arc<Metrics>,
     recorder: Recorder,
@@ -235,6 +237,7 @@ impl Components {
             last_relist: Arc::default(),
             static_pods: options.static_pods,
             log_links: options.log_links,
+            last_logs: Arc::new(LastLogs::new(dir.join("last-logs"))),
             tuning: options.tuning,
             client,
             runtime,
@@ -324,6 +327,8 @@ impl Components {
                 images,
                 user_namespaces: user_namespaces.clone(),
                 checkpoints: store.clone(),
+                last_logs: self.last_logs.clone(),
+                objects: self.objects.clone(),
                 pods_dir: self.dir.join("pods"),
                 log_links: self.log_links.clone(),
             },
@@ -387,6 +392,7 @@ impl Components {
             server: Arc::new(ServerDeps {
                 client: self.client.clone(),
                 tuning: self.tuning.clone(),
+                last_logs: self.last_logs.clone(),
                 cgroups: self.cgroups.clone(),
                 tasks: self.tasks.clone(),
                 stop: self.stop.clone(),
@@ -504,6 +510,7 @@ impl Components {
             pod_cache: self.pod_cache.clone(),
             stats: self.stats.clone(),
             image_gc: image_gc.clone(),
+            last_logs: self.last_logs.clone(),
             shared_disk: self.shared_disk.clone(),
             node: self.node.clone(),
             recorder: self.recorder.clone(),
@@ -527,6 +534,7 @@ impl Components {
             volumes: self.volumes.clone(),
             dra: self.dra.clone(),
             log_links: self.log_links.clone(),
+            last_logs: self.last_logs.clone(),
             progress: progress.clone(),
         };
         let volume_events = record_volume_events(self.recorder.clone(), volume_events);

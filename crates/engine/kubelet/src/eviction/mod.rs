@@ -18,9 +18,9 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::plan::{MetThreshold, Observation, RecentUse, ThresholdHistory};
 pub use self::plan::{Signal, SoftThreshold, ThresholdValue, Thresholds};
 use self::shared_disk::{SharedDisk, SharedUsage};
-use crate::clock;
 use crate::events::{Kind, Recorder};
 use crate::images::gc::ImageGc;
+use crate::logs::last::LastLogs;
 use crate::metrics::Metrics;
 use crate::node_state::NodeState;
 use crate::pod_cache::PodCache;
@@ -28,6 +28,7 @@ use crate::pod_view::PodView;
 use crate::pods::plan::Termination;
 use crate::pods::{PodWorkers, grace_within};
 use crate::stats::{FsStats, NodeStats, StatsProvider, Summary};
+use crate::{blocking, clock};
 
 /// Interval between checks of the eviction thresholds.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -47,6 +48,7 @@ pub(crate) struct EvictionManager {
     pub pod_cache: Arc<PodCache>,
     pub stats: Arc<StatsProvider>,
     pub image_gc: Arc<ImageGc>,
+    pub last_logs: Arc<LastLogs>,
     pub shared_disk: Arc<SharedDisk>,
     pub node: Arc<NodeState>,
     pub recorder: Recorder,
@@ -109,7 +111,7 @@ impl EvictionManager {
             self.recorder
                 .node(&self.node.name(), Kind::Warning, "EvictionThresholdMet", message);
             if signal.is_disk() {
-                self.image_gc.remove_unused().await;
+                self.reclaim_disk().await;
                 let still = self.met_thresholds().await;
                 if !still
                     .iter()
@@ -120,6 +122,16 @@ impl EvictionManager {
             }
             let is_shared = signal.is_disk() && !self.shared_disk.charges().await.is_empty();
             last_eviction = self.evict_first(&summary, &active, threshold, is_shared);
+        }
+    }
+
+    /// Removes unused images, and then the last logs of pods if their disk is still too full.
+    async fn reclaim_disk(&self) {
+        self.image_gc.remove_unused().await;
+        let is_nodefs = |met: &MetThreshold| matches!(met.signal, Signal::NodefsAvailable | Signal::NodefsInodesFree);
+        if self.met_thresholds().await.iter().any(is_nodefs) {
+            let last_logs = self.last_logs.clone();
+            blocking::run("last log removal", move || last_logs.clear()).await;
         }
     }
 
@@ -159,7 +171,7 @@ impl EvictionManager {
         if highest(met).is_none() {
             return false;
         }
-        self.image_gc.remove_unused().await;
+        self.reclaim_disk().await;
         let summary = self.stats.summary().await;
         let pods = candidates(&summary, &self.active_pods());
         let excesses = pods.iter().map(|pod| pod.disk.used.saturating_sub(pod.disk.requested));

@@ -2,7 +2,9 @@
 //!
 //! The path is `LOGS/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`, and the content is in the CRI log format.
 
+pub(crate) mod last;
 mod rotate;
+mod tail;
 mod termination_message;
 
 use std::io;

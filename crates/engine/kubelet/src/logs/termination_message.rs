@@ -1,18 +1,18 @@
 //! Source of a container's termination message: the file at `terminationMessagePath`, or the end of the log with
 //! `FallbackToLogsOnError`.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
-use std::path::Path;
+use std::io;
 
 use engenho_podspec::status::{FILE_BYTES_MAX, LOG_BYTES_MAX, LOG_LINES_MAX, MessageSource};
+
+use super::tail;
 
 /// Allowance for the CRI prefix of each log line: time, stream and tag.
 const PREFIX_BYTES_MAX: usize = 64;
 
 /// Reads the termination message. Returns an empty string if there is none.
 pub(crate) fn read_termination_message(source: &MessageSource) -> String {
-    let file = source.file.as_deref().map(|file| read_tail(file, FILE_BYTES_MAX));
+    let file = source.file.as_deref().map(|file| tail::read(file, FILE_BYTES_MAX));
     let own = match file {
         Some(Ok(bytes)) => String::from_utf8_lossy(&bytes).into_owned(),
         Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
@@ -21,51 +21,15 @@ pub(crate) fn read_termination_message(source: &MessageSource) -> String {
         _ => String::new(),
     };
     match &source.log {
-        Some(log) if own.is_empty() => read_tail(log, LOG_BYTES_MAX + LOG_LINES_MAX * PREFIX_BYTES_MAX)
+        Some(log) if own.is_empty() => tail::read(log, LOG_BYTES_MAX + LOG_LINES_MAX * PREFIX_BYTES_MAX)
             .map(|bytes| decode_log_tail(&bytes))
             .unwrap_or_default(),
         _ => own,
     }
 }
 
-/// Reads the last `bytes_max` bytes of a file.
-fn read_tail(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
-    let mut file = File::open(path)?;
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(bytes_max as u64)))?;
-    let mut bytes = Vec::new();
-    file.take(bytes_max as u64).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-/// Returns the last lines of container output, without the CRI prefix. A log line is `2025-01-02T03:04:05.6Z stdout F
-/// text`, and the tag `P` marks a partial line that continues in the next one.
 fn decode_log_tail(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(bytes);
-    let mut lines: Vec<String> = Vec::new();
-    let mut is_open = false;
-    for line in text.split('\n') {
-        let mut parts = line.splitn(4, ' ');
-        let (Some(_time), Some("stdout" | "stderr"), Some(tag), Some(text)) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
-            // The first line may be truncated.
-            continue;
-        };
-        match lines.last_mut().filter(|_| is_open) {
-            Some(last) => last.push_str(text),
-            None => lines.push(text.to_owned()),
-        }
-        is_open = tag.split(':').next() == Some("P");
-    }
-    let first = lines.len().saturating_sub(LOG_LINES_MAX);
-    let mut text: String = lines[first..].iter().flat_map(|line| [line.as_str(), "\n"]).collect();
-    if is_open {
-        // The container wrote no final newline.
-        text.pop();
-    }
-    let excess = text.len().saturating_sub(LOG_BYTES_MAX);
-    text.split_off(text.ceil_char_boundary(excess))
+    tail::decode(bytes, LOG_LINES_MAX, LOG_BYTES_MAX)
 }
 
 #[cfg(test)]

@@ -5,19 +5,23 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use engenho_mounts::Volumes;
-use engenho_podspec::cgroups;
+use engenho_podspec::{POD_NAME, POD_NAMESPACE, cgroups};
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::Notify;
 
-use crate::blocking;
+use super::runtime_status::RuntimeStatus;
+use crate::api_objects::ApiObjects;
 use crate::cgroups::Cgroups;
 use crate::checkpoint::CheckpointStore;
 use crate::devices::DeviceManager;
 use crate::dra::Dra;
 use crate::images::ImageManager;
+use crate::logs::last::{self, KeptPod, LastLogs, Run};
 use crate::metrics::Metrics;
 use crate::node_state::NodeState;
 use crate::qos::QosCgroups;
 use crate::user_namespaces::UserNamespaces;
+use crate::{blocking, clock};
 
 /// The steps of cleaning up a pod. Each can be repeated after a failure.
 pub(crate) struct PodCleanup {
@@ -37,6 +41,8 @@ pub(crate) struct PodCleanup {
     pub pods_dir: PathBuf,
     /// Directory of the container log symlinks.
     pub log_links: Option<PathBuf>,
+    pub last_logs: Arc<LastLogs>,
+    pub objects: Arc<ApiObjects>,
 }
 
 impl PodCleanup {
@@ -63,6 +69,36 @@ impl PodCleanup {
         self.capacity_freed.notify_one();
         self.qos.request_update();
         Ok(())
+    }
+
+    /// Keeps the end of a stopped pod's logs. A failure is only logged, because it must not hold up the pod's removal.
+    pub(super) async fn keep_last_log(&self, pod: &Pod, status: &RuntimeStatus) {
+        let runs = Vec::from_iter(status.containers.iter().map(|instance| Run {
+            container: instance.name().to_owned(),
+            restart_count: instance.attempt(),
+            exit_code: instance.status.exit_code,
+            reason: instance.status.reason.clone(),
+            log: PathBuf::from(&instance.status.log_path),
+        }));
+        let Some(first) = status.containers.first() else { return };
+        let text = blocking::run("last log read", move || last::collect(&runs)).await;
+        let Some(text) = text.filter(|text| !text.is_empty()) else {
+            return;
+        };
+        // The object of an orphaned pod may have only a UID.
+        let label = |key: &str| first.status.labels.get(key).cloned();
+        let metadata = pod.metadata.clone();
+        let kept = KeptPod {
+            namespace: metadata.namespace.or_else(|| label(POD_NAMESPACE)).unwrap_or_default(),
+            namespace_uid: self.objects.namespace_uid(pod).await,
+            name: metadata.name.or_else(|| label(POD_NAME)).unwrap_or_default(),
+            uid: metadata.uid.unwrap_or_default(),
+            kept_ms: clock::now_ms(),
+        };
+        let last_logs = self.last_logs.clone();
+        if let Some(Err(error)) = blocking::run("last log write", move || last_logs.keep(kept, &text)).await {
+            tracing::warn!(uid = pod.metadata.uid, %error, "failed to keep the last log of a pod");
+        }
     }
 
     /// Deletes a removed pod's logs, checkpoint and directory, then its image pull back-off and user namespace range.

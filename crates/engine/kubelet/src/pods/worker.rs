@@ -65,6 +65,8 @@ pub(super) struct PodWorker {
     start_span: StartSpan,
     /// IDs of the containers that were running when the pod was suspended.
     interrupted: BTreeSet<String>,
+    /// The cause for which the last log was kept.
+    last_log: Option<terminate::PodEnd>,
 }
 
 /// The worker's next step after a sync.
@@ -114,6 +116,7 @@ impl PodWorker {
             status,
             start_span,
             interrupted: BTreeSet::new(),
+            last_log: None,
             desired,
             deps,
         };

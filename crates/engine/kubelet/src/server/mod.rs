@@ -10,6 +10,7 @@ mod auth;
 mod component;
 mod config;
 mod health;
+mod last_logs;
 mod listen;
 mod logs;
 mod metrics;
@@ -144,6 +145,7 @@ impl Inner {
             Route::Flagz => zpages::flagz(&self.kubelet.settings(), request.headers()),
             Route::Statusz => zpages::statusz(&self.kubelet.settings(), self.start_unix_ms, request.headers()),
             Route::ContainerLogs(target) => self.container_logs(&target, &query).await,
+            Route::LastLogs(namespace) => last_logs::handle(self.deps(), namespace, &query).await,
             Route::Run(target) => self.run(&target, &query).await,
             Route::Exec(target) => self.exec(&target, &query, request),
             Route::Attach(target) => self.attach(&target, &query, request),

@@ -34,6 +34,8 @@ pub(super) enum Route {
     Flagz,
     Statusz,
     ContainerLogs(Target),
+    /// The kept logs of a namespace. Upstream has no such path.
+    LastLogs(String),
     Run(Target),
     Exec(Target),
     Attach(Target),
@@ -78,6 +80,7 @@ impl Route {
             ["containerLogs", namespace, pod, container] => {
                 only(read, Self::ContainerLogs(target(namespace, pod, None, container)))
             }
+            ["lastLogs", namespace] => only(read, Self::LastLogs((*namespace).to_owned())),
             ["portForward", namespace, pod] => {
                 only(read || written, Self::PortForward(target(namespace, pod, None, "")))
             }

@@ -19,6 +19,13 @@ const CHECKPOINT_AFTER: Duration = Duration::from_millis(500);
 /// Key in `Retries` for killing containers and releasing resources.
 const TERMINATE: &str = "/terminate";
 
+/// A cause to keep a pod's last log. The deletion of a failed pod starts the log's day anew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PodEnd {
+    Failed,
+    Deleted,
+}
+
 impl PodWorker {
     /// Fails a pod that did not pass admission. Nothing of it has run.
     pub(super) fn reject(&mut self, rejection: &AdmissionError) {
@@ -151,6 +158,17 @@ impl PodWorker {
         self.publish();
         self.status.finalize();
         let update = self.inbox.peek_update();
+        let is_deleted = update.is_removed || update.pod.metadata.deletion_timestamp.is_some();
+        let has_failed = self.status.current().phase.as_deref() == Some("Failed");
+        let end = is_deleted.then_some(PodEnd::Deleted);
+        let end = end.or(has_failed.then_some(PodEnd::Failed));
+        if end != self.last_log {
+            let keeping = Box::pin(self.deps.cleanup.keep_last_log(&self.pod, self.runtime.status()));
+            if self.deps.stop.run_until_cancelled(keeping).await.is_none() {
+                return Next::Wait(None);
+            }
+            self.last_log = end;
+        }
         if update.is_removed {
             if let Err(problem) = self.remove().await {
                 tracing::info!(uid = self.uid, problem, "failed to clean up removed pod; retrying");
