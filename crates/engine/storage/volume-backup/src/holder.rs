@@ -29,9 +29,12 @@ pub struct Epoch {
 /// A member that is about to write to a repository.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Writer {
+pub struct Writer {
+    /// The cluster ID.
     pub cluster: String,
+    /// The cluster's epoch.
     pub epoch: Epoch,
+    /// The member's name.
     pub node: String,
     /// See [`site`].
     pub site: String,
@@ -70,7 +73,7 @@ enum Decision {
 }
 
 /// Returns an identity of this machine's data directory that no copy of it has. Blocks.
-pub(crate) fn site(data_dir: &Path) -> Result<String> {
+pub fn site(data_dir: &Path) -> Result<String> {
     let uuid = foundation::input::read(Path::new(MACHINE_UUID), 4096).unwrap_or_default();
     Ok(format!(
         "{} {} {}",
@@ -159,13 +162,13 @@ impl Writer {
     }
 
     /// Fails if another epoch holds the repository, and else makes sure that this one does. Blocks.
-    pub(crate) fn hold(&self, repository: &Repository) -> Result<()> {
+    pub fn hold(&self, repository: &Repository) -> Result<()> {
         self.check(repository)?
             .map_or(Ok(()), |term| self.enter(repository, term))
     }
 
     /// Makes this epoch the holder, in place of any other. Blocks.
-    pub(crate) fn take_over(&self, repository: &Repository) -> Result<()> {
+    pub fn take_over(&self, repository: &Repository) -> Result<()> {
         match holder(&self.records(repository)?) {
             Some(holder) if holder.epoch == self.epoch && holder.term > 0 => Ok(()),
             holder => self.enter(repository, holder.map_or(0, |holder| holder.term) + 1),

@@ -15,11 +15,13 @@ use foundation::helper::Helper;
 use foundation::task::Thread;
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, memfd_create};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use crate::catalog::Backup;
 use crate::config::LOCK_WAIT;
 use crate::holder::Writer;
 use crate::task::{Access, Outcome, Step};
@@ -43,12 +45,12 @@ const HELPER: Helper = Helper {
 /// A job of the member's schedule has the [`Writer`] in the first line of its standard input.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Job {
-    /// Backs up a claim and applies the retention policy.
+    /// Backs up a claim, and applies the retention policy if there is one.
     Backup {
         repository: RepositoryConfig,
         data_dir: PathBuf,
         claim: ClaimName,
-        keep: Keep,
+        keep: Option<Keep>,
         may_create: bool,
     },
     /// Prunes the repository, if it has this ID. An empty one matches any.
@@ -71,16 +73,16 @@ pub(crate) struct Report {
     pub has_found_damage: bool,
     /// The reason why the repository keeps expired backups.
     pub retention: Option<String>,
-    /// The failure of a post hook.
+    /// The failure of a post hook or of the retention.
     pub error: Option<String>,
-    /// The result of a check or a task.
+    /// The result of a backup, a check or a task.
     pub outcome: Outcome,
 }
 
 /// The only line of a child's standard output.
 #[derive(Serialize, Deserialize)]
-enum Conclusion {
-    Done(Box<Report>),
+enum Conclusion<T> {
+    Done(T),
     Failed(String),
 }
 
@@ -91,7 +93,7 @@ struct StillHung(String);
 
 /// Runs jobs in child processes. Dropping a future kills its child.
 #[derive(Default)]
-pub(crate) struct Runner {
+pub struct Runner {
     /// The children that have not ended since they were killed, by the location of their repository.
     hung: Mutex<BTreeMap<String, Child>>,
 }
@@ -169,10 +171,28 @@ impl Runner {
     pub(crate) async fn run_step(&self, step: &Step, limit: Duration) -> Result<Outcome> {
         let launch = Launch::for_task(&Job::Task, &step.access)?;
         let input = crate::protocol::encode(step)?;
-        match Box::pin(self.run_command(launch, &input, limit)).await {
+        match Box::pin(self.run_command::<Report>(launch, &input, limit)).await {
             Err(error) if error.is::<StillHung>() => Ok(Outcome::unavailable(error.to_string())),
             report => Ok(report?.outcome),
         }
+    }
+
+    /// Runs another crate's child, whose `main` is [`serve`], on the repository at `location`.
+    pub async fn run_helper<T: DeserializeOwned>(
+        &self,
+        helper: &Helper,
+        location: &str,
+        input: &impl Serialize,
+        limit: Duration,
+    ) -> Result<T> {
+        let launch = Launch {
+            command: helper.command().into(),
+            location: location.to_owned(),
+            _ca_bundle: None,
+        };
+        let mut line = serde_json::to_vec(input)?;
+        line.push(b'\n');
+        Box::pin(self.run_command(launch, &line, limit)).await
     }
 
     /// Starts a child with pipes for its input and output. Dropping it kills it.
@@ -200,7 +220,7 @@ impl Runner {
         Ok(())
     }
 
-    async fn run_command(&self, mut launch: Launch, input: &[u8], limit: Duration) -> Result<Report> {
+    async fn run_command<T: DeserializeOwned>(&self, mut launch: Launch, input: &[u8], limit: Duration) -> Result<T> {
         launch.command.stderr(Stdio::piped());
         let mut child = self.spawn(&mut launch)?;
         // The child exits when this pipe closes.
@@ -243,7 +263,7 @@ impl Runner {
             "the backup process timed out: check the repository, or raise --volume-backup-timeout"
         );
         match serde_json::from_str(&line) {
-            Ok(Conclusion::Done(report)) => Ok(*report),
+            Ok(Conclusion::Done(report)) => Ok(report),
             Ok(Conclusion::Failed(reason)) => bail!("{reason}"),
             Err(_) if !reason.trim().is_empty() => bail!("{}", reason.trim()),
             Err(_) => bail!(
@@ -277,22 +297,19 @@ impl Job {
                     Transfer::new(data_dir, repository, Mandate::Schedule { may_create })?
                 };
                 let done = transfer.back_up(claim, true)?;
-                let expired = retention::expired(&transfer, &done.backup, *keep, None)?;
-                let mut retention = None;
-                if !expired.is_empty() {
-                    match transfer.repository.forget(&expired) {
-                        Err(Error::DeletionRefused(reason)) => retention = Some(reason),
-                        forgotten => forgotten.context("failed to delete expired backups")?,
-                    }
-                }
-                Ok(Report {
-                    needs_prune: !expired.is_empty() && retention.is_none(),
+                let mut report = Report {
                     warnings: done.warnings,
                     has_found_damage: done.has_found_damage,
-                    retention,
                     error: done.error,
                     ..Report::default()
-                })
+                };
+                if let Some(keep) = keep
+                    && let Err(error) = expire(&transfer, &done.backup, *keep, &mut report)
+                {
+                    report.error = Some(format!("{error:#}"));
+                }
+                report.outcome.backup = Some(done.backup);
+                Ok(report)
             }
             Self::Prune(config, id) => Ok(Report {
                 needs_prune: !transfer::prune(&open_known(config, id, input)?)?,
@@ -319,6 +336,19 @@ impl Job {
     }
 }
 
+/// Deletes the scheduled backups that `latest` makes obsolete.
+fn expire(transfer: &Transfer<'_>, latest: &Backup, keep: Keep, report: &mut Report) -> Result<()> {
+    let expired = retention::expired(transfer, latest, keep, None)?;
+    if !expired.is_empty() {
+        match transfer.repository.forget(&expired) {
+            Err(Error::DeletionRefused(reason)) => report.retention = Some(reason),
+            forgotten => forgotten.context("failed to delete expired backups")?,
+        }
+        report.needs_prune = report.retention.is_none();
+    }
+    Ok(())
+}
+
 /// Opens the repository with this ID for the [`Writer`] in `input`.
 fn open_known(config: &RepositoryConfig, id: &str, input: &str) -> Result<Repository> {
     let repository = config.open_with_deadlines(RepositoryConfig::open)?;
@@ -340,30 +370,52 @@ fn split_warnings(stderr: &str) -> (Vec<&str>, String) {
 
 /// Runs the job in `arguments`, which follow the subcommand.
 pub fn main(arguments: &[OsString]) -> ExitCode {
-    let run = || -> Result<()> {
+    run_main(&HELPER, || {
         let job = arguments
             .first()
             .context("only a member starts this command: use `engenho volume backup`")?;
         let job: Job = serde_json::from_slice(job.as_encoded_bytes())?;
-        // Pods come first, for memory and for the CPU.
-        let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-        let _ = rustix::process::nice(10);
-        let mut input = String::new();
-        io::stdin().read_line(&mut input)?;
+        let input = start()?;
         if matches!(job, Job::Relay) {
             return job.run(&input).map(drop);
         }
-        Thread::isolated("member watch").spawn(exit_with_member)?;
-        let conclusion = match job.run(&input) {
-            Ok(report) => Conclusion::Done(Box::new(report)),
-            Err(error) => Conclusion::Failed(format!("{error:#}")),
-        };
-        Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&conclusion)?)?)
-    };
-    HELPER.main(
+        conclude(|| job.run(&input))
+    })
+}
+
+/// Runs the child of [`Runner::run_helper`]. `work` gets the input as JSON.
+pub fn serve<T: Serialize>(helper: &Helper, work: impl FnOnce(&str) -> Result<T>) -> ExitCode {
+    run_main(helper, || {
+        let input = start()?;
+        conclude(|| work(&input))
+    })
+}
+
+fn run_main(helper: &Helper, run: impl FnOnce() -> Result<()>) -> ExitCode {
+    helper.main(
         || run().map_err(|error| io::Error::other(format!("{error:#}"))),
         |error| error.to_string(),
     )
+}
+
+/// Lowers this process's priority, and returns the first line of its input.
+fn start() -> Result<String> {
+    // Pods come first, for memory and for the CPU.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    let _ = rustix::process::nice(10);
+    let mut input = String::new();
+    io::stdin().read_line(&mut input)?;
+    Ok(input)
+}
+
+/// Prints the [`Conclusion`] of `work`, unless the member ends first.
+fn conclude<T: Serialize>(work: impl FnOnce() -> Result<T>) -> Result<()> {
+    Thread::isolated("member watch").spawn(exit_with_member)?;
+    let conclusion = match work() {
+        Ok(report) => Conclusion::Done(report),
+        Err(error) => Conclusion::Failed(format!("{error:#}")),
+    };
+    Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&conclusion)?)?)
 }
 
 fn exit_with_member() {
@@ -387,7 +439,7 @@ mod tests {
             location: location.to_owned(),
             _ca_bundle: None,
         };
-        let result = runner.run_command(launch, &[], Duration::MAX).await;
+        let result = runner.run_command::<Report>(launch, &[], Duration::MAX).await;
         result.err().unwrap()
     }
 
