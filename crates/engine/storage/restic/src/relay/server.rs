@@ -49,8 +49,6 @@ pub enum Right {
 pub trait Scope {
     /// Returns the right to an existing snapshot.
     fn right(&self, snapshot: &Snapshot) -> Right;
-    /// Returns whether it may read all data, which spares the relay a walk of all snapshots.
-    fn reads_all(&self) -> bool;
     /// Returns the bytes that it may add for one new snapshot, or `None` if it may not write.
     fn room(&self) -> Option<u64>;
     /// Returns whether that snapshot may have these labels.
@@ -273,14 +271,10 @@ impl<'a> Relay<'a> {
             survey = repository.survey()?;
         }
         let reader = survey.reader;
-        let packs = if self.scope.reads_all() {
-            Packs::select(&reader, &Default::default(), |_| true, &self.client_key)?
-        } else {
-            let blobs = packs::reachable(&reader, self.readable_trees()?)?;
-            // A restore can use what is left of a truncated pack, but a backup must not.
-            let lost = self.room.map(|_| survey.lost).unwrap_or_default();
-            Packs::select(&reader, &lost, |blob| blobs.contains(blob), &self.client_key)?
-        };
+        let blobs = packs::reachable(&reader, self.readable_trees()?)?;
+        // A restore can use what is left of a truncated pack, but a backup must not.
+        let lost = self.room.map(|_| survey.lost).unwrap_or_default();
+        let packs = Packs::select(&reader, &lost, |blob| blobs.contains(blob), &self.client_key)?;
         Ok(Data {
             lock,
             reader,

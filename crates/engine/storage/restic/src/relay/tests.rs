@@ -28,10 +28,6 @@ impl Scope for Own {
         }
     }
 
-    fn reads_all(&self) -> bool {
-        false
-    }
-
     fn room(&self) -> Option<u64> {
         self.0
     }

@@ -30,7 +30,7 @@ pub(crate) enum Permit {
     },
     /// The backups that a Restore of this cluster may choose.
     Restore(String, Choice),
-    /// All backups, for an administrator's restore.
+    /// All backups of claims, for an administrator's restore. Recovery points and images are none.
     ReadAll,
 }
 
@@ -83,10 +83,6 @@ impl Scope for Limits {
                 }
             }
         }
-    }
-
-    fn reads_all(&self) -> bool {
-        matches!(self.permit, Permit::ReadAll)
     }
 
     fn room(&self) -> Option<u64> {
@@ -185,6 +181,17 @@ mod tests {
             assert_eq!(limits.right(&snapshot(id, 1, tag)), expected, "{tag}");
         }
         assert_eq!(limits.room(), None);
+    }
+
+    #[test]
+    fn widest_permit_sees_no_recovery_point_or_image() {
+        let limits = limits(Permit::ReadAll);
+        assert_eq!(limits.right(&snapshot(1, 1, "")), Right::Read);
+        for tag in ["engenho-point", "engenho-image=key"] {
+            let mut other = snapshot(1, 1, "");
+            other.tags = vec![tag.to_owned(), "cluster=c".to_owned()];
+            assert_eq!(limits.right(&other), Right::None, "{tag}");
+        }
     }
 
     #[test]
