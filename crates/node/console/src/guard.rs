@@ -12,7 +12,7 @@ use regex::Regex;
 const ALLOWED: &str = r"(?x)^(
     GET\ /engenho/v1/(status|chain|compliance)
   | POST\ /engenho/v1/explain
-  | GET\ /(context|apis/status\.engenho\.io/workloads)
+  | GET\ /(context|apis/status\.engenho\.io/(workloads|timeline|lastlogs))
   | GET\ /api/v1/namespaces/[a-z0-9-]+/pods/[a-z0-9][a-z0-9.-]*/log
   | GET\ /api/v1/nodes/[a-z0-9][a-z0-9.-]*/proxy/stats/summary
   | GET\ /apis/snapshot\.storage\.k8s\.io/v1/volumesnapshotcontents
@@ -106,6 +106,8 @@ mod tests {
             ("GET /api/v1/namespaces/pods/secrets", ("a", ""), 403),
             ("GET /api/v1/namespaces/a/secrets/pods", ("a", ""), 403),
             ("GET /apis/status.engenho.io/workloads", ("a", ""), 200),
+            ("GET /apis/status.engenho.io/timeline?all=true", ("a", ""), 200),
+            ("GET /apis/status.engenho.io/objects", ("a", ""), 403),
             ("GET /context", ("authorization", "Bearer "), 401),
             ("GET /api/v1/nodes/a/proxy", ("a", ""), 403),
             ("GET /api/v1/nodes/a/proxy/stats/summary", ("a", ""), 200),

@@ -58,8 +58,8 @@ fn asset(path: &str) -> Option<(&'static str, &'static str)> {
     }
     Some(assets!(
         "api" "applications" "backups" "blake3" "borsh" "chain" "cluster" "compliance" "dom" "health" "images" "kinds"
-        "main" "members" "metrics" "object" "overview" "place" "pod" "problems" "resources" "table" "usage" "verify"
-        "volumes"
+        "main" "members" "metrics" "object" "overview" "place" "pod" "problems" "resources" "table" "timeline" "usage"
+        "verify" "volumes"
     ))
 }
 

@@ -235,6 +235,28 @@ async function usage() {
   await page.unrouteAll({ behavior: "ignoreErrors" });
 }
 
+/** These members run no kubelet, so the last log is supplied. */
+async function timeline(markup) {
+  await open("History");
+  await Promise.all([row(/deployment\/stuck created/), row(/member\/n2 n2 admitted/), sees(markup)]);
+  await fits("history");
+  await page.getByLabel("Namespace").fill("kube-system");
+  await page.getByLabel("Namespace").press("Enter");
+  await page.getByRole("row", { name: /deployment\/stuck|member\// }).first().waitFor({ state: "detached" });
+  await page.getByLabel("Namespace").fill("");
+  await page.getByLabel("Namespace").press("Enter");
+  await row(/deployment\/stuck created/);
+  await page.getByRole("link", { name: "deployment/stuck" }).first().press("Enter");
+  await Promise.all([sees("Deployment default/stuck"), row(/deployment\/stuck ScalingReplicaSet/)]);
+  const json = { pods: [{ name: "gone", node: "n1", keptMs: Date.now(), log: markup }], unreachable: [] };
+  await page.route(/lastlogs\?namespace=default&pod=gone/, (route) => route.fulfill({ json }));
+  await page.goto(new URL("#/pods/default/gone", url).href);
+  await page.locator("pre", { hasText: markup }).waitFor();
+  assert.equal(await page.locator("main img").count(), 0);
+  await fits("last-log");
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+}
+
 const scenarios = {
   async cluster({ leader, pid, markup, blocks }) {
     assert.equal((await fetch(new URL("/api/v1/pods", url))).status, 401);
@@ -257,6 +279,7 @@ const scenarios = {
     await focusSurvivesUpdates();
     await trouble(markup);
     await usage();
+    await timeline(markup);
     for (const [view, text] of [["Nodes", "n4"], ["Workloads", "0/1"], ["Traffic", "None"], ["Services", "kube-dns"], ["Compliance", "there is no audit log"]]) {
       await open(view);
       await sees(text);
@@ -276,6 +299,8 @@ const scenarios = {
     await fits("failover");
     const areDown = await page.evaluate(async (names) => names.map((await import("/cluster.js")).isMemberDown), [leader, "expelled", leader === "n1" ? "n2" : "n1"]);
     assert.deepEqual(areDown, [true, true, false]);
+    await open("History");
+    await sees(`replaces ${leader}`);
     await open("Chain");
     await sees(`replaces ${leader}`);
     await sees("Verified in this browser");

@@ -16,6 +16,7 @@ import { overview } from "./overview.js";
 import { keepScrollPosition, shareSessionWithNewTabs, takeSession } from "./place.js";
 import { banner, problems } from "./problems.js";
 import { chooseReadableNamespace, resources } from "./resources.js";
+import { historyPage } from "./timeline.js";
 import { usage } from "./usage.js";
 
 /** @type {Record<string, View>} */
@@ -32,6 +33,7 @@ const VIEWS = {
   Volumes: resources,
   Backups: backups,
   Events: resources,
+  History: historyPage,
   Images: images,
   Traffic: resources,
   Compliance: compliance,

@@ -1,4 +1,4 @@
-// The page of one object: its trouble, facts, usage, conditions, pods, Events and YAML.
+// The page of one object: its trouble, facts, usage, conditions, pods, Events, history and YAML.
 
 import { ApiError, json, repeat, request } from "./api.js";
 import { isDown } from "./cluster.js";
@@ -8,6 +8,7 @@ import { collectionUrl, fullName, KIND, link, pageUrl } from "./kinds.js";
 import { explanation, logs, podSections } from "./pod.js";
 import { liveTable } from "./resources.js";
 import { section } from "./table.js";
+import { lastLogs, timeline } from "./timeline.js";
 import { charts } from "./usage.js";
 import { followStorage } from "./volumes.js";
 
@@ -61,16 +62,21 @@ function podSelector(kind, { metadata, spec: { selector = {} } = {} }) {
 
 /** @type {(signal: AbortSignal, kind: Kind, url: string, namespace: string, name: string) => Child[]} */
 function overview(signal, kind, url, namespace, name) {
-  const [summary, pending, related] = [0, 1, 2].map(() => h("div", { class: "stack" }));
+  const [summary, pending, related, gone] = [0, 1, 2, 3].map(() => h("div", { class: "stack" }));
   /** @type {Map<string, TableRow>} */
   const pods = new Map();
   const storageOf = followStorage(signal, kind);
   const problem = repeat(signal, 2000, async () => {
     /** @type {KubeObject} */
     const object = await json(url, signal).catch((error) => {
-      if (error instanceof ApiError && error.status === 404) [summary, pending].forEach((part) => update(part, []));
+      if (error instanceof ApiError && error.status === 404) {
+        [summary, pending].forEach((part) => update(part, []));
+        if (kind === KIND.Pod && !gone.hasChildNodes()) gone.append(lastLogs(signal, namespace, name));
+        gone.style.display = "";
+      }
       throw error;
     });
+    gone.style.display = "none";
     const [storage, own] = [await storageOf(object), diagnose(kind.name, object)];
     const { tone, reasons } = storage?.volume && !own.reasons.length ? diagnose("Volume", storage.volume) : own;
     const [selector, isPod] = [podSelector(kind, object), kind === KIND.Pod];
@@ -90,7 +96,7 @@ function overview(signal, kind, url, namespace, name) {
     update(pending, isPod && !object.spec?.nodeName ? await explanation(fullName(object.metadata), signal) : []);
   });
   const events = liveTable(signal, { kind: KIND.Event, namespace, fields: `involvedObject.kind=${kind.name},involvedObject.name=${name}` });
-  return [problem, summary, pending, related, h("h2", {}, "Events"), ...events];
+  return [problem, gone, summary, pending, related, h("h2", {}, "Events"), ...events];
 }
 
 /**
@@ -110,9 +116,17 @@ function yaml(signal, url) {
   return [problem, h("div", { class: "bar" }, copy, h("label", {}, managed, "Managed fields")), pre];
 }
 
+/** @type {(signal: AbortSignal, kind: Kind, namespace: string, name: string) => Child[]} */
+function changes(signal, kind, namespace, name) {
+  const group = kind.api.split("/").slice(1, -1);
+  const entries = timeline(signal, { kind: [kind.plural, ...group].join("."), namespace, name });
+  return [kind === KIND.Pod ? lastLogs(signal, namespace, name) : "", ...entries];
+}
+
 /** @type {(signal: AbortSignal, kind: Kind, object: {namespace: string, name: string}, tab?: string) => Child[]} */
 export function objectPage(signal, kind, { namespace, name }, tab) {
   const [url, page] = [`${collectionUrl(kind, namespace)}/${encodeURIComponent(name)}`, pageUrl(kind, { namespace, name })];
-  const content = tab === "yaml" ? yaml(signal, url) : overview(signal, kind, url, namespace, name);
-  return [tabs("Sections", { Overview: page, YAML: `${page}/yaml` }, tab === "yaml" ? "YAML" : "Overview"), ...content];
+  const current = tab === "yaml" ? "YAML" : tab === "history" ? "Changes" : "Overview";
+  const content = { YAML: () => yaml(signal, url), Changes: () => changes(signal, kind, namespace, name), Overview: () => overview(signal, kind, url, namespace, name) };
+  return [tabs("Sections", { Overview: page, Changes: `${page}/history`, YAML: `${page}/yaml` }, current), ...content[current]()];
 }

@@ -43,6 +43,13 @@ interface Block {
 interface Seal { index: number; hash: string; signatures: { member: string; signature: string }[] }
 interface Bundle { genesis: { founder: string; founderName: string; createdMs: number }; blocks: Block[]; seals: Seal[] }
 
+interface TimelineEntry {
+  timeMs: number; user: string; object: { resource: string; kind: string; namespace: string; name: string };
+  subject: string; summary: string; details?: string[]; moreChanges: number; event?: { type: string }; undo?: string;
+}
+interface Timeline { entries: TimelineEntry[]; next?: string; completeSinceMs?: number; warnings: string[] }
+interface LastLogs { pods: { name: string; node: string; keptMs: number; log?: string }[]; unreachable: string[] }
+
 interface Kind { view: string; api: string; name: string; title: string; plural: string; isNamespaced: boolean; isScanned: boolean }
 interface Reference { apiVersion?: string; kind?: string; namespace?: string; name?: string; uid?: string }
 interface Metadata {

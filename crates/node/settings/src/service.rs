@@ -153,6 +153,11 @@ impl Settings {
         }
     }
 
+    /// Returns the changes of the settings, oldest first.
+    pub async fn changes(&self) -> Result<Vec<crate::record::Change>, Failure> {
+        Ok(self.read().await?.0.history)
+    }
+
     async fn member_view(&self, id: MemberId, revision: u64, restarting: Option<MemberId>) -> MemberView {
         let is_alive = {
             let peers = self.member.watch_peer_states().borrow().clone();

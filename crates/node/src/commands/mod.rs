@@ -18,6 +18,7 @@ mod expel;
 mod explain;
 mod formation;
 mod forward;
+mod history;
 mod image;
 mod image_stream;
 mod import;
@@ -96,6 +97,7 @@ declare::commands! {
     }
     "Observe and troubleshoot" {
         Status(status::StatusArgs),
+        History(history::HistoryArgs),
         #[command(subcommand)] Explain(explain::ExplainCommand),
         #[command(subcommand)] Notify(notify::NotifyCommand),
         SupportBundle(support_bundle::SupportBundleArgs),
