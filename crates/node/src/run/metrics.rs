@@ -118,7 +118,7 @@ impl Metrics {
             }
         }
         let mut records = self.volume_backups.records();
-        // Without the built-in controllers, no leader tells whether there are backups.
+        // A leader of 0.4.0 without the built-in controllers does not tell whether there are backups.
         let server = self.local.server().map(|server| server.loopback());
         let backups = match !records.is_empty() || server.is_some_and(|server| Report::is_in_use(&server)) {
             true => self.backup_reports.read(&self.stores, &self.local),

@@ -1,6 +1,6 @@
 //! The backups in a repository, and their restic tags.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use engenho_restic::{Repository, Snapshot};
@@ -27,6 +27,38 @@ pub(crate) const NAMESPACE_UID: &str = "namespace-uid=";
 pub(crate) const BACKUP_ANNOTATION: &str = "engenho.io/backup";
 /// The start of the tag with [`Backup::version`].
 pub(crate) const VERSION: &str = "version=";
+/// The start of a recovery point's tag with the ID of a snapshot that it needs.
+const NEEDS: &str = "needs=";
+
+/// Returns the tag with which a recovery point protects the snapshot with this full ID from retention.
+pub fn names_tag(id: &str) -> String {
+    format!("{NEEDS}{id}")
+}
+
+/// The snapshots that recovery points need.
+#[derive(Debug, Default)]
+pub struct Named(BTreeSet<String>);
+
+impl Named {
+    /// Reads the tags of the points among `snapshots`.
+    pub fn of(snapshots: &[Snapshot]) -> Self {
+        let tags = snapshots.iter().flat_map(|snapshot| &snapshot.tags);
+        Self(
+            tags.filter_map(|tag| tag.strip_prefix(NEEDS))
+                .map(str::to_owned)
+                .collect(),
+        )
+    }
+
+    /// Returns whether a point needs the snapshot with this full ID.
+    pub fn contains(&self, id: &str) -> bool {
+        self.0.contains(id)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
 
 /// The volume that a backup was made of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 /// A claim, written as `NAMESPACE/NAME`. Both parts are safe in paths, URLs and restic tags.
@@ -20,6 +22,15 @@ fn is_label(text: &str) -> bool {
 
 pub(crate) fn is_subdomain(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(is_label)
+}
+
+impl ClaimName {
+    pub(crate) fn of(claim: &PersistentVolumeClaim) -> Self {
+        Self {
+            namespace: claim.namespace().unwrap_or_default(),
+            name: claim.name_any(),
+        }
+    }
 }
 
 impl FromStr for ClaimName {

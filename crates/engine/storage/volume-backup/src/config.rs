@@ -34,10 +34,12 @@ pub struct BackupConfig {
 pub struct Schedule {
     /// The repository.
     pub repository: RepositoryConfig,
-    /// Time between two backups of a volume.
-    pub interval: Duration,
+    /// Time between two backups of a volume; `None` if rounds start only on request.
+    pub interval: Option<Duration>,
     /// The retention policy.
     pub keep: Keep,
+    /// True if the repository is the destination of recovery points, for which claims are backed up in rounds.
+    pub has_rounds: bool,
 }
 
 /// Numbers of scheduled backups to keep of each volume, as with `restic forget`.
@@ -163,7 +165,8 @@ impl RepositoryConfig {
     }
 }
 
-pub(crate) fn require_mounted(path: &Path) -> Result<()> {
+/// Fails if a directory is below a mount point of `/etc/fstab` that is not mounted. Blocks.
+pub fn require_mounted(path: &Path) -> Result<()> {
     match fstab::unmounted_above(path) {
         None => Ok(()),
         Some(point) => bail!(

@@ -21,6 +21,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use crate::catalog::Backup;
 use crate::config::LOCK_WAIT;
 use crate::holder::Writer;
 use crate::task::{Access, Outcome, Step};
@@ -44,12 +45,12 @@ const HELPER: Helper = Helper {
 /// A job of the member's schedule has the [`Writer`] in the first line of its standard input.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Job {
-    /// Backs up a claim and applies the retention policy.
+    /// Backs up a claim, and applies the retention policy if there is one.
     Backup {
         repository: RepositoryConfig,
         data_dir: PathBuf,
         claim: ClaimName,
-        keep: Keep,
+        keep: Option<Keep>,
         may_create: bool,
     },
     /// Prunes the repository, if it has this ID. An empty one matches any.
@@ -72,9 +73,9 @@ pub(crate) struct Report {
     pub has_found_damage: bool,
     /// The reason why the repository keeps expired backups.
     pub retention: Option<String>,
-    /// The failure of a post hook.
+    /// The failure of a post hook or of the retention.
     pub error: Option<String>,
-    /// The result of a check or a task.
+    /// The result of a backup, a check or a task.
     pub outcome: Outcome,
 }
 
@@ -296,22 +297,19 @@ impl Job {
                     Transfer::new(data_dir, repository, Mandate::Schedule { may_create })?
                 };
                 let done = transfer.back_up(claim, true)?;
-                let expired = retention::expired(&transfer, &done.backup, *keep, None)?;
-                let mut retention = None;
-                if !expired.is_empty() {
-                    match transfer.repository.forget(&expired) {
-                        Err(Error::DeletionRefused(reason)) => retention = Some(reason),
-                        forgotten => forgotten.context("failed to delete expired backups")?,
-                    }
-                }
-                Ok(Report {
-                    needs_prune: !expired.is_empty() && retention.is_none(),
+                let mut report = Report {
                     warnings: done.warnings,
                     has_found_damage: done.has_found_damage,
-                    retention,
                     error: done.error,
                     ..Report::default()
-                })
+                };
+                if let Some(keep) = keep
+                    && let Err(error) = expire(&transfer, &done.backup, *keep, &mut report)
+                {
+                    report.error = Some(format!("{error:#}"));
+                }
+                report.outcome.backup = Some(done.backup);
+                Ok(report)
             }
             Self::Prune(config, id) => Ok(Report {
                 needs_prune: !transfer::prune(&open_known(config, id, input)?)?,
@@ -336,6 +334,19 @@ impl Job {
             }
         }
     }
+}
+
+/// Deletes the scheduled backups that `latest` makes obsolete.
+fn expire(transfer: &Transfer<'_>, latest: &Backup, keep: Keep, report: &mut Report) -> Result<()> {
+    let expired = retention::expired(transfer, latest, keep, None)?;
+    if !expired.is_empty() {
+        match transfer.repository.forget(&expired) {
+            Err(Error::DeletionRefused(reason)) => report.retention = Some(reason),
+            forgotten => forgotten.context("failed to delete expired backups")?,
+        }
+        report.needs_prune = report.retention.is_none();
+    }
+    Ok(())
 }
 
 /// Opens the repository with this ID for the [`Writer`] in `input`.

@@ -1,6 +1,6 @@
 //! Backup and restore of PersistentVolumeClaims, in restic repositories.
 //!
-//! The member never transfers data. A command, or a [`job`] of the schedule, opens a session with the member's
+//! The member never transfers data. A command, or a [`job`] that the leader has ordered, opens a session with the member's
 //! [`VolumeBackups`], which runs the pods' hooks, names the directory or snapshot to read, pauses the pods of a
 //! directory through a [`guard`], and records the result.
 //! A member of the class node reaches the cluster's repositories only through the [`relay`].
@@ -22,6 +22,7 @@ pub mod lifecycle;
 pub mod lineage;
 mod mount;
 mod notice;
+mod orders;
 mod orphans;
 mod protocol;
 pub mod relay;
@@ -38,7 +39,7 @@ use engenho_mounts::fstab;
 use foundation::clock::now_ms;
 
 pub use claim::ClaimName;
-pub use config::{BackupConfig, Keep, RepositoryConfig, Schedule};
+pub use config::{BackupConfig, Keep, RepositoryConfig, Schedule, require_mounted};
 pub use holder::{Epoch, Writer, site};
 pub use notice::Verification;
 pub use service::{BackupSetup, Host, VolumeBackups, saved_records, saved_verifications};

@@ -5,6 +5,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
+use crate::orders::Receipt;
 use crate::orphans::Orphan;
 
 /// Key of the annotation. Its value is a [`Notice`] as JSON. Older releases neither write nor read it.
@@ -36,6 +37,22 @@ pub(crate) struct Notice {
     /// IDs of the backups that this member has found damaged, in any repository.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<String>,
+    /// `None` if the member has no schedule, or runs 0.4.0 and schedules itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub orders: Option<OrderState>,
+}
+
+/// The leader's knowledge of a member that takes its [orders](crate::orders).
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct OrderState {
+    pub receipt: Option<Receipt>,
+    /// The member's value of the setting `backup`.
+    pub destination: Option<String>,
+    /// `None` if the member makes no checks.
+    pub check_interval_ms: Option<u64>,
+    /// The earliest time of a prune, if the member's retention has left unused data.
+    pub prune_ms: Option<u64>,
 }
 
 /// A member's last scheduled check of its repository.
@@ -93,6 +110,7 @@ mod tests {
         for fixture in [
             include_str!("../fixtures/notice-1.json"),
             include_str!("../fixtures/notice-1-checks.json"),
+            include_str!("../fixtures/notice-1-orders.json"),
         ] {
             node.annotations_mut().insert(ANNOTATION.into(), fixture.into());
             let encoded = Notice::of(&node).encode().unwrap();

@@ -1,5 +1,5 @@
-//! Deletion of backups, by retention or on request. Neither destroys the last restorable backup of a line unasked.
-//! Everything here blocks.
+//! Deletion of backups, by retention or on request. Neither destroys the last restorable backup of a line unasked,
+//! or one that a recovery point needs. Everything here blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use foundation::failure::refused;
 use foundation::ordered::Order;
 
 use crate::Keep;
-use crate::catalog::{Backup, lacks_hooks, schedule_of};
+use crate::catalog::{Backup, Named, lacks_hooks, schedule_of};
 use crate::lineage::Catalog;
 use crate::transfer::{self, Transfer};
 
@@ -85,6 +85,15 @@ pub fn check_forget(
     consent: Consent,
     override_advice: &str,
 ) -> Result<()> {
+    if consent != Consent::Named {
+        let named = Named::of(&repository.list_reporting(drop)?);
+        if let Some(id) = ids.iter().find(|id| named.contains(id)) {
+            return Err(refused(format!(
+                "refusing to delete {id:.8}, which a recovery point needs: wait until that point expires, or \
+                 {override_advice}"
+            )));
+        }
+    }
     match obstacle(repository, catalog, ids, consent)? {
         None => Ok(()),
         Some(last) => Err(refused(format!(
@@ -103,14 +112,63 @@ pub(crate) fn expired(
     schedule: Option<&str>,
 ) -> Result<Vec<String>> {
     let repository = &transfer.repository;
-    let series = series(repository.list()?, latest, schedule);
-    if beyond(&series, latest, keep).is_empty() {
+    let snapshots = repository.list()?;
+    let named = Named::of(&snapshots);
+    let series = series(&snapshots, latest, schedule);
+    if beyond(&series, latest, keep).iter().all(|id| named.contains(id)) {
         return Ok(Vec::new());
     }
     let mut damaged = repository.damaged_among(&Vec::from_iter(series.iter().map(|one| one.id.clone())))?;
     damaged.extend(transfer::known_damage(transfer.data_dir));
-    let ids = plan(series, latest, keep, &damaged);
-    if let Some(last) = obstacle(repository, &Catalog::read(repository)?, &ids, Consent::Implied)? {
+    let mut ids = plan(series, latest, keep, &damaged);
+    ids.retain(|id| !named.contains(id));
+    require_replacement(repository, &Catalog::read(repository)?, &ids)?;
+    Ok(ids)
+}
+
+/// Deletes the expired backups of the volumes in a cluster's newest recovery point, except those that any point needs.
+/// Returns the reasons why some are kept.
+pub fn expire_claims(repository: &Repository, cluster: &str, keep: Keep) -> Result<Vec<String>> {
+    let snapshots = repository.list()?;
+    let named = Named::of(&snapshots);
+    let mut all = current_series(&snapshots, cluster);
+    all.retain(|(latest, series)| !beyond(series, latest, keep).iter().all(|id| named.contains(id)));
+    if all.is_empty() {
+        return Ok(Vec::new());
+    }
+    let members = all.iter().flat_map(|(_, series)| series);
+    let damaged = repository.damaged_among(&Vec::from_iter(members.map(|one| one.id.clone())))?;
+    let catalog = Catalog::read(repository)?;
+    let (mut expired, mut warnings) = (Vec::new(), Vec::new());
+    for (latest, series) in all {
+        let mut ids = plan(series, &latest, keep, &damaged);
+        ids.retain(|id| !named.contains(id));
+        match require_replacement(repository, &catalog, &ids) {
+            Ok(()) => expired.append(&mut ids),
+            Err(error) => warnings.push(format!("{error:#}")),
+        }
+    }
+    repository.forget(&expired)?;
+    Ok(warnings)
+}
+
+/// Returns each backup in a cluster's newest recovery point, with its series. Those of deleted volumes stay as they are.
+fn current_series(snapshots: &[Snapshot], cluster: &str) -> Vec<(Backup, Vec<Snapshot>)> {
+    let mut backups = Vec::from_iter(snapshots.iter().filter_map(Backup::of));
+    backups.retain(|backup| backup.source.cluster == cluster);
+    let points = snapshots.iter().rev().map(|one| Named::of(std::slice::from_ref(one)));
+    let mut points = points.filter(|named| !named.is_empty());
+    let newest = points.find(|named| backups.iter().any(|backup| named.contains(&backup.id)));
+    backups.retain(|backup| newest.as_ref().is_some_and(|named| named.contains(&backup.id)));
+    let with_series = backups.into_iter().map(|latest| {
+        let series = series(snapshots, &latest, None);
+        (latest, series)
+    });
+    with_series.collect()
+}
+
+fn require_replacement(repository: &Repository, catalog: &Catalog, ids: &[String]) -> Result<()> {
+    if let Some(last) = obstacle(repository, catalog, ids, Consent::Implied)? {
         bail!(
             "only the expired backup {:.8} of {} can be restored, so it is kept: run \
              `engenho volume check --read-data --repair`, and back the claim up again",
@@ -118,11 +176,11 @@ pub(crate) fn expired(
             last.source.claim
         );
     }
-    Ok(ids)
+    Ok(())
 }
 
 /// Returns the backups to which the retention of `latest` applies.
-fn series(mut snapshots: Vec<Snapshot>, latest: &Backup, schedule: Option<&str>) -> Vec<Snapshot> {
+fn series(snapshots: &[Snapshot], latest: &Backup, schedule: Option<&str>) -> Vec<Snapshot> {
     // Backups from the future, after a clock was set back, must not take the places of current ones.
     let counts = |backup: Backup| {
         backup.scheduled
@@ -130,8 +188,10 @@ fn series(mut snapshots: Vec<Snapshot>, latest: &Backup, schedule: Option<&str>)
             && backup.source.is_same_series(&latest.source)
             && backup.time_ms <= latest.time_ms
     };
-    snapshots.retain(|snapshot| schedule_of(snapshot) == schedule && Backup::of(snapshot).is_some_and(counts));
-    snapshots
+    let claim = format!("claim={}", latest.source.claim);
+    let of_claim = snapshots.iter().filter(|snapshot| snapshot.tags.contains(&claim));
+    let found = of_claim.filter(|it| schedule_of(it) == schedule && Backup::of(it).is_some_and(counts));
+    found.cloned().collect()
 }
 
 /// A damaged backup takes no place of a good one. It expires when it would have if it were good.
@@ -178,7 +238,7 @@ mod tests {
         };
         let latest = Backup::of(&snapshot(3, 1, "")).unwrap();
         let damaged = damaged.iter().map(|id| (*id).to_owned()).collect();
-        plan(series(all, &latest, schedule), &latest, keep, &damaged)
+        plan(series(&all, &latest, schedule), &latest, keep, &damaged)
     }
 
     #[test]
@@ -210,6 +270,50 @@ mod tests {
         assert_eq!(expired(all(), 2, None, &[]), ["1", "0"]);
         assert_eq!(expired(all(), 2, None, &["2"]), ["0"]);
         assert_eq!(expired(all(), 2, None, &["1", "2"]), ["1"]);
+    }
+
+    #[test]
+    fn backup_that_a_recovery_point_needs_outlasts_its_retention() {
+        let home = tempfile::tempdir().unwrap();
+        let config = crate::config::tests::config_in(&home, "secret");
+        let repository = config.open_for_backups(&Default::default(), true).unwrap();
+        let save = |tags: Vec<String>| {
+            let request = BackupRequest {
+                path: "/shop/data".into(),
+                tags,
+                ..BackupRequest::default()
+            };
+            let saved = repository.backup_file(&config.passphrase_file, "file", &request);
+            saved.unwrap().snapshot.id
+        };
+        let of_volume = |name: &str| save([vec![format!("volume={name}")], source().tags(true)].concat());
+        let point = |id: &str| {
+            save(vec![
+                "engenho=point".into(),
+                "cluster=c".into(),
+                crate::catalog::names_tag(id),
+            ])
+        };
+        let [gone, also_gone, needed, _expired, newest] = ["old", "old", "v", "v", "v"].map(of_volume);
+        let points = [&also_gone, &needed, &newest].map(|id| point(id));
+        let keep = Keep {
+            last: 1,
+            ..Keep::default()
+        };
+        let remaining = || {
+            assert!(expire_claims(&repository, "c", keep).unwrap().is_empty());
+            BTreeSet::from_iter(Catalog::read(&repository).unwrap().backups.into_iter().map(|it| it.id))
+        };
+        assert_eq!(
+            remaining(),
+            [&gone, &also_gone, &needed, &newest].map(String::clone).into()
+        );
+        let catalog = Catalog::read(&repository).unwrap();
+        let may_forget =
+            |consent| check_forget(&repository, &catalog, std::slice::from_ref(&needed), consent, "").is_ok();
+        assert!(!may_forget(Consent::Implied) && may_forget(Consent::Named));
+        repository.forget(&points[..2]).unwrap();
+        assert_eq!(remaining(), [gone, also_gone, newest].into());
     }
 
     #[test]

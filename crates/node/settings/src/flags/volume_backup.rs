@@ -146,7 +146,8 @@ impl VolumeBackupFlags {
         }
         Ok(Some(Schedule {
             repository: repository(location, file.clone(), s3)?,
-            interval: interval.max(Duration::from_secs(1)),
+            interval: Some(interval.max(Duration::from_secs(1))),
+            has_rounds: false,
             keep: Keep {
                 last: self.volume_backup_keep.into(),
                 daily: self.volume_backup_keep_daily.into(),

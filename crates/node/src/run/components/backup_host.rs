@@ -74,6 +74,21 @@ impl Host for BackupHost {
         }
     }
 
+    fn has_old_leader(&self) -> bool {
+        if format::has_custody(self.member.level()) {
+            return false;
+        }
+        let leader = self.member.status().leader;
+        let peers = self.member.watch_peer_states();
+        let peers = peers.borrow();
+        let leader = leader.and_then(|leader| peers.get(&leader));
+        leader.is_some_and(|leader| !leader.heartbeat.levels.contains(format::CUSTODY))
+    }
+
+    fn has_kubelet(&self) -> bool {
+        self.kubelet.get().is_some()
+    }
+
     fn freezers(&self, pod_uid: &str) -> anyhow::Result<Vec<PathBuf>> {
         let handles = self.kubelet.get().context("the kubelet is not running")?;
         let freezers = handles.kubelet.pod_freezers(pod_uid);

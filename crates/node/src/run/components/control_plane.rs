@@ -122,6 +122,7 @@ impl ControlPlane {
         let has_controllers = !controllers.without_controllers;
         let volumes = has_volumes.then(|| cx.member.clone());
         let helm = config.helm.clone();
+        let backups = config.volume_backups.clone();
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             engenho_import_target::add_webhook_controller(manager);
@@ -131,8 +132,8 @@ impl ControlPlane {
             own.iter().for_each(|own| own.add_controllers(manager));
             if has_controllers {
                 helm.add_controller(manager);
-                engenho_volume_backup::cluster::add_controller(manager);
             }
+            engenho_volume_backup::cluster::add_controller(manager, &backups, None);
             if let Some(member) = volumes.clone() {
                 engenho_provisioner::add(manager, move || member.incarnation());
                 engenho_snapshotter::add(manager);

@@ -14,15 +14,16 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use revoada_core::Class;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use super::objects::{BACKUPS, Backup, REPOSITORIES, RESTORES, Repository, Restore, SCHEDULES, Schedule, unix_ms};
 use super::planner::{self, Objects, Write};
 use super::summary::{self, Summary};
 use super::view::{Tenant, View};
-use super::{GROUP, TASK_ANNOTATION, dispatch, ledger, roles};
-use crate::ClaimName;
+use super::{GROUP, TASK_ANNOTATION, dispatch, ledger, roles, rounds};
 use crate::service::duty::Peer;
 use crate::task::Incarnation;
+use crate::{ClaimName, orders};
 
 /// Interval between reconciles while there are schedules or objects. Claims and volumes are not watched.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -33,14 +34,20 @@ pub(super) struct Controller {
     context: ControllerContext,
     client: Client,
     recorder: EventRecorder,
+    /// The location of the recovery points.
+    destination: Option<String>,
+    /// The latest view while a round is open.
+    pub views: watch::Sender<Option<Arc<View>>>,
 }
 
 impl Controller {
-    pub(crate) fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext, destination: Option<String>) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME).client().clone(),
             recorder: context.privileged_recorder(Self::NAME),
+            destination,
+            views: watch::Sender::new(None),
         }
     }
 
@@ -93,12 +100,18 @@ impl Controller {
         let summary = namespaces
             .get(summary::NAMESPACE)
             .and_then(|namespace| Summary::of(namespace));
+        let rounds = namespaces.get(summary::NAMESPACE).map(|it| rounds::Status::of(it));
+        let rounds = rounds.filter(|rounds| self.destination.as_ref() == Some(&rounds.location));
+        let keys = [TASK_ANNOTATION, orders::ANNOTATION];
         if objects.is_empty()
+            && rounds.is_none()
             && summary.is_none()
-            && peers.iter().all(|peer| peer.interval_seconds().is_none())
+            && peers
+                .iter()
+                .all(|peer| peer.interval_seconds().is_none() && !peer.takes_orders())
             && nodes
                 .iter()
-                .all(|node| !node.annotations().contains_key(TASK_ANNOTATION))
+                .all(|node| keys.iter().all(|key| !node.annotations().contains_key(*key)))
             && !cache.all::<PersistentVolume>().iter().any(has_ledger)
         {
             return Ok(None);
@@ -119,6 +132,7 @@ impl Controller {
                 .find_map(|namespace| cache.get::<ConfigMap>(&Key::new(namespace, CONFIG_MAP)))
                 .map(|map| Config::of(&map)),
             summary,
+            rounds,
             ..View::default()
         };
         for (name, namespace) in namespaces {
@@ -132,11 +146,7 @@ impl Controller {
             }
         }
         for claim in cache.all::<PersistentVolumeClaim>() {
-            let name = ClaimName {
-                namespace: claim.namespace().unwrap_or_default(),
-                name: claim.name_any(),
-            };
-            view.claims.insert(name, claim);
+            view.claims.insert(ClaimName::of(&claim), claim);
         }
         let parse = serde_json::from_value::<engenho_volume_api::Volume>;
         for volume in self.list((engenho_volume_api::GROUP, "volumes"), parse, errors)? {
@@ -178,7 +188,7 @@ impl Reconciler for Controller {
     fn watch(self: Arc<Self>, on: &Watches) {
         on.reads::<Namespace>().reads::<StorageClass>().reads::<ConfigMap>();
         on.reads::<PersistentVolume>().reads::<PersistentVolumeClaim>();
-        let mut sources = on.singleton().kind::<Node>();
+        let mut sources = on.singleton().kind::<Node>().key(storage_key::KUBE_SYSTEM);
         for plural in [REPOSITORIES, SCHEDULES, BACKUPS, RESTORES] {
             sources = sources.prefix(storage_key::resource(GROUP, plural));
         }
@@ -195,11 +205,15 @@ impl Reconciler for Controller {
         let mut count = errors.len();
         if let Some(view) = self.view(&objects, &mut errors)? {
             let plan = planner::plan(&view, objects);
-            requeue = Requeue::After(if plan.awaits_claim { RESTORE_PERIOD } else { PERIOD });
+            let intervals = view.peers.iter().filter_map(Peer::interval_seconds);
+            let period = intervals.map(|seconds| Duration::from_secs(seconds.div_ceil(4)));
+            let period = period.fold(if plan.awaits_claim { RESTORE_PERIOD } else { PERIOD }, Duration::min);
+            requeue = Requeue::After(period);
             count = errors.len() + plan.writes.len();
             for write in plan.writes {
                 errors.extend(Box::pin(self.write(write)).await.err());
             }
+            self.views.send_replace(view.open_round().map(|_| Arc::new(view)));
         }
         ControlError::partial("objects of volume backups", count, errors).map_or(Ok(requeue), Err)
     }

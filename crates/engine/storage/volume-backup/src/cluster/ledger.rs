@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
+use crate::orders::FIRST_DELAY_MS;
+
 /// Key of the annotation. Its value is a [`Ledger`] as JSON.
 pub(super) const ANNOTATION: &str = "engenho.io/backup-status";
-/// Delay of a claim's first backup, unless the interval is shorter.
-pub(super) const FIRST_DELAY_MS: u64 = 300_000;
 pub(super) const GRACE_MS_MIN: u64 = 60_000;
 const HOUR_MS: u64 = 3_600_000;
 
@@ -22,7 +22,7 @@ pub struct Ledger {
     pub claim: String,
     /// UID of the claim.
     pub claim_uid: String,
-    /// Name of the BackupSchedule; empty for the members' own schedules.
+    /// Name of the BackupSchedule; empty for the schedule in the settings.
     pub schedule: String,
     /// Interval of that schedule.
     pub interval_seconds: u64,

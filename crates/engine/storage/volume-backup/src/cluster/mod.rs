@@ -3,7 +3,8 @@
 //! | Module | Runs on | Purpose |
 //! |---|---|---|
 //! | `admission`, `hook_admission`, `dispatch` | Every API server | Validation; a member's access to its task |
-//! | `controller`, `planner` | The leader | Statuses, tasks for the nodes, new Backups, each claim's [`Ledger`], and the `summary` |
+//! | `controller`, `planner` | The leader | Statuses, tasks and orders for the nodes, new Backups, each claim's [`Ledger`] and `turn`, and the `summary` |
+//! | [`rounds`] | The leader | One backup of every claim for each recovery point |
 //! | `report` | Every replica | Alarms from the stored ledgers. They need neither a leader nor a quorum |
 
 mod admission;
@@ -15,7 +16,9 @@ mod objects;
 mod planner;
 mod report;
 mod roles;
+pub mod rounds;
 mod summary;
+mod turn;
 mod view;
 
 use std::sync::Arc;
@@ -25,6 +28,7 @@ use engenho_controller_runtime::Manager;
 
 pub use self::ledger::Ledger;
 pub use self::report::Report;
+use crate::BackupConfig;
 
 /// The API group of the kinds.
 pub const GROUP: &str = "backup.engenho.io";
@@ -48,8 +52,19 @@ pub fn install(extensions: &mut Extensions, gets_credentials: GetsCredentials) {
     extensions.handlers.push(Arc::new(dispatch::Dispatch(gets_credentials)));
 }
 
-/// Adds the leader's controller.
-pub fn add_controller(manager: &mut Manager) {
-    let controller = controller::Controller::new(manager.context());
+/// Adds the leader's controllers. Rounds need `points`, and a schedule that has them.
+pub fn add_controller(manager: &mut Manager, config: &BackupConfig, points: Option<Arc<dyn rounds::Points>>) {
+    let schedule = config.schedule.as_ref().filter(|schedule| schedule.has_rounds);
+    let destination = schedule.map(|schedule| schedule.repository.location.clone());
+    let controller = controller::Controller::new(manager.context(), destination);
+    if let Some((schedule, points)) = schedule.zip(points) {
+        let rules = rounds::plan::Rules {
+            location: schedule.repository.location.clone(),
+            interval_ms: schedule.interval.map(|interval| interval.as_millis() as u64),
+            timeout_ms: config.timeout.as_millis() as u64,
+        };
+        let driver = rounds::Driver::new(manager.context(), rules, points, controller.views.subscribe());
+        manager.add_reconciler(driver);
+    }
     manager.add_reconciler(controller);
 }

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::dispatch::InvalidSecret;
 use super::ledger::Ledger;
+use super::rounds;
 use super::summary::Summary;
 use crate::ClaimName;
 use crate::service::duty::Peer;
@@ -43,6 +44,8 @@ pub(super) struct View {
     pub secrets: BTreeMap<String, Result<u64, InvalidSecret>>,
     /// The stored summary.
     pub summary: Option<Summary>,
+    /// The state of the rounds, once one has started for the present destination.
+    pub rounds: Option<rounds::Status>,
 }
 
 /// A namespace.
@@ -73,6 +76,12 @@ impl Bound<'_> {
 }
 
 impl View {
+    /// Returns the round whose claims are being backed up.
+    pub(crate) fn open_round(&self) -> Option<rounds::Round> {
+        let running = self.rounds.as_ref()?.running.as_ref()?;
+        running.is_open.then_some(running.round)
+    }
+
     pub(crate) fn is_ready(&self, node: &str) -> bool {
         self.peers.iter().any(|peer| peer.name == node && peer.is_ready)
     }

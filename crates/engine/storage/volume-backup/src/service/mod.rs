@@ -1,14 +1,14 @@
 //! The member's side of volume backups. It needs only a node's credentials.
 
-mod checks;
 pub(crate) mod duty;
 mod exec;
+mod orders;
 mod pause;
 mod peers;
 mod relay;
-mod schedule;
 mod session;
 mod snapshot;
+mod stand_in;
 mod state;
 mod tasks;
 #[cfg(test)]
@@ -33,7 +33,7 @@ use kube::ResourceExt;
 use parking_lot::Mutex;
 use revoada_core::MemberId;
 use serde_json::json;
-use tokio::sync::{Mutex as AsyncMutex, Notify};
+use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -42,11 +42,12 @@ use crate::api::{self, ClaimEvents};
 use crate::catalog::Source;
 use crate::holder::{self, Epoch, Writer};
 use crate::job::{Job, Report, Runner};
+use crate::orders::Duties;
 use crate::orphans::Orphan;
 use crate::relay::{Errand, Purpose};
 use crate::{BackupConfig, Schedule, Verification, notice, now_ms};
 
-/// Period of the checks for new, deleted and due volumes.
+/// Period of the checks for new and deleted volumes.
 const PERIOD: Duration = Duration::from_secs(30);
 /// An unchanged annotation is written again after this time, because the Node may have been replaced.
 const REPUBLISH: Duration = Duration::from_secs(600);
@@ -57,6 +58,10 @@ const KEYS: [&str; 2] = [NODE_ANNOTATION, notice::ANNOTATION];
 pub trait Host: Send + Sync {
     /// Returns the cluster's epoch.
     fn epoch(&self) -> Epoch;
+    /// Returns whether the leader runs 0.4.0, which gives no orders.
+    fn has_old_leader(&self) -> bool;
+    /// Returns whether the kubelet has started.
+    fn has_kubelet(&self) -> bool;
     /// Returns the directories of a pod's cgroup in the freezer's hierarchy. Fails while the kubelet is down.
     fn freezers(&self, pod_uid: &str) -> Result<Vec<PathBuf>>;
     /// Makes the kubelet ignore the failures of the pod's probes that start before this time has passed.
@@ -154,7 +159,7 @@ impl VolumeBackups {
         self.state.lock().records()
     }
 
-    /// Serves backup sessions and runs the schedule until `stop`. `runtime` returns `None` while the kubelet is down.
+    /// Serves backup sessions and follows the leader's orders until `stop`. `runtime` returns `None` while the kubelet is down.
     pub fn run(
         self: Arc<Self>,
         node: BackupSetup,
@@ -207,9 +212,11 @@ impl Service {
             for handle in self.with_state(|state| state.snapshots.clone()) {
                 self.stop.run_until_cancelled(self.drop_snapshot(&handle)).await;
             }
+            let (sender, duties) = watch::channel(Duties::default());
             let loops: [BoxFuture<'_, ()>; _] = [
-                Box::pin(self.run_schedule()),
-                Box::pin(self.run_checks()),
+                Box::pin(self.follow_node(sender, |node| Duties::of(node).unwrap_or_default())),
+                Box::pin(self.follow_volumes(duties.clone())),
+                Box::pin(self.run_orders(duties)),
                 Box::pin(self.run_tasks()),
                 Box::pin(self.publish()),
                 Box::pin(self.find_orphans()),

@@ -18,7 +18,7 @@ use super::duty::Peer;
 use super::{PERIOD, Service};
 use crate::api;
 use crate::identity::{Expected, Identity};
-use crate::notice::{Notice, ORPHANS_MAX};
+use crate::notice::{Notice, ORPHANS_MAX, OrderState};
 use crate::orphans::{Orphan, image_findings};
 
 /// Orphans appear when a member starts in a restored cluster, so the first searches follow each other closely.
@@ -28,17 +28,25 @@ const FIRST_SEARCHES: u64 = 30;
 impl Service {
     pub(super) fn notice(&self) -> Notice {
         let schedule = self.backups.config.schedule.as_ref();
+        let interval = schedule.and_then(|schedule| schedule.interval);
+        let check_interval = self.backups.config.check_interval;
         let orphans = self.orphans.lock().clone();
         self.with_state(|state| Notice {
             repository: schedule.map(|schedule| state.identity_of(&schedule.repository)),
             orphans,
             verified: state.verified.clone(),
-            interval_seconds: schedule.map_or(0, |schedule| schedule.interval.as_secs().max(1)),
+            interval_seconds: interval.map_or(0, |interval| interval.as_secs().max(1)),
             check: schedule
-                .and(self.backups.config.check_interval)
+                .and(check_interval)
                 .map(|_| state.check.clone().unwrap_or_default()),
             damage: schedule.and(state.damage.clone()),
             damaged: state.damaged.clone(),
+            orders: schedule.map(|schedule| OrderState {
+                receipt: state.receipt.clone(),
+                destination: schedule.has_rounds.then(|| schedule.repository.location.clone()),
+                check_interval_ms: check_interval.map(|interval| interval.as_millis() as u64),
+                prune_ms: state.needs_prune.then_some(state.next_prune_ms),
+            }),
         })
     }
 

@@ -1,8 +1,7 @@
-//! The member's saved state of volume backups, and the order of its schedule.
+//! The member's saved state of volume backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use engenho_volume_api::backups::{LastBackup, VolumeBackup, latest_by_claim};
 use foundation::versioned::{Error, Format};
@@ -11,16 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::hooks::Hook;
 use crate::identity::Identity;
 use crate::notice::{Check, DAMAGED_MAX, VERIFIED_MAX};
+use crate::orders::{Latest, Receipt};
 use crate::protocol::Findings;
-use crate::{RepositoryConfig, Verification};
+use crate::{RepositoryConfig, Schedule, Verification};
 
 pub(super) const FILE_NAME: &str = "volume-backups.json";
 pub(super) const FORMAT: Format = Format { version: 1 };
 
-/// Delay of a volume's first backup, unless the interval is shorter.
-const FIRST_DELAY: Duration = Duration::from_secs(5 * 60);
-/// Delay after a failed or skipped backup, unless the interval is shorter.
-const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
 const NOT_RESTORABLE: &str =
     "the last backup is damaged: run `engenho volume check --read-data --repair`, and then back the claim up again";
 /// Half of the size that all annotations of a Node may have.
@@ -58,6 +54,9 @@ pub(super) struct State {
     pub damaged: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<Leftovers>,
+    /// The result of the leader's latest order, which a restart must not repeat.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receipt: Option<Receipt>,
 }
 
 /// The files that the task of a Restore may leave behind.
@@ -82,30 +81,15 @@ pub(super) struct Entry {
     pub turn_ms: Option<u64>,
     /// True if that turn made no backup.
     pub needs_retry: bool,
+    /// True if the leader knows of that turn.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_ordered: bool,
     /// Whether the claim had opted out when this node could last read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub opts_out: Option<bool>,
     /// The last backup, once it was found damaged. It counts again if it is verified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damaged: Option<LastBackup>,
-}
-
-/// The order of the namespaces. After a backup, its namespace yields to the others for as long as that took, so a
-/// tenant's slow hooks or huge sparse files cannot use up their time.
-#[derive(Default)]
-pub(super) struct FairQueue(BTreeMap<String, Instant>);
-
-impl FairQueue {
-    /// Accounts for a backup, and forgets the namespaces without volumes.
-    pub(crate) fn charge(&mut self, state: &State, record: &VolumeBackup, started: Instant, ended: Instant) {
-        let known = BTreeSet::from_iter(state.volumes.values().map(|entry| namespace(&entry.record)));
-        self.0.retain(|name, _| known.contains(name.as_str()));
-        self.0.insert(namespace(record).to_owned(), ended + (ended - started));
-    }
-}
-
-fn namespace(record: &VolumeBackup) -> &str {
-    record.claim.split('/').next().unwrap_or_default()
 }
 
 impl State {
@@ -211,11 +195,12 @@ impl State {
         latest_by_claim(self.volumes.values().map(|entry| entry.record.clone()).collect())
     }
 
-    /// Returns the longest-waiting due volume of the namespace that is first in the queue.
-    pub(crate) fn next_due(&self, queue: &FairQueue, interval: Duration, now_ms: u64) -> Option<VolumeBackup> {
-        let due = self.volumes.values().filter(|entry| entry.is_due(interval, now_ms));
-        let next = due.min_by_key(|entry| (queue.0.get(namespace(&entry.record)), entry.turn_ms))?;
-        Some(next.record.clone())
+    /// Returns the start of a backup that the member has scheduled itself, if the volume is not due again yet.
+    pub(crate) fn own_turn_ms(&self, volume: &str, schedule: &Schedule, now_ms: u64) -> Option<u64> {
+        let entry = self.volumes.get(volume)?;
+        let is_current = !entry.needs_retry && !entry.is_due(schedule, now_ms) && entry.record.last.is_some();
+        let is_own = !entry.is_ordered && !schedule.has_rounds && self.repository == schedule.repository.location;
+        entry.turn_ms.filter(|_| is_current && is_own && !entry.record.excluded)
     }
 
     /// Returns the value of the Node's annotation. If not all records fit, the oldest are kept.
@@ -235,27 +220,31 @@ impl State {
 }
 
 impl Entry {
-    /// Returns whether this member's schedule has been backing the volume up.
-    pub(crate) fn had_backups(&self) -> bool {
-        self.turn_ms.is_some() && (self.record.last.is_some() || self.damaged.is_some()) && !self.record.excluded
+    pub(crate) fn set_excluded(&mut self, is_excluded: bool) {
+        if is_excluded && !self.record.excluded {
+            self.record.error = None;
+        }
+        // A volume that another node backs up must not look like one that has opted out.
+        if is_excluded {
+            self.opts_out.get_or_insert(self.record.excluded);
+        }
+        self.record.excluded = is_excluded;
     }
 
-    fn is_due(&self, interval: Duration, now_ms: u64) -> bool {
-        let (from_ms, delay) = match self.turn_ms {
-            None => (self.record.since_ms, FIRST_DELAY),
-            Some(turn_ms) if self.needs_retry => (turn_ms, RETRY_DELAY),
-            Some(turn_ms) => (turn_ms, interval),
+    pub(crate) fn is_due(&self, schedule: &Schedule, now_ms: u64) -> bool {
+        let latest = match self.turn_ms {
+            None => Latest::None(self.record.since_ms),
+            Some(turn_ms) if self.needs_retry => Latest::Failed(turn_ms),
+            Some(turn_ms) => Latest::Saved(turn_ms),
         };
-        // A time far in the future means that the clock was set back.
-        Duration::from_millis(now_ms.abs_diff(from_ms)) >= delay.min(interval)
+        let interval = schedule.interval;
+        interval.is_some_and(|interval| latest.is_due(interval.as_millis() as u64, now_ms))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const HOUR: Duration = Duration::from_secs(3600);
 
     #[test]
     fn file_of_version_1_is_read_in_full() {
@@ -296,43 +285,24 @@ mod tests {
     }
 
     #[test]
-    fn namespace_with_slow_backups_yields_to_the_others() {
-        let (mut state, mut queue, mut now) = (State::default(), FairQueue::default(), Instant::now());
-        for claim in ["a/1", "a/2", "a/3", "z/1"] {
-            state.entry("n1", claim, claim, 0);
-        }
-        let mut order = String::new();
-        for _ in 0..10 {
-            let record = state.next_due(&queue, HOUR, 1 << 30).unwrap();
-            let ended = now + if namespace(&record) == "a" { 5 * HOUR } else { HOUR };
-            queue.charge(&state, &record, now, ended);
-            order.push_str(namespace(&record));
-            now = ended;
-        }
-        assert_eq!(order, "azzzzazzzz");
-    }
-
-    #[test]
-    fn volume_is_due_after_its_delay_or_a_clock_step() {
-        for (turn_ms, needs_retry, due_ms) in [
-            (None, false, 300_000),
-            (Some(0), true, 900_000),
-            (Some(0), false, 3_600_000),
-        ] {
-            let entry = Entry {
-                turn_ms,
-                needs_retry,
-                ..Entry::default()
-            };
-            assert!(!entry.is_due(HOUR, due_ms - 1) && entry.is_due(HOUR, due_ms));
-        }
-        assert!(
-            Entry {
-                turn_ms: Some(u64::MAX),
-                ..Entry::default()
-            }
-            .is_due(HOUR, 0)
-        );
+    fn only_a_recent_backup_of_the_members_own_scheduling_covers_an_order() {
+        let schedule = Schedule {
+            repository: RepositoryConfig::default(),
+            interval: Some(std::time::Duration::from_secs(1)),
+            keep: crate::Keep::default(),
+            has_rounds: false,
+        };
+        let covered = |change: fn(&mut Entry), now_ms| {
+            let mut state = State::default();
+            let entry = state.entry("n1", "v", "shop/data", 0);
+            (entry.turn_ms, entry.record.last) = (Some(5), Some(LastBackup::default()));
+            change(entry);
+            state.own_turn_ms("v", &schedule, now_ms)
+        };
+        assert_eq!(covered(|_| (), 1_004), Some(5));
+        assert_eq!(covered(|_| (), 1_005), None);
+        assert_eq!(covered(|entry| entry.is_ordered = true, 6), None);
+        assert_eq!(covered(|entry| entry.needs_retry = true, 6), None);
     }
 
     #[test]

@@ -49,22 +49,27 @@ impl Service {
                 }
             }
         };
-        tokio::join!(Box::pin(self.follow_node(sender)), Box::pin(work));
+        let task_of = |node: &Node| node.annotations().get(TASK_ANNOTATION).cloned();
+        tokio::join!(Box::pin(self.follow_node(sender, task_of)), Box::pin(work));
     }
 
-    async fn follow_node(&self, assigned: watch::Sender<Option<String>>) {
+    /// Sends each change of what `read` finds in this member's Node.
+    pub(super) async fn follow_node<T: Clone + Default + PartialEq>(
+        &self,
+        sender: watch::Sender<T>,
+        read: fn(&Node) -> T,
+    ) {
         // This is the kubelet's watch, so it costs no request.
         let own = Watch::new(Selector::name(&self.node.name)).paged();
         let mut events = self.node.client.all::<Node>().watch(own);
-        let task_of = |node: &Node| node.annotations().get(TASK_ANNOTATION).cloned();
         loop {
-            let task = match events.next().await {
-                WatchEvent::Listed(list) => list.objects().last().as_ref().and_then(task_of),
-                WatchEvent::Applied(node) => task_of(&node),
-                WatchEvent::Deleted(_) => None,
+            let found = match events.next().await {
+                WatchEvent::Listed(list) => list.objects().last().as_ref().map(read).unwrap_or_default(),
+                WatchEvent::Applied(node) => read(&node),
+                WatchEvent::Deleted(_) => T::default(),
                 WatchEvent::Failed(_) => continue,
             };
-            assigned.send_if_modified(|known| std::mem::replace(known, task.clone()) != task);
+            sender.send_if_modified(|known| std::mem::replace(known, found.clone()) != found);
         }
     }
 

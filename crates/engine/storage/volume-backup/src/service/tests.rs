@@ -20,6 +20,14 @@ impl Host for Idle {
         Epoch::default()
     }
 
+    fn has_old_leader(&self) -> bool {
+        false
+    }
+
+    fn has_kubelet(&self) -> bool {
+        true
+    }
+
     fn freezers(&self, _: &str) -> Result<Vec<PathBuf>> {
         Ok(Vec::new())
     }
@@ -208,25 +216,6 @@ async fn hook_that_freezes_a_local_path_volume_never_runs() {
         let (_, _, grant) = begin(service(dir.path(), pre, &commands)).await;
         assert!(grant.unwrap_err().contains("would freeze the host"));
         assert!(commands.lock().is_empty());
-    }
-}
-
-#[tokio::test]
-async fn claim_whose_data_has_left_is_unattended_unless_it_opts_out() {
-    for (value, is_unattended) in [("true", true), ("false", false)] {
-        let dir = tempfile::tempdir().unwrap();
-        let service = service_with(
-            dir.path(),
-            "a",
-            &Commands::default(),
-            &json!({"engenho.io/backup": value}),
-        );
-        std::fs::remove_file(dir.path().join("records/pvc-u.json")).unwrap();
-        service.record("pvc-u", "shop/data", Ok(LastBackup::default())).await;
-        let record = service.backups.records().remove(0);
-        let claim = "shop/data".parse().unwrap();
-        let duty = service.duty(&record, &claim).await.unwrap();
-        assert_eq!(matches!(duty, schedule::Duty::Unattended(_)), is_unattended);
     }
 }
 

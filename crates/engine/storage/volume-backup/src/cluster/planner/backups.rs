@@ -11,6 +11,9 @@ use super::{
 };
 use crate::task::{Outcome, Work};
 
+pub(in crate::cluster) const UNSUPPORTED: &str =
+    "the volume is not of a built-in provisioner: annotate the claim with engenho.io/backup=false";
+
 pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
     let repositories = &objects.repositories;
     let mut expired = Vec::new();
@@ -59,8 +62,7 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
 /// Returns the node that is to back up a claim.
 pub(super) fn node_for<'a>(view: &View, bound: &Bound<'a>, repository: &Repository) -> Result<&'a str, Obstacle> {
     let Some(holders) = &bound.holders else {
-        let message = "the volume is not of a built-in provisioner: annotate the claim with engenho.io/backup=false";
-        return Err(("UnsupportedVolume", message.to_owned()));
+        return Err(("UnsupportedVolume", UNSUPPORTED.to_owned()));
     };
     if let Some(node) = holders.iter().find(|node| may_run(view, repository, node)) {
         return Ok(node);

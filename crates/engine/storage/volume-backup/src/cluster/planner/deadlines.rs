@@ -1,4 +1,4 @@
-//! The ledger of each claim, from its BackupSchedules and from the members' own schedules.
+//! The ledger of each claim, from its BackupSchedules and from the schedule in the settings.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use serde_json::json;
 use super::super::ledger::{ANNOTATION, GRACE_MS_MIN, Ledger, deadline_ms};
 use super::super::summary::Lost;
 use super::super::view::Bound;
-use super::{Plan, View, Write, has_passed, is_future};
-use crate::service::duty::{Peer, scheduled_node};
+use super::{Plan, View, Write, has_passed, in_charge, is_future};
+use crate::service::duty::Peer;
 use crate::service::volumes::opts_out;
 use crate::{ClaimName, api};
 
@@ -191,7 +191,7 @@ fn judge(
 }
 
 /// Returns whether the node that made `last` has dropped it from its record, and has not just lost its state.
-fn has_forgotten(record: &VolumeBackup, last: &LastBackup) -> bool {
+pub(super) fn has_forgotten(record: &VolumeBackup, last: &LastBackup) -> bool {
     let has_recorded = record.attempt_ms >= last.time_ms && (record.error.is_none() || record.since_ms <= last.time_ms);
     has_recorded && record.last.as_ref().is_none_or(|own| own.time_ms < last.time_ms)
 }
@@ -209,8 +209,7 @@ fn of_members(
 ) -> Option<Expectation> {
     let holders = bound.holders.as_deref().filter(|_| !bound.opts_out())?;
     let claim = name.to_string();
-    let in_charge = scheduled_node(&claim, Some(holders), &view.peers);
-    let in_charge = view.peers.iter().find(|peer| Some(peer.name.as_str()) == in_charge);
+    let in_charge = in_charge(view, name, bound);
     if is_covered && in_charge.is_none() {
         return None;
     }

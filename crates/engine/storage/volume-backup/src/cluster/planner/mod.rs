@@ -8,6 +8,7 @@ mod deadlines;
 mod repositories;
 mod restores;
 mod schedules;
+mod settings;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,9 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
+pub(super) use self::backups::UNSUPPORTED;
+pub(super) use self::schedules::RETRIES_MS;
+pub(super) use self::settings::in_charge;
 use super::TASK_ANNOTATION;
 use super::objects::{Backup, DAY_MS, Phase, Repository, Restore, Schedule, Task, time, unix_ms};
 use super::view::View;
@@ -113,6 +117,7 @@ pub(super) fn plan(view: &View, mut objects: Objects) -> Plan {
     backups::plan(view, &mut objects, &mut plan);
     restores::plan(view, &mut objects, &mut plan);
     let expectations = schedules::plan(view, &mut objects, &mut plan);
+    settings::plan(view, &mut plan);
     let lost = deadlines::plan(view, expectations, &mut plan);
     summary::plan(view, &objects, lost, &mut plan);
     let running = start_tasks(view, &mut objects, &mut plan);

@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::super::API_VERSION;
-use super::super::ledger::{FIRST_DELAY_MS, Ledger, deadline_ms};
+use super::super::ledger::{Ledger, deadline_ms};
 use super::super::objects::{
     BACKUPS, Backup, DAY_MS, Phase, Repository, Schedule, collection, interval_ms, time, unix_ms,
 };
@@ -18,10 +18,11 @@ use super::backups::node_for;
 use super::deadlines::{Expectation, of_lost, since_ms, verification};
 use super::{Objects, Obstacle, Plan, View, Write, has_passed, is_future, usable};
 use crate::ClaimName;
+use crate::orders::FIRST_DELAY_MS;
 use crate::service::volumes::opts_out;
 
 /// Delays after the first, second and further failures in a row. As many failed Backups are kept.
-const RETRIES_MS: [u64; 3] = [60_000, 300_000, 900_000];
+pub(in crate::cluster) const RETRIES_MS: [u64; 3] = [60_000, 300_000, 900_000];
 
 /// Returns, for each claim, the expectation with the earliest deadline.
 pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) -> BTreeMap<ClaimName, Expectation> {

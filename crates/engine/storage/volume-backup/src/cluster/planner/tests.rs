@@ -1,3 +1,5 @@
+mod settings;
+
 use std::sync::Arc;
 
 use engenho_volume_api::local_path::{Config, SHARED, SHARED_NODE};
