@@ -30,6 +30,16 @@ impl Volume {
         staying.map(|(node, _)| node.as_str()).collect()
     }
 
+    /// Returns the nodes that report a replica, or should have one and have not denied it.
+    pub fn possible_holders(&self) -> Vec<&str> {
+        let report = |node: &str| self.status.nodes.get(node)?.report.as_ref();
+        let mut nodes = self.replica_nodes();
+        nodes.retain(|node| report(node).is_none_or(|report| report.replica.is_none() && report.problem.is_some()));
+        let reporting = self.status.nodes.keys().map(String::as_str);
+        nodes.extend(reporting.filter(|node| report(node).is_some_and(|report| report.replica.is_some())));
+        nodes
+    }
+
     /// Returns the size that the replicas have reached.
     pub fn usable_bytes(&self) -> u64 {
         self.record().map_or(0, |record| record.ready_bytes)

@@ -77,7 +77,12 @@ impl LocalPath {
         if is_absent(&self.path) {
             require_no_restore(records, NEW_CLAIM)
                 .map_err(|_| VolumeError::Invalid(format!("volume {name} waits for a restore to begin")))?;
-            if !self.is_new || records.file(name).exists() || records.hold_file(name).exists() {
+            if records.file(name).exists() || records.hold_file(name).exists() {
+                return Err(self.lost(name));
+            }
+            if !self.is_new {
+                // A machine that replaces a lost one has no record, and only recorded volumes get a finding.
+                records.save(name, &self.record(None))?;
                 return Err(self.lost(name));
             }
             require_mounted(&self.path, records, &mounts)?;
@@ -93,15 +98,7 @@ impl LocalPath {
             return Err(self.lost(name));
         }
         let points = mounts.into_iter().map(|mount| mount.point);
-        let record = Record {
-            path: self.path.clone(),
-            is_deleted: self.is_deleted,
-            missed_unix_s: None,
-            claim: self.claim.clone(),
-            moved_to: self.moved_to.clone(),
-            request_bytes: self.request_bytes,
-            mount: points.filter(|point| resolved.starts_with(point)).max(),
-        };
+        let record = self.record(points.filter(|point| resolved.starts_with(point)).max());
         if records.get(name).as_ref() == Some(&record) {
             return Ok(());
         }
@@ -112,6 +109,18 @@ impl LocalPath {
                 Ok(())
             }
             saved => saved,
+        }
+    }
+
+    fn record(&self, mount: Option<PathBuf>) -> Record {
+        Record {
+            path: self.path.clone(),
+            is_deleted: self.is_deleted,
+            missed_unix_s: None,
+            claim: self.claim.clone(),
+            moved_to: self.moved_to.clone(),
+            request_bytes: self.request_bytes,
+            mount,
         }
     }
 
@@ -166,8 +175,8 @@ pub(crate) fn missing_data(name: &str, path: &Path) -> Finding {
     let path = path.display();
     let message = format!("the data of local-path volume {name} is missing: the directory {path} does not exist");
     let remedy = format!(
-        "mount its disk or move the directory back; if no pod ever mounted the volume, or to start with an empty one, \
-         run `mkdir -p -m 777 {path}` on the node"
+        "mount its disk or move the directory back, or restore its backup with `engenho volume restore --all` on the \
+         node; if no pod ever mounted the volume, or to start with an empty one, run `mkdir -p -m 777 {path}` on the node"
     );
     Finding::warning("VolumeDataMissing", message, remedy)
 }

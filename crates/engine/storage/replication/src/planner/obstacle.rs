@@ -26,7 +26,7 @@ pub enum Obstacle {
     Unavailable(Causes),
     #[error(
         "the cluster was restored, and the newest copy is not known: {0}; failing that, choose a copy with \
-         `engenho volume recover`"
+         `engenho volume recover` or, if none is left, restore a backup with `engenho volume restore`"
     )]
     Undecided(Causes),
     #[error(
