@@ -37,6 +37,7 @@ mod shared_cluster;
 mod shop;
 mod signed;
 mod tasks;
+mod timeline;
 mod volume_backup;
 mod volumes;
 mod wasm;
