@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +22,9 @@ use crate::reader::Reader;
 use crate::repository::{Repository, Snapshot};
 use crate::storage::{file_name, hex};
 use crate::walk::{Entries, Item, Report, Source};
+
+/// Size of one read of a large file.
+const READ_BYTES: usize = 256 << 10;
 
 /// The labels of a new snapshot, and its parent.
 #[derive(Clone, Debug, Default)]
@@ -94,7 +97,33 @@ impl ReadSource for Input {
     }
 
     fn entries(&self) -> Self::Iter {
-        Box::new(self.0.lock().take().into_iter().flatten().map(Ok))
+        let buffered = |mut item: Item| {
+            if item.node.meta.size > READ_BYTES as u64 {
+                let buffer = |open| Box::new(Buffered(BufReader::with_capacity(READ_BYTES, open))) as Self::Open;
+                item.open = item.open.map(buffer);
+            }
+            Ok(item)
+        };
+        Box::new(self.0.lock().take().into_iter().flatten().map(buffered))
+    }
+}
+
+/// The content of a large file. rustic_core's chunker asks for 4 KiB at a time, and after a short read never again for
+/// more than it got. So each read is filled up.
+struct Buffered(BufReader<Box<dyn Read + Send>>);
+
+impl Read for Buffered {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match self.0.read(&mut buffer[filled..]) {
+                Ok(0) => break,
+                Ok(count) => filled += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(filled)
     }
 }
 
@@ -380,5 +409,18 @@ impl Repository {
             Err(Error::Format(_)) => Ok(None),
             walked => walked.map(|()| Some(count)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffered_reads_are_short_only_at_the_end() {
+        let runs = io::repeat(1).take(5).chain(io::repeat(2).take(READ_BYTES as u64));
+        let mut content = Buffered(BufReader::with_capacity(READ_BYTES, Box::new(runs)));
+        let counts = Vec::from_iter((0..66).map(|_| content.read(&mut [0; 4096]).unwrap()));
+        assert_eq!(counts, [&[4096; 64][..], &[5, 0]].concat());
     }
 }

@@ -124,7 +124,7 @@ impl Storage for Directory {
             let Some(mut file) = if_found(File::open(path))? else {
                 return Ok(None);
             };
-            let mut content = Vec::new();
+            let mut content = Vec::with_capacity(range.len().min(file.metadata()?.len() as usize));
             file.seek(SeekFrom::Start(range.start as u64))?;
             file.take(range.len() as u64).read_to_end(&mut content)?;
             Ok(Some(Bytes::from(content)))

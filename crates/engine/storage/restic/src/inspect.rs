@@ -38,9 +38,7 @@ impl Repository {
 
     /// Measures what [`Self::restore_path`] would write.
     pub fn size_of_path(&self, id: &str, path: &Path) -> Result<SnapshotSize> {
-        let _lock = self.lock_if_possible()?;
-        let snapshot = self.find(id)?;
-        self.with_reader(|reader| {
+        self.peek_at_snapshot(id, |reader, snapshot| {
             let zeros = hash(&vec![0; ZERO_BLOB_BYTES]);
             let mut size = SnapshotSize::default();
             let mut linked = BTreeSet::new();
@@ -52,8 +50,8 @@ impl Repository {
                 }
                 Ok(())
             };
-            match lookup(reader, &snapshot, path)? {
-                None => reader.walk(top_directory(reader, &snapshot)?.0, &mut add)?,
+            match lookup(reader, snapshot, path)? {
+                None => reader.walk(top_directory(reader, snapshot)?.0, &mut add)?,
                 Some(node) => {
                     add(&node)?;
                     if node.is_dir() {
@@ -68,12 +66,10 @@ impl Repository {
     /// Reads and verifies everything that a restore of the snapshot would, and writes no file. Returns the totals that
     /// the restore would, or fails at the first damage.
     pub fn verify(&self, id: &str) -> Result<Restored> {
-        let _lock = self.lock_if_possible()?;
-        let snapshot = self.find(id)?;
-        self.with_reader(|reader| {
+        self.with_snapshot(id, |reader, snapshot| {
             let mut totals = Restored::default();
             let mut blobs = BTreeSet::new();
-            reader.walk(top_directory(reader, &snapshot)?.0, &mut |node| {
+            reader.walk(top_directory(reader, snapshot)?.0, &mut |node| {
                 totals.count(node);
                 blobs.extend(node.content.iter().flatten().map(|id| id.into_inner()));
                 Ok(())

@@ -215,13 +215,16 @@ impl Lease {
         Ok(())
     }
 
-    fn try_acquire(&self) -> Result<()> {
+    fn try_acquire(&self, is_retry: bool) -> Result<()> {
         if self.access == Access::Exclusive && self.storage.is_remote() {
             // An exclusive lock that cannot be removed would block all backups. A shared one finds that out.
             let (probe, _) = self.write(Access::Shared)?;
             self.storage.remove(&file_name(&probe))?;
         }
-        self.check_others(None)?;
+        // A shared lock seldom meets a conflict, so its first attempt saves this request.
+        if is_retry || self.access == Access::Exclusive {
+            self.check_others(None)?;
+        }
         let own = self.write(self.access)?;
         *self.held.write() = Some(own);
         self.check_others(Some(own.0)).inspect_err(|_| self.release())
@@ -243,7 +246,7 @@ impl Lock {
             held: RwLock::new(None),
         });
         let (started, mut backoff) = (Instant::now(), BACKOFF);
-        while let Err(error) = lease.try_acquire() {
+        while let Err(error) = lease.try_acquire(backoff.failures() > 0) {
             let left = wait.saturating_sub(started.elapsed());
             if left.is_zero() || !matches!(error, Error::Locked { .. }) {
                 return Err(error);

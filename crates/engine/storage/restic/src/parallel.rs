@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// Maximum number of simultaneous requests. restic makes 5.
 pub(crate) const REQUESTS_MAX: usize = 8;
@@ -32,6 +32,20 @@ pub(crate) fn map<T: Sync, R: Send>(
         Ok(())
     })?;
     Ok(results.into_inner().into_iter().flatten().collect())
+}
+
+/// Runs two requests at a time.
+pub(crate) fn join<A: Send, B: Send>(
+    first: impl Fn() -> Result<A> + Sync,
+    second: impl Fn() -> Result<B> + Sync,
+) -> Result<(A, B)> {
+    let results = Mutex::new((None, None));
+    run(2, 2, &|position| match position {
+        0 => first().map(|result| results.lock().0 = Some(result)),
+        _ => second().map(|result| results.lock().1 = Some(result)),
+    })?;
+    let (first, second) = results.into_inner();
+    first.zip(second).ok_or(Error::Cancelled)
 }
 
 fn run(count: usize, workers: usize, work: &(dyn Fn(usize) -> Result<()> + Sync)) -> Result<()> {

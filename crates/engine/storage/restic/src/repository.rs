@@ -251,10 +251,48 @@ impl Repository {
 
     /// Runs `work`, and remembers the damaged packs that it comes across.
     pub(crate) fn with_reader<T>(&self, work: impl FnOnce(&Reader) -> Result<T>) -> Result<T> {
-        let reader = self.reader()?;
-        let result = work(&reader);
+        self.using(&self.reader()?, work)
+    }
+
+    fn using<T>(&self, reader: &Reader, work: impl FnOnce(&Reader) -> Result<T>) -> Result<T> {
+        let result = work(reader);
         self.suspects.lock().extend(reader.damaged_packs());
         result
+    }
+
+    fn snapshot_and_reader(&self, id: &str) -> Result<(SnapshotFile, Reader)> {
+        parallel::join(|| self.find(id), || self.reader())
+    }
+
+    /// Runs `work` on the snapshot whose ID begins with `id`, under a lock if possible. The index is loaded while the
+    /// lock is taken, and then brought up to date.
+    pub(crate) fn with_snapshot<T>(
+        &self,
+        id: &str,
+        work: impl FnOnce(&Reader, &SnapshotFile) -> Result<T>,
+    ) -> Result<T> {
+        let (lock, (snapshot, mut reader)) =
+            parallel::join(|| self.lock_if_possible(), || self.snapshot_and_reader(id))?;
+        if !self.storage.is_read_only() {
+            reader.index.update(&*self.storage, &self.key)?;
+        }
+        let result = self.using(&reader, |reader| work(reader, &snapshot));
+        drop(lock);
+        result
+    }
+
+    /// As [`Self::with_snapshot`], for short work that can be repeated. It takes the lock only to tell damage from the
+    /// effect of a prune.
+    pub(crate) fn peek_at_snapshot<T>(
+        &self,
+        id: &str,
+        work: impl Fn(&Reader, &SnapshotFile) -> Result<T>,
+    ) -> Result<T> {
+        let (snapshot, reader) = self.snapshot_and_reader(id)?;
+        match work(&reader, &snapshot) {
+            Err(error) if error.is_damage() => self.with_snapshot(id, work),
+            result => result,
+        }
     }
 
     /// Returns a handle whose requests stop waiting for the storage once `is_cancelled` is set.

@@ -71,8 +71,6 @@ impl Repository {
                 location: target.display().to_string(),
             });
         }
-        let _lock = self.lock_if_possible()?;
-        let snapshot = self.find(id)?;
         // The files must not inherit ACLs from the target's parent.
         for name in ["system.posix_acl_default", "system.posix_acl_access"] {
             match rustix::fs::fremovexattr(&root, name) {
@@ -80,11 +78,11 @@ impl Repository {
                 Err(error) => return Err(failed(error.into())),
             }
         }
-        self.with_reader(|reader| {
-            let (nodes, top) = match lookup(reader, &snapshot, path)? {
+        self.with_snapshot(id, |reader, snapshot| {
+            let (nodes, top) = match lookup(reader, snapshot, path)? {
                 Some(node) => (vec![node], None),
                 None => {
-                    let (tree, top) = top_directory(reader, &snapshot)?;
+                    let (tree, top) = top_directory(reader, snapshot)?;
                     (reader.tree(tree)?.nodes, top)
                 }
             };

@@ -16,6 +16,9 @@ use crate::{Bucket, CONTENT_MD5, SIGNED_FOR, Sign, checksum, not_s3, read_past};
 /// Maximum size of an object that is read into memory.
 const OBJECT_BYTES_MAX: usize = 512 << 20;
 
+/// The most memory that an announced length reserves.
+const PREALLOCATED_BYTES_MAX: u64 = 16 << 20;
+
 /// Maximum number of pages in a recursive listing.
 const PAGES_MAX: usize = 50_000;
 
@@ -69,6 +72,18 @@ impl Download {
     pub async fn chunk(&mut self) -> Result<Option<Bytes>> {
         Ok(self.0.chunk().await.map_err(engenho_http::Error::from)?)
     }
+}
+
+/// Reads until the body ends or has more than `bytes_max`, into one allocation if its length is announced.
+async fn read_body(answer: &mut Response, bytes_max: usize) -> Result<Vec<u8>, engenho_http::Error> {
+    let announced = answer.content_length().unwrap_or(0).min(PREALLOCATED_BYTES_MAX);
+    let mut body = Vec::with_capacity(announced as usize);
+    while body.len() <= bytes_max
+        && let Some(piece) = answer.chunk().await?
+    {
+        body.extend_from_slice(&piece);
+    }
+    Ok(body)
 }
 
 impl Bucket {
@@ -151,7 +166,7 @@ impl Bucket {
                 Err(refusal) => return Err(refusal.error(&failed)),
             };
             // Only a stall ends it, because several large reads may share a slow line.
-            match engenho_http::read_past(&mut answer, bytes_max).await {
+            match read_body(&mut answer, bytes_max).await {
                 Ok(body) => {
                     let length = body.len();
                     ensure!(length <= bytes_max, "{failed}: the object is too large");

@@ -14,6 +14,7 @@ use crate::error::Result;
 struct Remote {
     files: Arc<dyn Storage>,
     pack_reads: AtomicUsize,
+    writes: AtomicUsize,
     /// Prefixes of the files that cannot be removed.
     protected: Mutex<Vec<&'static str>>,
 }
@@ -39,6 +40,7 @@ impl Storage for Remote {
     }
 
     fn write(&self, name: &str, content: Bytes) -> Result<()> {
+        self.writes.fetch_add(1, Ordering::Relaxed);
         self.files.write(name, content)
     }
 
@@ -63,6 +65,7 @@ fn remote_fixture() -> (Fixture, Arc<Remote>) {
     let remote = Arc::new(Remote {
         files: fixture.repository.storage.clone(),
         pack_reads: AtomicUsize::new(0),
+        writes: AtomicUsize::new(0),
         protected: Mutex::default(),
     });
     fixture.repository.storage = remote.clone();
@@ -94,6 +97,19 @@ fn restore_reads_each_pack_once_also_beyond_path_max() {
     assert_same(&fixture.volume.join("file-11"), &target.path().join("file-11"));
     let deepest = descend(target.path(), false);
     assert_eq!(fs::read(metadata::path_of(&deepest).join("file")).unwrap(), b"deep");
+}
+
+#[test]
+fn size_takes_a_lock_only_to_confirm_damage() {
+    let (fixture, remote) = remote_fixture();
+    fixture.add_files(0..1, 100);
+    let id = fixture.backup(None).unwrap().id;
+    remote.writes.store(0, Ordering::Relaxed);
+    assert_eq!(fixture.repository.size(&id).unwrap().size_bytes, 100);
+    assert_eq!(remote.writes.load(Ordering::Relaxed), 0);
+    fs::remove_dir_all(fixture.home.path().join("repository/data")).unwrap();
+    assert!(fixture.repository.size(&id).unwrap_err().is_damage());
+    assert_eq!(remote.writes.load(Ordering::Relaxed), 1);
 }
 
 #[test]
