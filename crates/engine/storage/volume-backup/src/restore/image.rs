@@ -149,7 +149,7 @@ impl LocalNode {
         if !volume.is_populated() || here.is_some_and(|entry| entry.image.is_some() || entry.problem.is_some()) {
             return Ok(false);
         }
-        for node in possible_holders(volume) {
+        for node in volume.possible_holders() {
             if node != self.node && self.get::<Node>(node).await?.is_some() {
                 return Ok(false);
             }
@@ -198,16 +198,6 @@ impl LocalNode {
     }
 }
 
-/// Returns the nodes that report a replica, or should have one and have not denied it.
-fn possible_holders(volume: &Volume) -> Vec<&str> {
-    let report = |node: &str| volume.status.nodes.get(node)?.report.as_ref();
-    let mut nodes = volume.replica_nodes();
-    nodes.retain(|node| report(node).is_none_or(|report| report.replica.is_none() && report.problem.is_some()));
-    let reporting = volume.status.nodes.keys().map(String::as_str);
-    nodes.extend(reporting.filter(|node| report(node).is_some_and(|report| report.replica.is_some())));
-    nodes
-}
-
 /// Returns the spec of the new Volume. It has the settings of the old one, or else those of the StorageClass.
 pub(super) fn new_spec(binding: &Binding, old: Option<&Volume>, node: &str) -> Result<VolumeSpec> {
     let (replicas, fs_type, allowed_topologies) = match (old, &binding.class) {
@@ -247,7 +237,7 @@ pub(super) fn new_spec(binding: &Binding, old: Option<&Volume>, node: &str) -> R
     })
 }
 
-pub(super) fn parse_bytes(quantity: &str) -> Result<u64> {
+pub(crate) fn parse_bytes(quantity: &str) -> Result<u64> {
     Ok(u64::try_from(Quantity::parse(quantity)?.value())?)
 }
 
@@ -392,7 +382,7 @@ mod tests {
             }},
         });
         assert_eq!(
-            possible_holders(&from_value(volume).unwrap()),
+            from_value::<Volume>(volume).unwrap().possible_holders(),
             ["broken", "silent", "stale", "unlisted"]
         );
     }

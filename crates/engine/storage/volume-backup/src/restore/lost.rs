@@ -1,11 +1,12 @@
-//! The choice of the claims and backups for `restore --all`.
+//! The claims that lack their data, and the choice of their backups for `restore --all`.
 
 use anyhow::{Result, anyhow, ensure};
 use engenho_client::Selector;
+use engenho_mounts::local_path::Placement;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::{Binding, Condition, Recovery};
+use super::{Binding, Condition, Kind, LocalNode, Recovery};
 use crate::catalog::Backup;
 use crate::lineage::Catalog;
 use crate::{ClaimName, api};
@@ -19,6 +20,19 @@ pub struct LostClaims {
     pub skipped: Vec<(ClaimName, String)>,
     /// The claims that may lack their data, and cannot be restored.
     pub failed: Vec<(ClaimName, anyhow::Error)>,
+}
+
+/// Whether a claim has data, as one node sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Presence {
+    /// It has none, and this node can restore it.
+    Missing,
+    /// It has data, or its volume is not of a built-in provisioner.
+    Present,
+    /// Its directory belongs to this other node, which alone can tell.
+    Elsewhere(String),
+    /// The claim no longer exists, or is being deleted.
+    Deleted,
 }
 
 /// The backups that have a claim's name.
@@ -87,6 +101,35 @@ impl LostClaims {
                 Err(error) => self.failed.push((claim, error.context("its data is lost"))),
             },
         }
+    }
+}
+
+impl LocalNode {
+    /// Returns whether the claim with this name and UID has data. Fails if that cannot be told now.
+    pub async fn presence(&self, claim: &ClaimName, uid: &str) -> Result<Presence> {
+        let is_same = |object: &PersistentVolumeClaim| {
+            object.metadata.uid.as_deref() == Some(uid) && object.metadata.deletion_timestamp.is_none()
+        };
+        let Some(object) = self.claim(claim).await?.filter(|object| is_same(object)) else {
+            return Ok(Presence::Deleted);
+        };
+        let binding = Box::pin(self.binding(claim, object)).await?;
+        match binding.kind() {
+            Kind::Directory => {
+                let target = Box::pin(self.restorer.locate(&claim.namespace, &claim.name)).await?;
+                if let Placement::Elsewhere(node) = target.placement {
+                    return Ok(Presence::Elsewhere(node));
+                }
+            }
+            // A claim may look intact after an interrupted restore, whose leftovers no import would then remove.
+            Kind::Image => drop(Box::pin(self.lock_imports(None)).await?),
+            Kind::Foreign if binding.volume.is_none() => return Err(super::foreign(&binding)),
+            Kind::Foreign => {}
+        }
+        Ok(match Box::pin(self.condition(&binding)).await? {
+            Condition::Intact(_) => Presence::Present,
+            Condition::Empty | Condition::Lost => Presence::Missing,
+        })
     }
 }
 

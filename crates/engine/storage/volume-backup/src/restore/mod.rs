@@ -39,7 +39,7 @@ use serde_json::json;
 use tokio::sync::OnceCell;
 
 pub use self::kept::Kept;
-pub use self::lost::LostClaims;
+pub use self::lost::{LostClaims, Presence};
 pub use self::migrate::Destination;
 use crate::api::{self, ClaimEvents};
 use crate::catalog::{self, Backup};
@@ -216,7 +216,8 @@ impl Recovery {
         Ok(Self::on(local, repository))
     }
 
-    fn on(local: LocalNode, repository: Arc<Repository>) -> Self {
+    /// Like [`Self::new`], for a node that is already connected.
+    pub fn on(local: LocalNode, repository: Arc<Repository>) -> Self {
         Self {
             local,
             repository,
@@ -379,7 +380,8 @@ impl LocalNode {
         Ok(local)
     }
 
-    fn with_client(client: Client, node: &str, data_dir: &Path, inventory: Inventory) -> Self {
+    /// Like [`Self::new`], with a client of the member itself.
+    pub fn with_client(client: Client, node: &str, data_dir: &Path, inventory: Inventory) -> Self {
         let directories = Directories::new(data_dir);
         Self {
             restorer: Restorer::on_node(inventory.clone(), client.clone(), node),
