@@ -2,10 +2,10 @@
 
 use std::cell::RefCell;
 use std::io::{BufReader, Cursor, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 
 use super::{Passphrase, Passphrases};
 
@@ -103,12 +103,17 @@ pub(super) fn decrypt(mut input: impl Read + 'static, path: &Path, passphrases: 
             Err(_) => return Err(not_a_snapshot()),
         }
     }
-    bail!(
-        "the passphrase does not decrypt {}: give the one it was saved with; after a key rotation, \
-         `engenho keys passphrase --all` prints the earlier ones",
-        path.display()
-    )
+    Err(WrongPassphrase(path.to_owned()).into())
 }
+
+/// The error for a snapshot that none of the given passphrases decrypts.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the passphrase does not decrypt {}: give the one it was saved with; after a key rotation, \
+     `engenho keys passphrase --all` prints the earlier ones",
+    .0.display()
+)]
+pub struct WrongPassphrase(PathBuf);
 
 /// A reader that outlives a failed attempt, which consumes its decryptor.
 #[derive(Clone)]

@@ -6,6 +6,7 @@ mod file;
 mod objects;
 pub mod offline;
 mod passphrase;
+pub mod pending;
 mod restore;
 mod retention;
 pub mod s3;
@@ -13,7 +14,7 @@ mod schedule;
 mod target;
 
 pub use engenho_admin::snapshot::{LastSnapshot, LostWrites, Manifest, Passphrase, SnapshotFile};
-pub use envelope::work_factor;
+pub use envelope::{WrongPassphrase, work_factor};
 pub use file::{inspect, inspect_plaintext};
 pub use objects::read_objects;
 pub use passphrase::Passphrases;

@@ -15,7 +15,7 @@ use revoada::backup::Salvaged;
 use revoada_log::{Disk, OsDisk};
 
 use super::file::{self, Source};
-pub use super::restore::{Restore, Restored, recorded_voters, require_complete};
+pub use super::restore::{PendingFiles, Restore, Restored, recorded_voters, require_complete, require_vacant};
 use super::{LostWrites, Manifest, Passphrase, Passphrases};
 
 /// Maximum number of lost keys listed in the manifest of a salvaged snapshot.

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use revoada_log::OsDisk;
 
 use super::file::{self, DecryptedSnapshot};
 use super::retention::file_time;
-use super::{Manifest, Passphrases};
+use super::{Manifest, Passphrases, pending};
 
 /// Entries that do not count as a use of the data directory.
 const IGNORED: [&str; 8] = [
@@ -41,7 +42,7 @@ const IGNORED: [&str; 8] = [
 ];
 
 /// The member's identity, replica and keys, which a restore replaces. `NAME.copy` and `NAME.damaged` belong to `NAME`.
-const STATE: [&str; 14] = [
+const STATE: [&str; 15] = [
     MEMBER_FILE,
     engenho_host::copied::STAMP_FILE,
     identity::KEY_FILE,
@@ -56,6 +57,7 @@ const STATE: [&str; 14] = [
     "peers.json",
     "admin.kubeconfig",
     "etcd",
+    pending::DIRECTORY,
 ];
 
 /// Name prefix of the directory into which a snapshot is unpacked.
@@ -64,16 +66,63 @@ const STAGING_PREFIX: &str = ".restore-";
 /// File that exists while the data directory holds parts of two states.
 const INCOMPLETE_FILE: &str = "restore-incomplete";
 
-/// Fails if a restore into `data_dir` was interrupted. A member would otherwise create a new cluster there.
+/// File that exists from the first write of a restore with pending work, until its member starts. Such a data directory
+/// has nothing of its own, so the restore can be repeated over it.
+const UNSTARTED_FILE: &str = "restore-unstarted";
+
+/// Prepares the start of a member. Fails if a restore into `data_dir` was interrupted, because the member would otherwise
+/// create a new cluster there.
 pub fn require_complete(data_dir: &Path) -> Result<()> {
-    match data_dir.join(INCOMPLETE_FILE).exists() {
-        true => Err(refused(format!(
-            "a restore into {} was interrupted: run `engenho snapshot restore --replace` again",
-            data_dir.display()
-        ))),
-        false => Ok(()),
+    let is_unstarted = is_unstarted(data_dir);
+    if data_dir.join(INCOMPLETE_FILE).exists() || (is_unstarted && !data_dir.join(pending::DIRECTORY).exists()) {
+        return Err(refused(format!(
+            "a restore into {} was interrupted: run {} again",
+            data_dir.display(),
+            command(is_unstarted)
+        )));
+    }
+    if is_unstarted {
+        let removed = std::fs::remove_file(data_dir.join(UNSTARTED_FILE)).and_then(|()| sync_directory(data_dir));
+        removed.with_context(|| format!("failed to write into {}", data_dir.display()))?;
+    }
+    Ok(())
+}
+
+fn is_unstarted(data_dir: &Path) -> bool {
+    // An earlier release starts the member without removing the file, but counts its boots.
+    data_dir.join(UNSTARTED_FILE).exists() && !data_dir.join("boot").exists()
+}
+
+/// Returns the command that repeats a restore.
+fn command(has_pending: bool) -> &'static str {
+    match has_pending {
+        true => "`engenho restore --kit FILE`",
+        false => "`engenho snapshot restore --replace`",
     }
 }
+
+/// Fails unless a restore with pending work may write to `data_dir`. Returns true if it would replace an earlier one,
+/// whose member has never started.
+pub fn require_vacant(data_dir: &Path) -> Result<bool> {
+    let was_reset = || data_dir.join("lock").is_file() && names(data_dir).is_ok_and(|all| !all.iter().any(is_state));
+    if is_unstarted(data_dir) || is_unused(data_dir)? || was_reset() {
+        return Ok(is_unstarted(data_dir));
+    }
+    let path = data_dir.display();
+    Err(refused(match data_dir.join(pending::DIRECTORY).exists() {
+        true => format!(
+            "{path} already has a restored member, which finishes the restore by itself: start it, and see `engenho \
+             status`; to restore another point, stop it and run `engenho reset --archive` first"
+        ),
+        false => format!(
+            "the data directory {path} is not empty: choose another with --data-dir, or stop its member and run `engenho \
+             reset --archive`, which keeps its state and volumes"
+        ),
+    }))
+}
+
+/// The files of [`pending::DIRECTORY`], each with its name.
+pub type PendingFiles = Vec<(&'static str, Vec<u8>)>;
 
 /// A snapshot that is ready to be restored.
 pub struct Restore<'a> {
@@ -84,6 +133,7 @@ pub struct Restore<'a> {
     data_key: Option<DataKey>,
     keeps_credentials: bool,
     kept_members: Vec<String>,
+    pending: Option<PendingFiles>,
 }
 
 /// The result of a restore.
@@ -117,6 +167,21 @@ impl<'a> Restore<'a> {
             data_key: None,
             keeps_credentials: false,
             kept_members: Vec::new(),
+            pending: None,
+        })
+    }
+
+    /// Like [`Self::prepare`], for a restore that leaves work to its member. The directory must pass [`require_vacant`].
+    pub fn with_pending(
+        path: &'a Path,
+        passphrases: &Passphrases,
+        data_dir: &'a Path,
+        files: PendingFiles,
+    ) -> Result<Self> {
+        require_vacant(data_dir)?;
+        Ok(Self {
+            pending: Some(files),
+            ..Self::prepare(path, passphrases, data_dir, true)?
         })
     }
 
@@ -146,6 +211,9 @@ impl<'a> Restore<'a> {
     pub fn execute(self) -> LocalBoxFuture<'a, Result<Restored>> {
         Box::pin(async move {
             let lock = Lock::take(self.data_dir)?;
+            if self.pending.is_some() {
+                return lock.release(require_vacant(self.data_dir).and_then(|_| self.unpack(None)));
+            }
             // Either may be damaged, which is a reason to restore, and either may be behind the other.
             let mut views = Vec::from_iter(member_file(self.data_dir));
             if let Some(epoch) = identity::latest_epoch(self.data_dir).filter(|_| self.replace) {
@@ -200,6 +268,11 @@ impl<'a> Restore<'a> {
         if !secrets.peers.is_empty() {
             foundation::file::replace(&dir.join("peers.json"), &secrets.peers, PRIVATE)?;
         }
+        if let Some(files) = &self.pending {
+            write_pending(dir, files).with_context(cannot_write)?;
+            let marked = File::create(data_dir.join(UNSTARTED_FILE)).and_then(|_| sync_directory(data_dir));
+            marked.with_context(cannot_write)?;
+        }
         let now_ms = OsClock.unix_ms();
         let disk = Arc::new(OsDisk);
         let planned = revoada::backup::keep_superseded(disk, data_dir, known, &view, self.keeps_credentials, now_ms);
@@ -223,18 +296,31 @@ impl<'a> Restore<'a> {
         let old_dir = data_dir.join(format!("replaced-{}", file_time(now_ms)));
         let has_replaced = swap(data_dir, dir, &old_dir).with_context(|| {
             format!(
-                "failed to replace the state in {}: run `engenho snapshot restore --replace` again",
-                data_dir.display()
+                "failed to replace the state in {}: run {} again",
+                data_dir.display(),
+                command(self.pending.is_some())
             )
         })?;
+        if self.pending.is_none() && is_unstarted(data_dir) {
+            std::fs::remove_file(data_dir.join(UNSTARTED_FILE)).with_context(cannot_write)?;
+        } else if self.pending.is_some() && has_replaced {
+            std::fs::remove_dir_all(&old_dir).with_context(cannot_write)?;
+        }
         Ok(Restored {
-            replaced: has_replaced.then_some(old_dir),
+            replaced: (has_replaced && self.pending.is_none()).then_some(old_dir),
             ends_credentials: planned.ends_credentials,
             fenced,
             revocations: describe(false),
             manual: describe(true),
         })
     }
+}
+
+fn write_pending(staging: &Path, files: &PendingFiles) -> io::Result<()> {
+    let dir = staging.join(pending::DIRECTORY);
+    std::fs::DirBuilder::new().mode(0o700).create(&dir)?;
+    let mut files = files.iter();
+    files.try_for_each(|(name, content)| foundation::file::replace(&dir.join(name), content, PRIVATE))
 }
 
 /// The lock of a data directory, whose traces are removed after a failure.
@@ -339,17 +425,19 @@ fn is_staging(name: &OsString) -> bool {
     name.to_string_lossy().starts_with(STAGING_PREFIX)
 }
 
-fn require_unused(data_dir: &Path) -> Result<()> {
+fn is_unused(data_dir: &Path) -> Result<bool> {
     let names = match names(data_dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
         names => {
             names.with_context(|| format!("failed to read {}: choose another with --data-dir", data_dir.display()))?
         }
     };
-    if names
-        .iter()
-        .all(|name| is_staging(name) || IGNORED.iter().any(|ignored| name == ignored))
-    {
+    let is_ignored = |name: &OsString| is_staging(name) || IGNORED.iter().any(|ignored| name == ignored);
+    Ok(names.iter().all(is_ignored))
+}
+
+fn require_unused(data_dir: &Path) -> Result<()> {
+    if is_unused(data_dir)? {
         return Ok(());
     }
     Err(refused(format!(
@@ -377,6 +465,31 @@ mod tests {
         assert!(epoch_after_restore().is_some());
         std::fs::write(addons.join(ADDON_EPOCH_FILE), "known").unwrap();
         assert_eq!(epoch_after_restore().as_deref(), Some("known"));
+    }
+
+    #[test]
+    fn restore_with_pending_work_can_be_repeated_only_until_its_member_starts() {
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path();
+        let refusal = |result: Result<()>| result.unwrap_err().to_string();
+        assert!(!require_vacant(data).unwrap());
+        for name in [UNSTARTED_FILE, "superseded"] {
+            File::create(data.join(name)).unwrap();
+        }
+        assert!(refusal(require_complete(data)).contains("restore --kit"));
+        write_pending(data, &vec![("plan", Vec::new())]).unwrap();
+        assert!(require_vacant(data).unwrap());
+        require_complete(data).unwrap();
+        assert!(refusal(require_vacant(data).map(drop)).contains("finishes the restore by itself"));
+        std::fs::remove_dir_all(data.join(pending::DIRECTORY)).unwrap();
+        assert!(refusal(require_vacant(data).map(drop)).contains("is not empty"));
+        File::create(data.join("lock")).unwrap();
+        assert!(
+            !require_vacant(data).unwrap(),
+            "a reset leaves the lock and other files"
+        );
+        File::create(data.join(MEMBER_FILE)).unwrap();
+        require_vacant(data).unwrap_err();
     }
 
     #[test]

@@ -24,7 +24,7 @@ const SNAPSHOT_PREFIXES: [&str; 3] = ["auto.", "before-upgrade.", ".snapshot-"];
 const PASSPHRASE_PREFIX: &str = "snapshot.passphrase";
 const ARCHIVE_PREFIX: &str = "archive-";
 /// Directories with the member's state, which an archive takes.
-const STATE_DIRS: [&str; 16] = [
+const STATE_DIRS: [&str; 17] = [
     RAFT,
     "audit",
     "certs.d",
@@ -37,6 +37,7 @@ const STATE_DIRS: [&str; 16] = [
     "kubelet",
     "log",
     "maintenance",
+    "pending-restore",
     SNAPSHOTS,
     "superseded",
     "upgrade",
@@ -73,6 +74,7 @@ const STATE_FILES: &[&str] = &[
     "replica.id",
     "reserve",
     "restore-incomplete",
+    "restore-unstarted",
     "volume-backup-ca.pem",
     "volume-backup.sock",
     "volume-backups.json",
