@@ -1,6 +1,7 @@
 //! Volumes in the admin API: their status, operators' requests, and the guard of last copies.
 
 mod empty;
+mod lost;
 mod plan;
 mod removal;
 mod snapshots;
@@ -15,15 +16,16 @@ use engenho_admin::api::Failure;
 use engenho_admin::replicas::{ListVolumes, VolumeRequest, VolumeRow};
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::Identity;
+use engenho_backup::pending;
 use engenho_client::{Api, Client, Patch, Selector};
 use engenho_member::api::{ApiRouter, MeshApi, Stores, member_name};
-use engenho_store::{KeyRange, RangeRequest};
+use engenho_store::{KeyRange, RangeRequest, Store};
 use engenho_survival::guard;
-use engenho_volume_api::Volume;
+use engenho_volume_api::{TOPOLOGY_KEY, Volume};
 use foundation::finding::Finding;
 use revoada::Member;
 use revoada_core::consensus::ProposeError;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::removal::CheckDrain;
@@ -44,6 +46,27 @@ pub(crate) fn stored(stores: &Stores) -> Option<Vec<Volume>> {
         .iter()
         .map(|kv| serde_json::from_slice(&kv.value).ok())
         .collect()
+}
+
+/// Returns the claims whose local-path volumes are on a machine that is no member.
+fn lost_directories(store: &Store, members: &BTreeSet<String>) -> BTreeSet<String> {
+    let objects = |prefix: &'static str| {
+        let read = store.range(&RangeRequest::new(KeyRange::prefix(prefix)));
+        let stored = read.into_iter().flat_map(|read| read.kvs);
+        stored.filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok())
+    };
+    let is_stray = |volume: &Value| lost::claim_of_directory(volume, members).is_some();
+    let strays = Vec::from_iter(objects(storage_key::PERSISTENT_VOLUMES).filter(is_stray));
+    if strays.is_empty() {
+        return BTreeSet::new();
+    }
+    // A Node's host name can differ from its member's name.
+    let host = |node: Value| Some(node["metadata"]["labels"][TOPOLOGY_KEY].as_str()?.to_owned());
+    let hosts = objects(storage_key::NODES).filter_map(host).collect();
+    let claims = strays
+        .iter()
+        .filter_map(|volume| lost::claim_of_directory(volume, &hosts));
+    claims.collect()
 }
 
 fn alive(member: &Member) -> BTreeSet<String> {
@@ -136,7 +159,14 @@ impl AdminService {
             return Vec::new();
         };
         let schedules = snapshots::schedules_prefix();
-        let prefixes = [storage_key::VOLUMES, schedules.as_str()];
+        let restore = pending::key_prefix();
+        let prefixes = [
+            storage_key::VOLUMES,
+            storage_key::PERSISTENT_VOLUMES,
+            storage_key::NODES,
+            &schedules,
+            &restore,
+        ];
         let members = self.member.status().members.into_iter().map(|peer| peer.name);
         let inputs = [alive(&self.member), members.collect()];
         let now_ms = self.member.clock().unix_ms();
@@ -144,8 +174,18 @@ impl AdminService {
             .volumes
             .get(&store, &prefixes, inputs, now_ms, |[alive, members]| {
                 let volumes = stored(&self.stores).unwrap_or_default();
-                let rows = Vec::from_iter(volumes.iter().map(|volume| plan::row(volume, alive)));
-                let mut found = plan::findings(&rows);
+                let is_restoring = |claim: &str| store.get(pending::claim_key(claim).as_bytes()).is_some();
+                let (mut lost, mut rows) = (lost_directories(&store, members), Vec::new());
+                for volume in &volumes {
+                    match lost::claim_of_volume(volume, members) {
+                        Some(claim) => drop(lost.insert(claim)),
+                        None => rows.push(plan::row(volume, alive)),
+                    }
+                }
+                lost.retain(|claim| !is_restoring(claim));
+                rows.retain(|row| !is_restoring(row.title()));
+                let mut found = lost::findings(&lost);
+                found.extend(plan::findings(&rows));
                 found.extend(snapshots::findings(&store, &volumes, members, now_ms));
                 (found, snapshots::next_settled_ms(&volumes, now_ms))
             })

@@ -102,6 +102,14 @@ pub(crate) fn findings(rows: &[VolumeRow]) -> Vec<Finding> {
         }
         let is = |state: &str| format!("volume {title} is {state}: {}", row.message);
         match row.state.as_str() {
+            // Without a copy to choose, `engenho volume recover` cannot help.
+            "Unavailable" if !row.copies.iter().any(|copy| copy.reporting && copy.complete) => {
+                let remedy = format!(
+                    "see `engenho volume status`; if its machines are lost for good, expel them, and run `engenho \
+                     volume restore {title}`"
+                );
+                add(0, Finding::warning("VolumeUnavailable", is("unavailable"), remedy));
+            }
             "Unavailable" => add(
                 0,
                 Finding::warning("VolumeUnavailable", is("unavailable"), "see `engenho volume status`"),
