@@ -9,6 +9,7 @@ use revoada_core::consensus::{Applied, Consensus, ProposeError, ReadError};
 
 use crate::command::{DecodeError, StoreCommand, Txn};
 use crate::lease::LeaseInfo;
+use crate::recorder::{Attribution, SYSTEM_USER};
 use crate::response::{StoreError, StoreResponse, TxnResponse, decode_response};
 use crate::store::Store;
 
@@ -72,6 +73,8 @@ pub struct StoreClient {
     pub consensus: Arc<dyn Consensus>,
     /// Maximum number of operations in a transaction.
     pub ops_max: usize,
+    /// The author of this client's writes.
+    pub user: Arc<str>,
 }
 
 impl StoreClient {
@@ -81,6 +84,7 @@ impl StoreClient {
             store,
             consensus,
             ops_max: TXN_OPS_MAX,
+            user: SYSTEM_USER.into(),
         }
     }
 
@@ -100,14 +104,37 @@ impl StoreClient {
         fence: Option<u64>,
         deadline: Duration,
     ) -> Result<StoreResponse, WriteError> {
-        let payload = self.encode(command)?;
+        self.propose_for(std::slice::from_ref(&self.user), command, fence, deadline)
+            .await
+    }
+
+    /// Like [`StoreClient::propose`], with the author of each transaction.
+    pub async fn propose_for(
+        &self,
+        users: &[Arc<str>],
+        command: &StoreCommand,
+        fence: Option<u64>,
+        deadline: Duration,
+    ) -> Result<StoreResponse, WriteError> {
+        let payload = self.encode(command, users)?;
         let applied = self.consensus.propose(payload, fence, deadline).await?;
         Ok(response_of(&applied)??)
     }
 
-    fn encode(&self, command: &StoreCommand) -> Result<Bytes, StoreError> {
+    fn encode(&self, command: &StoreCommand, users: &[Arc<str>]) -> Result<Bytes, StoreError> {
         command.validate(self.ops_max)?;
-        command.encode().map_err(|error| StoreError::BadCommand {
+        let encoded = match self
+            .store
+            .recorder()
+            .and_then(|recorder| recorder.attribution_time_ms())
+        {
+            Some(unix_ms) => command.encode_attributed(&Attribution {
+                unix_ms,
+                users: users.to_vec(),
+            }),
+            None => command.encode(),
+        };
+        encoded.map_err(|error| StoreError::BadCommand {
             reason: error.to_string(),
         })
     }
@@ -120,7 +147,8 @@ impl StoreClient {
                 reason: "a transaction with a caller-chosen request ID needs at least one success operation".into(),
             });
         }
-        self.encode(&StoreCommand::Txn(txn)).map(PreparedTxn)
+        self.encode(&StoreCommand::Txn(txn), std::slice::from_ref(&self.user))
+            .map(PreparedTxn)
     }
 
     /// Commits a transaction under a request ID that another member chose and may [settle](StoreClient::settle).
@@ -145,7 +173,7 @@ impl StoreClient {
     /// This proposes an empty transaction under the same ID. The first entry in the Raft log wins, so every replica and
     /// every later call return the same outcome.
     pub async fn settle(&self, request: RequestId, deadline: Duration) -> Result<TxnOutcome, WriteError> {
-        let payload = self.encode(&StoreCommand::Txn(Txn::default()))?;
+        let payload = self.encode(&StoreCommand::Txn(Txn::default()), &[])?;
         let applied = self.consensus.propose_as(request, payload, deadline).await?;
         TxnOutcome::of(response_of(&applied)?)
     }

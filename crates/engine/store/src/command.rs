@@ -6,10 +6,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{KeyRange, RangeRequest};
+use crate::recorder::Attribution;
 use crate::response::StoreError;
 
 /// Encoding version: the first byte of each command and response.
 pub(crate) const WIRE_VERSION: u8 = 1;
+/// First byte of a command that follows an [`Attribution`]. It needs format level 7.
+const ATTRIBUTED_VERSION: u8 = 2;
 /// Maximum number of operations in a transaction that replicas accept, regardless of a client's own limit.
 pub(crate) const TXN_OPS_HARD_MAX: usize = 16_384;
 /// Maximum size of a key, in bytes.
@@ -357,7 +360,17 @@ pub enum DecodeError {
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, postcard::Error> {
-    Ok(postcard::to_extend(value, vec![WIRE_VERSION])?.into())
+    encode_as(WIRE_VERSION, value)
+}
+
+fn encode_as<T: Serialize>(version: u8, value: &T) -> Result<Bytes, postcard::Error> {
+    Ok(postcard::to_extend(value, vec![version])?.into())
+}
+
+fn malformed(error: postcard::Error) -> DecodeError {
+    DecodeError::Malformed {
+        reason: error.to_string(),
+    }
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
@@ -365,9 +378,10 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Decod
     if *version != WIRE_VERSION {
         return Err(DecodeError::Version { version: *version });
     }
-    let malformed = |error: postcard::Error| DecodeError::Malformed {
-        reason: error.to_string(),
-    };
+    decode_body(body)
+}
+
+fn decode_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, DecodeError> {
     let (value, rest) = postcard::take_from_bytes(body).map_err(malformed)?;
     match rest.len() {
         0 => Ok(value),
@@ -378,14 +392,27 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Decod
 impl StoreCommand {
     /// Encodes the command for the Raft log.
     pub fn encode(&self) -> Result<Bytes, DecodeError> {
-        encode(self).map_err(|error| DecodeError::Malformed {
-            reason: error.to_string(),
-        })
+        encode(self).map_err(malformed)
     }
 
-    /// Decodes the output of [`StoreCommand::encode`]. Memory use is bounded by the length of `bytes`.
+    /// Encodes the command with its time and authors.
+    pub fn encode_attributed(&self, attribution: &Attribution) -> Result<Bytes, DecodeError> {
+        encode_as(ATTRIBUTED_VERSION, &(attribution, self)).map_err(malformed)
+    }
+
+    /// Decodes a command, with or without an attribution. Memory use is bounded by the length of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        decode(bytes)
+        Self::decode_attributed(bytes).map(|(_, command)| command)
+    }
+
+    /// Like [`StoreCommand::decode`], but also returns the attribution.
+    pub(crate) fn decode_attributed(bytes: &[u8]) -> Result<(Option<Attribution>, Self), DecodeError> {
+        match bytes.split_first() {
+            Some((&ATTRIBUTED_VERSION, body)) => {
+                decode_body(body).map(|(attribution, command)| (Some(attribution), command))
+            }
+            _ => decode(bytes).map(|command| (None, command)),
+        }
     }
 
     /// Runs the stateless checks.
@@ -486,6 +513,25 @@ mod tests {
                 let _ = command.validate(8);
             }
         }
+    }
+
+    #[test]
+    fn attributed_command_of_level_7_opens() {
+        let stored = b"\x02\xe8\x07\x01\x05alice\x00\x00\x01\x00\x01k\x01v\x00\x00\x00\x00";
+        let attribution = Attribution {
+            unix_ms: 1000,
+            users: vec!["alice".into()],
+        };
+        let command = StoreCommand::Txn(Txn {
+            success: vec![Op::put("k", "v")],
+            ..Txn::default()
+        });
+        assert_eq!(command.encode_attributed(&attribution).unwrap(), &stored[..]);
+        assert_eq!(
+            StoreCommand::decode_attributed(stored),
+            Ok((Some(attribution), command))
+        );
+        assert!((0..stored.len()).all(|end| StoreCommand::decode(&stored[..end]).is_err()));
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod history;
 mod lease;
 mod left_right;
 mod model;
+mod recorder;
 mod response;
 mod ring;
 mod snapshot;
@@ -34,6 +35,7 @@ pub use compaction::{COMPACTION_WINDOW, RevisionSample, RevisionSamples, plan_co
 pub use history::HistoryCloser;
 pub use lease::{LeaseClock, LeaseInfo};
 pub use model::{Event, EventKind, KeyRange, KeyValue, PreviousVersion, RangeRequest, RangeResponse};
+pub use recorder::{Attribution, Author, REENCRYPTION, Recorder, SYSTEM_USER};
 pub use response::{OpResult, StoreError, StoreResponse, TxnResponse, decode_response};
 pub use ring::registry_prefix;
 pub use snapshot::scan_snapshot;

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::history::{SnapshotHash, SnapshotMarker};
 use crate::model::KeyValue;
+use crate::recorder::Recorder;
 use crate::state::{Lease, LeaseTiming, State, StoredValue};
 
 const MAGIC: &[u8; 8] = b"engstore";
@@ -31,10 +32,11 @@ pub(crate) struct StoreSnapshot {
     leases: Vec<(i64, i64, u64, u64)>,
     kv: Vec<(Bytes, Arc<StoredValue>)>,
     marker: SnapshotMarker,
+    recorder: Option<Arc<dyn Recorder>>,
 }
 
 impl StoreSnapshot {
-    pub(crate) fn of(state: &State, marker: SnapshotMarker) -> Self {
+    pub(crate) fn of(state: &State, marker: SnapshotMarker, recorder: Option<Arc<dyn Recorder>>) -> Self {
         Self {
             revision: state.revision,
             compacted: state.compacted,
@@ -49,6 +51,7 @@ impl StoreSnapshot {
                 .map(|(key, stored)| (key.clone(), stored.clone()))
                 .collect(),
             marker,
+            recorder,
         }
     }
 
@@ -87,6 +90,9 @@ impl ApplicationSnapshot for StoreSnapshot {
         }
         let hash = self.write_frames(out)?;
         self.marker.mark(self.revision, hash);
+        if let Some(recorder) = &self.recorder {
+            recorder.persist();
+        }
         Ok(())
     }
 

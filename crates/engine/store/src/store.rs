@@ -17,6 +17,7 @@ use crate::history::{History, HistoryCloser, HistoryError};
 use crate::lease::LeaseInfo;
 use crate::left_right::{BackBuffer, LeftRight};
 use crate::model::{Event, KeyRange, KeyValue, RangeRequest, RangeResponse};
+use crate::recorder::{Attribution, Author, Recorder};
 use crate::response::{StoreError, StoreResponse, TxnResponse, encode_response};
 use crate::ring::{PrefixOf, RingLimits, Rings, registry_prefix};
 use crate::snapshot::{self, StoreSnapshot};
@@ -47,6 +48,8 @@ pub struct StoreOptions {
     pub ring_bytes_max: usize,
     /// Maximum number of bytes that all rings together retain.
     pub rings_bytes_max: usize,
+    /// The observer of all changes. Without one, this replica's proposals name no author.
+    pub recorder: Option<Arc<dyn Recorder>>,
 }
 
 impl Default for StoreOptions {
@@ -57,6 +60,7 @@ impl Default for StoreOptions {
             ring_events_max: 4096,
             ring_bytes_max: 4 * 1024 * 1024,
             rings_bytes_max: 32 * 1024 * 1024,
+            recorder: None,
         }
     }
 }
@@ -110,6 +114,7 @@ pub struct Store {
     state: LeftRight,
     history: History,
     rings: Rings,
+    recorder: Option<Arc<dyn Recorder>>,
     /// The latest revision that is visible to watchers.
     published: watch::Sender<u64>,
     /// True once a log entry has been applied or a snapshot restored.
@@ -146,6 +151,7 @@ impl Store {
             state,
             history: History::open(options.history_dir.as_deref(), defers_history),
             rings: Rings::new(options.prefix_of, limits),
+            recorder: options.recorder,
             initialized: AtomicBool::new(false),
             erases_history: AtomicBool::new(false),
             restores: Mutex::new((0, 0)),
@@ -421,7 +427,7 @@ impl Store {
         let (snapshot, revision, compacted) = {
             let state = self.state.read();
             (
-                StoreSnapshot::of(&state, self.history.marker()),
+                StoreSnapshot::of(&state, self.history.marker(), None),
                 state.revision,
                 state.compacted,
             )
@@ -453,6 +459,10 @@ impl Store {
         self.history.wait_for_compaction(deadline)
     }
 
+    pub(crate) fn recorder(&self) -> Option<&dyn Recorder> {
+        self.recorder.as_deref()
+    }
+
     pub(crate) fn rings(&self) -> &Rings {
         &self.rings
     }
@@ -481,19 +491,22 @@ impl Store {
         state: &mut BackBuffer<'_>,
         at: LogPosition,
         command: &StoreCommand,
+        attribution: Option<&Attribution>,
     ) -> Result<StoreResponse, StoreError> {
         command.validate(crate::command::TXN_OPS_HARD_MAX)?;
         let mut budget = RESPONSE_BYTES_MAX;
+        let author = |index| attribution?.author(index);
         match command {
             StoreCommand::Txn(txn) => {
                 #[cfg(feature = "mutations")]
                 let txn = &self.read_as_watched(txn);
-                self.transact(state, std::slice::from_ref(txn), &mut budget)
+                self.transact(state, std::slice::from_ref(txn), author(0), &mut budget)
                     .map(StoreResponse::Txn)
             }
             StoreCommand::Batch(txns) => Ok(StoreResponse::Batch(
                 txns.iter()
-                    .map(|txn| self.transact(state, &txn.0, &mut budget))
+                    .enumerate()
+                    .map(|(index, txn)| self.transact(state, &txn.0, author(index), &mut budget))
                     .collect(),
             )),
             StoreCommand::Compact { revision } => compact(state, *revision),
@@ -527,10 +540,11 @@ impl Store {
         &self,
         state: &mut BackBuffer<'_>,
         txns: &[Txn],
+        author: Option<Author>,
         budget: &mut usize,
     ) -> Result<TxnResponse, StoreError> {
         let outcome = txn::evaluate(state, txns, budget)?;
-        self.commit(state, &outcome.events);
+        self.commit(state, &outcome.events, author);
         Ok(outcome.response)
     }
 
@@ -549,7 +563,10 @@ impl Store {
 
     /// Applies events. The history and the rings get them first, so that a read at an older revision always finds the
     /// replaced versions.
-    fn commit(&self, state: &mut BackBuffer<'_>, events: &[Arc<Event>]) {
+    fn commit(&self, state: &mut BackBuffer<'_>, events: &[Arc<Event>], author: Option<Author>) {
+        if let Some(recorder) = self.recorder().filter(|_| !events.is_empty()) {
+            recorder.record(author, events);
+        }
         self.history.push(events);
         self.rings.push(events);
         events.iter().for_each(|event| state.change(Change::of(event)));
@@ -567,7 +584,7 @@ impl Store {
             return Err(StoreError::LeaseRenewed { id });
         }
         let events = txn::delete_keys(state, lease.keys.iter().cloned());
-        self.commit(state, &events);
+        self.commit(state, &events, None);
         state.change(Change::LeaseEnd(id));
         Ok(StoreResponse::LeaseRevoke {
             revision: state.revision,
@@ -640,6 +657,9 @@ impl Application for Store {
     fn begin_epoch(&self, unix_ms: u64) {
         let revision = (self.revision() + EPOCH_REVISIONS).max(unix_ms.saturating_mul(REVISIONS_PER_MS));
         self.history.rebase(revision, [0; 32]);
+        if let Some(recorder) = self.recorder() {
+            recorder.jump(revision);
+        }
         self.state.write(|state| state.change(Change::Jump(revision)));
         self.rings.reset(revision);
     }
@@ -648,9 +668,11 @@ impl Application for Store {
         if !self.initialized.swap(true, Ordering::AcqRel) {
             self.history.begin();
         }
-        let result = match StoreCommand::decode(payload) {
-            Ok(command) => {
-                let result = self.state.write(|state| self.execute(state, at, &command));
+        let result = match StoreCommand::decode_attributed(payload) {
+            Ok((attribution, command)) => {
+                let result = self
+                    .state
+                    .write(|state| self.execute(state, at, &command, attribution.as_ref()));
                 if let (StoreCommand::Compact { revision }, Ok(_)) = (command, &result) {
                     // Compact the history only after readers can see the compaction. As in etcd, a watch may start at
                     // the compacted revision itself.
@@ -683,7 +705,8 @@ impl Application for Store {
     }
 
     fn image(&self) -> Box<dyn ApplicationSnapshot> {
-        Box::new(StoreSnapshot::of(&self.state.read(), self.history.marker()))
+        let marker = self.history.marker();
+        Box::new(StoreSnapshot::of(&self.state.read(), marker, self.recorder.clone()))
     }
 
     fn restore(&self, index: u64, input: &mut dyn Read) -> std::io::Result<()> {
@@ -691,6 +714,9 @@ impl Application for Store {
         let revision = restored.revision;
         self.initialized.store(true, Ordering::Release);
         self.history.rebase(revision, hash);
+        if let Some(recorder) = self.recorder() {
+            recorder.jump(revision);
+        }
         // The restore may have taken seconds, during which leases could not be renewed on this replica.
         for lease in restored.leases.values_mut() {
             lease.timing.applied_at = Instant::now();

@@ -3,7 +3,7 @@
 
 mod components;
 mod deps;
-mod encryption;
+pub mod encryption;
 mod forwarded;
 mod heartbeats;
 mod lanes;
@@ -29,7 +29,7 @@ use engenho_apiserver::{
 };
 use engenho_control::{ControllerHealth, Controllers};
 use engenho_features::Features;
-use engenho_store::{Store, StoreClient, StoreOptions};
+use engenho_store::{Recorder, Store, StoreClient, StoreOptions};
 use foundation::task;
 use futures_util::future::OptionFuture;
 use http::{HeaderName, Method, Request, Response, header};
@@ -79,10 +79,20 @@ pub const QUOTA_MEMORY_DIVISOR: u64 = 8;
 /// A replica that has had no leader for this long serves its local data to reads with `resourceVersion=0`.
 const STALE_AFTER: Duration = Duration::from_secs(3);
 
+/// Factory of the recorder of each store's changes.
+pub trait Recorders: Send + Sync {
+    /// Opens the recorder of the replica whose files are in `dir`, and closes an earlier one.
+    fn open(&self, dir: &Path) -> Arc<dyn Recorder>;
+
+    /// Closes the recorder, which then writes no more files.
+    fn close(&self);
+}
+
 /// Factory of the store. Opens a new store each time the replica opens, and holds the current one.
 pub struct Stores {
     history: bool,
     watch_cache_bytes: usize,
+    recorders: Option<Arc<dyn Recorders>>,
     current: Mutex<Option<Arc<Store>>>,
     /// The history of the newest store, which a request can keep alive after its replica has closed.
     last_history: Mutex<Option<engenho_store::HistoryCloser>>,
@@ -93,6 +103,7 @@ impl Default for Stores {
         Self {
             history: true,
             watch_cache_bytes: StoreOptions::default().rings_bytes_max,
+            recorders: None,
             current: Mutex::default(),
             last_history: Mutex::default(),
         }
@@ -116,6 +127,13 @@ impl Stores {
         self
     }
 
+    /// Gives each store a recorder.
+    #[must_use]
+    pub fn recorded_by(mut self, recorders: Arc<dyn Recorders>) -> Self {
+        self.recorders = Some(recorders);
+        self
+    }
+
     /// Returns the store of the open replica.
     pub fn current(&self) -> Option<Arc<Store>> {
         self.current.lock().clone()
@@ -127,6 +145,7 @@ impl ApplicationFactory for Stores {
         let options = StoreOptions {
             history_dir: self.history.then(|| dir.join("history")),
             rings_bytes_max: self.watch_cache_bytes,
+            recorder: self.recorders.as_ref().map(|recorders| recorders.open(dir)),
             ..StoreOptions::default()
         };
         let mut last_history = self.last_history.lock();
@@ -141,6 +160,9 @@ impl ApplicationFactory for Stores {
 
     fn close(&self) {
         *self.current.lock() = None;
+        if let Some(recorders) = &self.recorders {
+            recorders.close();
+        }
     }
 }
 

@@ -144,3 +144,19 @@ async fn permit(server: &ServerState, user: &Identity, target: &Identity) -> Res
     }
     Ok(())
 }
+
+/// Maximum length of a user's name in the history, in characters.
+const AUTHOR_CHARS_MAX: usize = 256;
+
+/// Returns the author of a request's writes, which is never empty.
+pub(super) fn author(authenticated: &str, user: &str) -> String {
+    let short = |name: &str| match name {
+        "" => "(unnamed)".to_owned(),
+        name => name.chars().take(AUTHOR_CHARS_MAX).collect(),
+    };
+    if authenticated == user {
+        short(user)
+    } else {
+        format!("{} as {}", short(authenticated), short(user))
+    }
+}

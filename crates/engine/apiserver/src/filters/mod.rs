@@ -186,6 +186,7 @@ impl Chain<'_> {
         let (scope, audited) = (self.scope, self.audited);
         let (server, info) = (scope.server, &scope.info);
         let event: Option<&AuditContext> = audited.map(Arc::as_ref);
+        let author = (!matches!(*request.method(), Method::GET | Method::HEAD)).then(|| authenticated.user.clone());
         let user = impersonation::apply(server, info, authenticated, request.headers_mut(), event).await?;
         let limits = flow_control::limits(info, &request);
         let _permit = match max_in_flight::enter(scope, &user, limits) {
@@ -205,6 +206,7 @@ impl Chain<'_> {
         let authorized = Authorized {
             server,
             info,
+            author: author.map(|name| impersonation::author(&name, &user.user)),
             user,
             retry_mode: self.retry_mode,
             audited,

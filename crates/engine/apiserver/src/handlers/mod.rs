@@ -60,6 +60,8 @@ pub(crate) struct Authorized<'a> {
     pub info: &'a RequestInfo,
     /// The user, after impersonation.
     pub user: Identity,
+    /// The name that the history gives the request's writes. `None` for a read.
+    pub author: Option<String>,
     /// Retry mode of a forwarded write.
     pub retry_mode: &'a RetryMode,
     pub audited: Option<&'a Arc<AuditContext>>,
@@ -121,6 +123,10 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
             let storage = storage.unwrap_or_else(|| server.storage.clone());
             Some(storage.with_quota(server.deps.options.store_quota.clone(), writer))
         }
+        None => storage,
+    };
+    let storage = match &authorized.author {
+        Some(author) => Some(storage.unwrap_or_else(|| server.storage.clone()).by(author)),
         None => storage,
     };
     let mut context = Context {

@@ -14,7 +14,7 @@ struct CurrentKeys {
 }
 
 /// Returns the policy that encrypts Secrets and `more`.
-pub(super) fn policy(key_store: Arc<KeyStore>, entropy: Arc<dyn Entropy>, more: Vec<String>) -> EncryptionPolicy {
+pub fn policy(key_store: Arc<KeyStore>, entropy: Arc<dyn Entropy>, more: Vec<String>) -> EncryptionPolicy {
     let entropy = Arc::new(move |out: &mut [u8]| entropy.fill(out));
     let mut policy = EncryptionPolicy::secrets(Arc::new(CurrentKeys { key_store, entropy }));
     policy.resources.extend(more);

@@ -40,6 +40,8 @@ pub struct KeyStore {
     info: watch::Sender<Option<Arc<ClusterInfo>>>,
     /// False once the passphrase files are known to be absent on a member without the keys.
     may_have_passphrases: AtomicBool,
+    /// See [`Self::set_history_version`].
+    history_version: Mutex<Option<KeyVersion>>,
 }
 
 impl KeyStore {
@@ -72,6 +74,7 @@ impl KeyStore {
             issuer: Mutex::default(),
             info: watch::Sender::new(None),
             may_have_passphrases: AtomicBool::new(true),
+            history_version: Mutex::default(),
         };
         if let Some(keys) = keys.filter(|keys| keys.clone().open().is_ok()) {
             key_store.save(keys)?;
@@ -103,6 +106,18 @@ impl KeyStore {
     /// Returns the cluster's keys, if this member has them.
     pub fn keys(&self) -> Option<Arc<LoadedKeys>> {
         self.opened.lock().clone()
+    }
+
+    /// Records the version of the keys that the replica's history is encrypted with, or `None` if there is no history.
+    /// A rotation waits while it is not the current one.
+    pub fn set_history_version(&self, version: Option<KeyVersion>) {
+        *self.history_version.lock() = version;
+    }
+
+    /// Returns whether the history may still need an earlier key.
+    pub(crate) fn is_reencrypting(&self) -> bool {
+        let version = *self.history_version.lock();
+        version.is_some() && version != self.version()
     }
 
     /// Subscribes to the public part, which is `None` until it is known.

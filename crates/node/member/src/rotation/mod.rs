@@ -37,13 +37,20 @@ struct KeyVersionReply {
     version: Option<KeyVersion>,
     /// False on a member that has only the public part.
     has_keys: bool,
+    /// True until the replica's history needs no earlier key.
+    #[serde(default)]
+    is_reencrypting: bool,
 }
 
 impl KeyVersionReply {
     fn of(key_store: &KeyStore) -> Self {
         let has_keys = key_store.keys().is_some();
         let version = key_store.version();
-        Self { version, has_keys }
+        Self {
+            version,
+            has_keys,
+            is_reencrypting: key_store.is_reencrypting(),
+        }
     }
 }
 
@@ -125,9 +132,14 @@ impl Rotator {
             for (id, held) in live.into_iter().zip(answers) {
                 let held = held.filter(|held| held.version.is_some_and(|own| own.reaches(&version)));
                 match (held, replicas.contains(&id)) {
-                    (Some(KeyVersionReply { has_keys: true, .. }), true) => {
-                        holders += usize::from(voters.contains(&id))
-                    }
+                    (
+                        Some(KeyVersionReply {
+                            has_keys: true,
+                            is_reencrypting: false,
+                            ..
+                        }),
+                        true,
+                    ) => holders += usize::from(voters.contains(&id)),
                     (_, true) => behind.replicas.push(id),
                     (None, false) => behind.others.push(id),
                     (Some(_), false) => {}

@@ -27,11 +27,13 @@ const TXN_BYTES_MAX: usize = 32 * 1024;
 
 type Proposal = BoxFuture<'static, Result<Arc<[Result<TxnResponse, StoreError>]>, WriteError>>;
 
+type AuthoredTxn = (NestedTxn, Arc<str>);
+
 /// The newest group of one fence.
 struct Group {
     fence: Option<u64>,
-    /// Emptied when the group is proposed.
-    txns: Arc<Mutex<Vec<NestedTxn>>>,
+    /// The transactions and their authors. Emptied when the group is proposed.
+    txns: Arc<Mutex<Vec<AuthoredTxn>>>,
     proposal: WeakShared<Proposal>,
 }
 
@@ -74,6 +76,7 @@ impl GroupCommit {
 
     /// Adds a transaction to the newest group or to a new one, and returns its position there.
     fn join(&self, client: &StoreClient, txn: NestedTxn, fence: Option<u64>) -> (Shared<Proposal>, usize) {
+        let txn = (txn, Arc::clone(&client.user));
         let mut newest = self.newest[usize::from(fence.is_some())].lock();
         if let Some(group) = newest.as_ref().filter(|group| group.fence == fence)
             && let Some(proposal) = group.proposal.upgrade()
@@ -88,8 +91,9 @@ impl GroupCommit {
         let (client, entries, waiting) = (client.clone(), Arc::clone(&self.entries), Arc::clone(&txns));
         let proposal: Proposal = Box::pin(async move {
             let _permit = tokio::time::timeout(WAIT_MAX, entries.acquire()).await;
-            let command = StoreCommand::Batch(std::mem::take(&mut *waiting.lock()));
-            match client.propose(&command, fence, WRITE_TIMEOUT).await? {
+            let (txns, users): (Vec<_>, Vec<_>) = std::mem::take(&mut *waiting.lock()).into_iter().unzip();
+            let command = StoreCommand::Batch(txns);
+            match client.propose_for(&users, &command, fence, WRITE_TIMEOUT).await? {
                 StoreResponse::Batch(results) => Ok(results.into()),
                 _ => Err(WriteError::Mismatch),
             }

@@ -183,6 +183,12 @@ impl Storage {
         self.writing(Writes::Proposed(Some(fence.0)))
     }
 
+    /// Returns a copy whose writes the history attributes to `user`.
+    pub fn by(mut self, user: &str) -> Self {
+        self.client.user = user.into();
+        self
+    }
+
     /// Returns a copy whose writes are subject to the store quota.
     pub fn with_quota(self, quota: StoreQuota, writer: Writer) -> Self {
         let quota = Some((quota, writer));
@@ -246,6 +252,11 @@ impl Storage {
     /// Returns the underlying store client.
     pub fn client(&self) -> &StoreClient {
         &self.client
+    }
+
+    /// Returns the encrypted resources and their cipher.
+    pub fn encryption(&self) -> &EncryptionPolicy {
+        &self.encryption
     }
 
     /// Returns whether the resource is encrypted at rest.
@@ -353,16 +364,8 @@ impl Storage {
     }
 
     fn put_encrypted(&self, key: &str, encoded: &Encoded) -> Result<Op, Status> {
-        let ciphertext = self
-            .encryption
-            .encryptor
-            .seal(key.as_bytes(), &encoded.bytes)
-            .map_err(Status::internal)?;
-        let mut value = Vec::with_capacity(MAGIC.len() + 4 + ciphertext.len());
-        value.extend_from_slice(MAGIC);
-        value.extend_from_slice(&encoded.splice.to_le_bytes());
-        value.extend_from_slice(&ciphertext);
-        Ok(Op::put(key.to_owned(), value))
+        let value = self.encryption.seal(key.as_bytes(), &encoded.bytes, encoded.splice);
+        Ok(Op::put(key.to_owned(), value.map_err(Status::internal)?))
     }
 
     /// Writes an object whose key must be at revision `expected` (0: absent), and returns the new revision.
@@ -499,14 +502,10 @@ fn stale_text(missing: &[String]) -> String {
 
 /// Like [`Storage::open_value`], with other keys, such as those of a snapshot.
 pub fn open_value_with(encryptor: &dyn Encryptor, key: &[u8], value: &Bytes, revision: u64) -> Result<Bytes, Status> {
-    let Some(rest) = value.strip_prefix(MAGIC) else {
+    if !is_encrypted_value(value) {
         return Ok(value.clone());
-    };
-    let Some((offset, ciphertext)) = rest.split_at_checked(4) else {
-        return Err(Status::internal("encrypted value is truncated"));
-    };
-    let offset = u32::from_le_bytes(offset.try_into().unwrap_or_default());
-    let plain = encryptor.open(key, ciphertext).map_err(Status::internal)?;
+    }
+    let (plain, offset) = encryption::open(encryptor, key, value).map_err(Status::internal)?;
     Ok(object::splice(&plain, offset, revision))
 }
 

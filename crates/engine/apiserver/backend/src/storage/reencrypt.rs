@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use engenho_apimachinery::storage_key;
-use engenho_store::{Compare, KeyRange, KeyValue, RangeRequest, Txn};
+use engenho_store::{Compare, KeyRange, KeyValue, REENCRYPTION, RangeRequest, Txn};
 use futures_util::StreamExt;
 
-use super::encryption::MAGIC;
 use super::{Storage, parse_stored};
 use crate::object;
 use crate::status::Status;
@@ -20,7 +19,7 @@ impl Storage {
     /// object that was modified concurrently is counted but skipped, so only a result of 0 proves that none remains.
     pub async fn reencrypt(&self, term: u64) -> Result<usize, Status> {
         self.linearize().await.map_err(|error| self.read_status(&error))?;
-        let prefixes: Vec<String> = self.encryption.resources.iter().map(|name| prefix(name)).collect();
+        let writer = self.clone().by(REENCRYPTION);
         let mut range = KeyRange::prefix(storage_key::ROOT);
         let mut found = 0;
         loop {
@@ -30,13 +29,8 @@ impl Storage {
                 return Ok(found);
             };
             range.start = Bytes::from([&last.key[..], b"\0"].concat());
-            page.retain(|kv| match kv.value.strip_prefix(MAGIC) {
-                Some(rest) => rest
-                    .get(4..)
-                    .is_some_and(|ciphertext| self.encryption.encryptor.is_stale(ciphertext)),
-                None => prefixes.iter().any(|prefix| kv.key.starts_with(prefix.as_bytes())),
-            });
-            let rewrites: Vec<_> = page.into_iter().map(|kv| self.rewrite(kv, term)).collect();
+            page.retain(|kv| self.encryption.is_stale(&kv.key, &kv.value));
+            let rewrites: Vec<_> = page.into_iter().map(|kv| writer.rewrite(kv, term)).collect();
             let mut results = futures_util::stream::iter(rewrites).buffer_unordered(WRITES_MAX);
             while let Some(result) = results.next().await {
                 found += usize::from(result?);
@@ -65,10 +59,4 @@ impl Storage {
         };
         self.txn(txn, Some(term)).await.map(|_| true)
     }
-}
-
-/// Returns the storage prefix of `secrets` or `resource.group`.
-fn prefix(resource: &str) -> String {
-    let (plural, group) = resource.split_once('.').unwrap_or((resource, "core"));
-    storage_key::resource(group, plural)
 }
