@@ -9,6 +9,7 @@ mod cipher;
 mod create;
 mod deadline;
 mod directory;
+mod dump;
 mod entry;
 mod error;
 mod holders;
@@ -38,6 +39,7 @@ mod windows;
 
 pub use backup::{Backup, BackupRequest};
 pub use check::{CheckOptions, CheckReport, ReadData};
+pub use dump::{Dumped, Entry, EntryKind};
 pub use engenho_s3::{Bucket, Server};
 pub use error::Error;
 pub use inspect::SnapshotSize;

@@ -114,6 +114,11 @@ impl DeletedClaim {
     pub const PERIOD_ANNOTATION: &str = "storage.engenho.io/keep-deleted-claims";
     /// Annotation of a PersistentVolume whose data a restore, a revert or an undeletion replaces.
     pub const REPLACED_ANNOTATION: &str = "storage.engenho.io/protect-kept-data";
+    /// Annotation of a local-path PersistentVolume whose node leaves the directory to a DeletedClaim. It is set ahead of
+    /// time, so that no order of deletions loses the data.
+    pub const DIRECTORY_ANNOTATION: &str = "engenho.io/local-path-kept";
+    /// Annotation of a DeletedClaim with the UID of its claim's namespace, if that is known.
+    pub const NAMESPACE_ANNOTATION: &str = "storage.engenho.io/namespace-uid";
     /// The period of a new cluster.
     pub const PERIOD_MS_DEFAULT: u64 = DAY_MS;
     /// The state of data that can be brought back.

@@ -202,7 +202,7 @@ pub(crate) fn caveats(repository: &Repository) -> Result<BTreeMap<String, &'stat
 }
 
 /// Returns the end of a sentence that says why a backup may be inconsistent.
-fn caveat(snapshot: &Snapshot) -> Option<&'static str> {
+pub(crate) fn caveat(snapshot: &Snapshot) -> Option<&'static str> {
     if snapshot.tags.iter().any(|tag| tag == WITH_WRITER) {
         return Some("was made while a pod could write to the volume, so a database in it may be unusable");
     }

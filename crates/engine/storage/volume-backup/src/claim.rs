@@ -25,6 +25,16 @@ pub(crate) fn is_subdomain(text: &str) -> bool {
 }
 
 impl ClaimName {
+    /// Returns the namespace.
+    pub fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    /// Returns the name within the namespace.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     pub(crate) fn of(claim: &PersistentVolumeClaim) -> Self {
         Self {
             namespace: claim.namespace().unwrap_or_default(),

@@ -61,6 +61,8 @@ pub(crate) enum Job {
     Task,
     /// Serves a session of the relay. It has no [`Conclusion`].
     Relay,
+    /// Reads backups for a query of `engenho restore`. It has no [`Conclusion`].
+    Read,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -169,7 +171,10 @@ impl Runner {
 
     /// Runs a step of a task.
     pub(crate) async fn run_step(&self, step: &Step, limit: Duration) -> Result<Outcome> {
-        let launch = Launch::for_task(&Job::Task, &step.access)?;
+        let launch = match &step.destination {
+            Some(config) => Launch::for_schedule(&Job::Task, config)?,
+            None => Launch::for_task(&Job::Task, &step.access)?,
+        };
         let input = crate::protocol::encode(step)?;
         match Box::pin(self.run_command::<Report>(launch, &input, limit)).await {
             Err(error) if error.is::<StillHung>() => Ok(Outcome::unavailable(error.to_string())),
@@ -325,6 +330,7 @@ impl Job {
                 Ok(report)
             }
             Self::Relay => crate::relay::child::serve(input).map(|()| Report::default()),
+            Self::Read => crate::restore::reader::serve(input).map(|()| Report::default()),
             Self::Task => {
                 let step: Step = serde_json::from_str(input).ok().context("failed to decode the task")?;
                 Ok(Report {
@@ -377,6 +383,10 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
         let job: Job = serde_json::from_slice(job.as_encoded_bytes())?;
         let input = start()?;
         if matches!(job, Job::Relay) {
+            return job.run(&input).map(drop);
+        }
+        if matches!(job, Job::Read) {
+            Thread::isolated("member watch").spawn(exit_with_member)?;
             return job.run(&input).map(drop);
         }
         conclude(|| job.run(&input))

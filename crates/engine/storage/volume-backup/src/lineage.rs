@@ -49,7 +49,7 @@ impl Catalog {
         Ok(Self::of(snapshots.iter().filter_map(Backup::of).collect(), unreadable))
     }
 
-    fn of(mut backups: Vec<Backup>, unreadable: Vec<Unreadable>) -> Self {
+    pub(crate) fn of(mut backups: Vec<Backup>, unreadable: Vec<Unreadable>) -> Self {
         let mut unlabelled = Vec::new();
         let mut missing: Vec<Backup> = Vec::new();
         let unusable = |backup| Backup {

@@ -120,6 +120,11 @@ pub(crate) struct Access {
 }
 
 impl Access {
+    /// Returns whether it stands for the cluster's destination, which each control member has in its settings.
+    pub(crate) fn is_destination(&self) -> bool {
+        self.location.is_empty()
+    }
+
     fn config(&self) -> RepositoryConfig {
         RepositoryConfig {
             location: self.location.clone(),
@@ -210,6 +215,9 @@ pub(crate) struct Step {
     pub access: Access,
     /// The name of the task, if a relay opens the repository in place of `access`.
     pub relayed: Option<String>,
+    /// The cluster's destination, in place of `access`.
+    #[serde(default)]
+    pub destination: Option<RepositoryConfig>,
     pub work: Work,
     pub writer: Writer,
     pub data_dir: PathBuf,
@@ -221,10 +229,13 @@ impl Step {
     /// Blocks.
     pub(crate) fn run(&self) -> Outcome {
         let may_create = self.access.id.is_empty() && matches!(self.work, Work::Check { .. });
-        let opened = match &self.relayed {
-            Some(name) => relay::client::open(&self.data_dir, Purpose::Task(name.clone()))
+        let opened = match (&self.relayed, &self.destination) {
+            (Some(name), _) => relay::client::open(&self.data_dir, Purpose::Task(name.clone()))
                 .map(|(repository, room)| (repository, Some(room))),
-            None => self.access.open(may_create).map(|repository| (repository, None)),
+            (None, Some(config)) => config
+                .open_with_deadlines(RepositoryConfig::open)
+                .map(|repository| (repository, None)),
+            (None, None) => self.access.open(may_create).map(|repository| (repository, None)),
         };
         let (repository, room) = match opened {
             Ok(opened) => opened,
@@ -571,6 +582,7 @@ mod tests {
                     ..Access::default()
                 },
                 relayed: None,
+                destination: None,
                 work: Work::Check {
                     scope: ReadBack::after(0, 7, Vec::new()),
                     version: String::new(),

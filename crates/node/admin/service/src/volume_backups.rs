@@ -41,11 +41,13 @@ impl BackupReports {
         };
         let server = server.loopback();
         let repositories = storage_key::resource(GROUP, "backuprepositories");
+        let restores = storage_key::resource(GROUP, "restores");
         let prefixes = [
             storage_key::PERSISTENT_VOLUMES,
             storage_key::NODES,
             storage_key::KUBE_SYSTEM,
             repositories.as_str(),
+            restores.as_str(),
         ];
         let now_ms = server.now_unix_ms();
         self.0.get(&store, &prefixes, (), now_ms, |_| {

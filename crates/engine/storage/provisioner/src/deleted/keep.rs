@@ -13,6 +13,7 @@ use engenho_volumes::storage::{
 use foundation::disposal::{self, Consent, Copies, Custody, Verdict};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -20,9 +21,7 @@ use crate::cached::Cached;
 use crate::cluster::{Cluster, named, set_finalizer};
 use crate::install::NAMESPACE;
 
-/// Annotation of a local-path PersistentVolume whose node leaves the directory to a DeletedClaim. It is set ahead of
-/// time, so that no order of deletions loses the data.
-pub(crate) const MARK: &str = "engenho.io/local-path-kept";
+pub(crate) const MARK: &str = DeletedClaim::DIRECTORY_ANNOTATION;
 /// Annotation of a PersistentVolume whose data a revert or an undeletion replaces. Its DeletedClaim is protected.
 pub(crate) const PROTECT: &str = DeletedClaim::REPLACED_ANNOTATION;
 const LOCAL_PATH: &str = "engenho.io/local-path";
@@ -135,6 +134,9 @@ pub(crate) fn period_ms(cluster: &Cluster, volume: &PersistentVolume) -> u64 {
     if !cluster.keeps_claims() || !is_replaced && claim.is_some_and(|claim| is_ephemeral(&claim)) {
         return 0;
     }
+    if is_replaced {
+        return replaced_period_ms(cluster, volume);
+    }
     configured_period_ms(cluster, volume)
 }
 
@@ -217,6 +219,15 @@ pub(crate) async fn keep_replaced(cluster: &Cluster, successor: &PersistentVolum
     cluster.objects.replace(&next).await.map(drop)
 }
 
+/// Returns the UID of a claim's namespace, unless the present one of that name is younger than `metadata`, which
+/// is that of the claim or of its volume.
+fn namespace_uid(cluster: &Cluster, reference: &ClaimRef, metadata: &ObjectMeta) -> Option<String> {
+    let namespace = cluster.cache.get::<Namespace>(&named(&reference.namespace))?;
+    let created = namespace.metadata.creation_timestamp.as_ref()?;
+    let is_own = created <= metadata.creation_timestamp.as_ref()?;
+    namespace.metadata.uid.clone().filter(|_| is_own)
+}
+
 /// Creates the DeletedClaim for the data of a PersistentVolume, unless it exists.
 pub(crate) async fn keep(cluster: &Cluster, volume: &PersistentVolume, period_ms: u64) -> Result<(), ControlError> {
     let own_name = handle_of(volume).unwrap_or(name(&volume.metadata));
@@ -228,6 +239,10 @@ pub(crate) async fn keep(cluster: &Cluster, volume: &PersistentVolume, period_ms
     let mut deleted = DeletedClaim::default();
     deleted.metadata.name = Some(own_name.to_owned());
     set_finalizer(&mut deleted.metadata, true);
+    let metadata = claim.as_ref().map_or(&volume.metadata, |claim| &claim.metadata);
+    if let Some(uid) = namespace_uid(cluster, &reference, metadata) {
+        annotate(&mut deleted.metadata, DeletedClaim::NAMESPACE_ANNOTATION, &uid);
+    }
     let spec = &mut deleted.spec;
     spec.claim = reference;
     spec.path = directory_of(volume).map(str::to_owned);

@@ -76,7 +76,18 @@ pub(super) async fn proceed(
             code: 400 | 403 | 422,
             message,
             ..
-        })) => message,
+        })) => {
+            // A quota counts the replaced claim for a moment, and without the reservation its successor would be empty.
+            let key = Key::new(&request.namespace, &request.name);
+            if request.replaces.is_some()
+                && reserved.is_some()
+                && cluster.cache.get::<PersistentVolumeClaim>(&key).is_none()
+            {
+                report(cluster, deleted, DeletedClaim::RESTORING, &message).await?;
+                return Ok(Requeue::After(RETRY));
+            }
+            message
+        }
         Err(Stop::Failed(error)) => return Err(error),
     };
     let mut next = report(cluster, deleted, DeletedClaim::KEPT, &refusal).await?;

@@ -47,6 +47,10 @@ impl Admitter for Admission {
             if plural == REPOSITORIES {
                 authorize_repository(write, object).await?;
             } else if plural == RESTORES {
+                if !spec["sourceNamespace"].is_null() && !write.server().is_administrator(write.user()).await {
+                    return Err(write.forbidden(object, "only a cluster administrator may use spec.sourceNamespace"));
+                }
+                authorize_replacement(write, object).await?;
                 engenho_apiserver::tenants::check_claim(write, object, text(&spec["claimName"])).await?;
             }
         }
@@ -79,6 +83,32 @@ async fn authorize_repository(write: &Write<'_>, object: &Value) -> Result<(), S
     };
     if !write.user_may(attributes).await {
         return Err(write.forbidden(object, "this repository requires the right to get its Secret"));
+    }
+    Ok(())
+}
+
+/// The leader deletes and creates a replaced claim and its pods, so the Restore's author must have those rights.
+async fn authorize_replacement(write: &Write<'_>, object: &Value) -> Result<(), Status> {
+    if object["spec"]["replaces"].is_null() {
+        return Ok(());
+    }
+    for resource in ["persistentvolumeclaims", "pods"] {
+        for verb in ["create", "delete"] {
+            let attributes = Attributes {
+                resource_request: true,
+                verb: verb.to_owned(),
+                version: "v1".to_owned(),
+                resource: resource.to_owned(),
+                namespace: text(&object["metadata"]["namespace"]).to_owned(),
+                ..Attributes::default()
+            };
+            if !write.user_may(attributes).await {
+                return Err(write.forbidden(
+                    object,
+                    &format!("spec.replaces requires the right to {verb} {resource}"),
+                ));
+            }
+        }
     }
     Ok(())
 }
@@ -138,17 +168,43 @@ fn check(plural: &str, spec: &Value, old: Option<&Value>) -> Result<(), Invalid>
             require(keeps(&["repositoryName", "claimName", "scheduleName"]), "spec", detail)
         }
         RESTORES => {
+            let fields = [
+                "claimName",
+                "backupName",
+                "repositoryName",
+                "sourceNamespace",
+                "sourceClaimName",
+                "snapshotId",
+                "keptVolume",
+                "replaces",
+            ];
             require(
-                old.is_none(),
+                keeps(&fields),
                 "spec",
                 "is immutable; delete the Restore and create it again",
             )?;
             let has = |field: &str| !spec[field].is_null();
-            let detail = "must have either backupName or repositoryName";
-            require(has("backupName") != has("repositoryName"), "spec", detail)?;
-            let is_mixed = has("backupName") && (has("sourceClaimName") || has("snapshotId"));
+            let origins = ["backupName", "repositoryName", "keptVolume"]
+                .into_iter()
+                .filter(|it| has(it))
+                .count();
+            let detail = "must have either backupName, repositoryName or keptVolume, or else snapshotId";
+            require(origins == 1 || origins == 0 && has("snapshotId"), "spec", detail)?;
+            let is_narrowed = has("sourceClaimName") || has("snapshotId");
             let detail = "cannot be combined with sourceClaimName or snapshotId";
-            require(!is_mixed, "spec.backupName", detail)
+            require(!(has("keptVolume") && is_narrowed), "spec.keptVolume", detail)?;
+            require(!(has("backupName") && is_narrowed), "spec.backupName", detail)?;
+            let detail = "cannot be combined with backupName";
+            require(
+                !(has("backupName") && has("sourceNamespace")),
+                "spec.sourceNamespace",
+                detail,
+            )?;
+            require(
+                has("replaces") || !has("pauseBefore"),
+                "spec.pauseBefore",
+                "needs replaces",
+            )
         }
         _ => Ok(()),
     }
@@ -204,6 +260,19 @@ mod tests {
             (BACKUPS, json!({"claimName": "b"}), Some(json!({})), Some("spec")),
             (RESTORES, json!({"backupName": "b"}), None, None),
             (RESTORES, json!({}), None, Some("spec")),
+            (RESTORES, json!({"snapshotId": "1"}), None, None),
+            (
+                RESTORES,
+                json!({"keptVolume": "v", "repositoryName": "r"}),
+                None,
+                Some("spec"),
+            ),
+            (
+                RESTORES,
+                json!({"keptVolume": "v", "replaces": "u"}),
+                Some(json!({"keptVolume": "v"})),
+                Some("spec"),
+            ),
             (
                 RESTORES,
                 json!({"sourceClaimName": "a."}),

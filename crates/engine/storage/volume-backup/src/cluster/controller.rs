@@ -9,7 +9,7 @@ use engenho_controller_runtime::{
     Client, ControlError, ControllerContext, EventRecorder, Key, Kind, Reconciler, Requeue, Watches,
 };
 use engenho_volume_api::local_path::{CONFIG_MAP, CONFIG_NAMESPACES, Config};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use revoada_core::Class;
@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::objects::{BACKUPS, Backup, REPOSITORIES, RESTORES, Repository, Restore, SCHEDULES, Schedule, unix_ms};
 use super::planner::{self, Objects, Write};
+use super::restoring::{self, Restoring};
 use super::summary::{self, Summary};
 use super::view::{Tenant, View};
 use super::{GROUP, TASK_ANNOTATION, dispatch, ledger, roles, rounds};
@@ -106,6 +107,7 @@ impl Controller {
         if objects.is_empty()
             && rounds.is_none()
             && summary.is_none()
+            && !restoring::has_leftovers(cache)
             && peers
                 .iter()
                 .all(|peer| peer.interval_seconds().is_none() && !peer.takes_orders())
@@ -160,6 +162,14 @@ impl Controller {
             let state = access.map(|_| revision.unwrap_or_default());
             view.secrets.insert(repository.name().to_owned(), state);
         }
+        if !objects.restores.is_empty() {
+            let deleted = self.list(
+                (engenho_volume_api::GROUP, "deletedclaims"),
+                serde_json::from_value,
+                errors,
+            )?;
+            view.restoring = Restoring::read(&self.context, &objects.restores, deleted);
+        }
         view.is_partial = !errors.is_empty();
         Ok(Some(view))
     }
@@ -187,7 +197,9 @@ impl Reconciler for Controller {
 
     fn watch(self: Arc<Self>, on: &Watches) {
         on.reads::<Namespace>().reads::<StorageClass>().reads::<ConfigMap>();
-        on.reads::<PersistentVolume>().reads::<PersistentVolumeClaim>();
+        on.reads::<PersistentVolume>()
+            .reads::<PersistentVolumeClaim>()
+            .reads::<Pod>();
         let mut sources = on.singleton().kind::<Node>().key(storage_key::KUBE_SYSTEM);
         for plural in [REPOSITORIES, SCHEDULES, BACKUPS, RESTORES] {
             sources = sources.prefix(storage_key::resource(GROUP, plural));
@@ -198,8 +210,10 @@ impl Reconciler for Controller {
         let mut errors = Vec::new();
         let mut requeue = Requeue::OnChange;
         let objects = self.objects(&mut errors)?;
-        // Tenants get the kinds once an administrator has given them a repository.
-        if !objects.repositories.is_empty() {
+        // From that level on, a tenant needs no BackupRepository to restore.
+        if !objects.repositories.is_empty()
+            || revoada_core::format::has_custody(self.context.deps.members.format_level())
+        {
             errors.extend(Box::pin(roles::create(&self.client)).await.err());
         }
         let mut count = errors.len();

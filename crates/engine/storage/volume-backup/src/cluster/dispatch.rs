@@ -89,6 +89,13 @@ impl Handler for Dispatch {
 }
 
 fn assignment(server: &Loopback, mut task: Task) -> Result<Reply, Status> {
+    if task.repository.is_empty() && matches!(task.work, Work::Restore { .. }) {
+        return Ok(Reply::Assigned(Box::new(Assignment {
+            node: task.node,
+            access: Access::default(),
+            work: task.work,
+        })));
+    }
     let Some(stored) = server.get(&objects::storage_key(REPOSITORIES, "", &task.repository))? else {
         let reason = format!("the BackupRepository {} was deleted", task.repository);
         return Ok(Reply::Impossible(reason));

@@ -150,7 +150,7 @@
   kind: Restore
   plural: restores
   scope: Namespaced
-  description: The source of a new claim, which names it in `dataSourceRef`. It never changes a claim that has a volume.
+  description: The source of a new claim, which names it in `dataSourceRef`. It changes a claim that has a volume only with `replaces`.
   conditions: true
   columns:
     - {name: Claim, type: string, jsonPath: .spec.claimName}
@@ -159,7 +159,7 @@
     - {name: Node, type: string, jsonPath: .status.node, priority: 1}
   spec:
     type: object
-    description: The claim, and either `backupName` or `repositoryName`. Immutable.
+    description: "The claim, and one of `backupName`, `repositoryName`, `keptVolume` or, for the cluster's destination, `snapshotId`. Immutable, except for `pauseBefore` and `preferredNode`."
     required: [claimName]
     properties:
       claimName: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The PersistentVolumeClaim to fill.}
@@ -167,8 +167,13 @@
       repositoryName: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The BackupRepository to search.}
       sourceClaimName: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The claim in this namespace whose backups are searched. Defaults to `claimName`.}
       snapshotId: {type: string, pattern: "^[0-9a-f]{8,64}$", description: The start of the ID of one of them. Defaults to the newest.}
+      sourceNamespace: {type: string, maxLength: 63, pattern: "^[a-z0-9][-a-z0-9]*$", description: "The namespace whose data is searched, including earlier ones of its name. Only a cluster administrator may set it."}
+      keptVolume: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: "The DeletedClaim or the retained PersistentVolume whose data moves to the claim."}
+      replaces: {type: string, minLength: 1, maxLength: 64, description: "The UID of the claim whose data is replaced, and kept for a day. The claim and its pods are deleted and created again."}
+      pauseBefore: {type: string, enum: [Stop, Start], description: "With `replaces`, the restore waits before the pods stop, or before they start again."}
+      preferredNode: {type: string, maxLength: 253, description: "Starts the restore without waiting for a pod, on this node if that is possible."}
   status:
-    phase: {type: string, description: "Pending, Running, Binding, Completed, Skipped or Failed. A failed restore is tried again."}
+    phase: {type: string, description: "Pending, Running, Binding, Staged, Stopping, Stopped, Starting, Completed, Skipped or Failed. A failed restore is tried again."}
     claimUid: {type: string, description: The UID of the claim that this status describes.}
     node: {type: string, description: The node that gets the data.}
     endedAt: {type: string, format: date-time, description: The end of the latest attempt.}
@@ -176,5 +181,8 @@
     backupTime: {type: string, format: date-time, description: The time of that backup.}
     imageBytes: {type: integer, format: int64, description: The size of the new volume's image.}
     formerClaims: {type: array, items: {type: string}, description: The UIDs of the earlier claims of this name whose data was restored.}
+    volumeName: {type: string, description: The PersistentVolume with the kept or the replacing data.}
+    claim: {type: object, x-kubernetes-preserve-unknown-fields: true, description: "The replaced claim, until it is created again."}
+    pods: {type: array, items: {type: object, x-kubernetes-preserve-unknown-fields: true}, description: "The deleted pods that have no controller, until they are created again."}
     directory: {type: string, description: The directory of a new local-path volume.}
     task: {type: object, x-kubernetes-preserve-unknown-fields: true, description: The work that a member is doing.}

@@ -11,12 +11,15 @@ mod admission;
 mod controller;
 mod dispatch;
 mod hook_admission;
+mod kept;
 mod ledger;
 mod objects;
 mod planner;
 mod report;
+mod restoring;
 mod roles;
 pub mod rounds;
+mod sources;
 mod summary;
 mod turn;
 mod view;
@@ -28,6 +31,7 @@ use engenho_controller_runtime::Manager;
 
 pub use self::ledger::Ledger;
 pub use self::report::Report;
+pub use self::sources::install_sources;
 use crate::BackupConfig;
 
 /// The API group of the kinds.

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{API_VERSION, GROUP};
+pub(super) use crate::restore::request::Phase;
+use crate::restore::request::RestoreSpec;
 use crate::task::{Outcome, Work};
 use crate::verify::Findings;
 use crate::{ClaimName, Keep};
@@ -57,7 +59,7 @@ pub(super) struct Task {
     /// Its start in Unix milliseconds, which also tells it from the object's earlier tasks.
     pub id: u64,
     pub node: String,
-    /// Name of the BackupRepository.
+    /// Name of the BackupRepository; empty for the cluster's destination.
     pub repository: String,
     pub work: Work,
     pub outcome: Option<Outcome>,
@@ -76,6 +78,14 @@ pub(super) struct RepositorySpec {
     pub allow_recreated_namespaces: Vec<String>,
     pub check_interval: String,
     pub check_parts: u32,
+}
+
+impl RepositorySpec {
+    /// Returns whether a namespace may restore the backups of its earlier namesakes.
+    pub(crate) fn allows_recreated(&self, namespace: &str) -> bool {
+        let mut allowed = self.allow_recreated_namespaces.iter();
+        allowed.any(|name| name == "*" || name == namespace)
+    }
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -163,19 +173,6 @@ pub(super) struct BackupSpec {
     pub allow_last: bool,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Phase {
-    #[default]
-    Pending,
-    Running,
-    Binding,
-    Completed,
-    Skipped,
-    Failed,
-    Damaged,
-    Lost,
-}
-
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct BackupStatus {
@@ -189,16 +186,6 @@ pub(super) struct BackupStatus {
     pub size_bytes: Option<u64>,
     pub size: String,
     pub verified_at: Option<Time>,
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(super) struct RestoreSpec {
-    pub claim_name: String,
-    pub backup_name: Option<String>,
-    pub repository_name: Option<String>,
-    pub source_claim_name: Option<String>,
-    pub snapshot_id: Option<String>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -216,6 +203,13 @@ pub(super) struct RestoreStatus {
     /// The UIDs of the claims whose data the backup has, if those had the name of the new claim.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_claims: Vec<String>,
+    /// The PersistentVolume that the claim gets, if it gets kept data or has other data.
+    pub volume_name: String,
+    /// The replaced claim, until it is created again.
+    pub claim: Option<Value>,
+    /// The deleted pods that have no controller, until they are created again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pods: Vec<Value>,
 }
 
 impl<Spec: DeserializeOwned, Own: Default + Serialize + DeserializeOwned> Object<Spec, Own> {

@@ -13,7 +13,7 @@ use kube::ResourceExt;
 
 use super::GROUP;
 use super::ledger::{self, Ledger};
-use super::objects::{REPOSITORIES, Repository};
+use super::objects::{REPOSITORIES, RESTORES, Repository, Restore};
 use super::summary::{self, Failure, Summary};
 use crate::service::duty::Peer;
 use crate::{api, notice};
@@ -99,6 +99,12 @@ impl Report {
         let is_blind = summary.is_some() && reader.failures > 0;
         let summary = summary.unwrap_or_default();
         let mut report = Self::of(&volumes, &peers, &repositories, summary, server.now_unix_ms());
+        let restores = reader.marked(&storage_key::resource(GROUP, RESTORES), "", |object| {
+            Restore::parse(RESTORES, serde_json::from_slice(object).ok()?).ok()
+        });
+        report
+            .general
+            .extend(restores.iter().filter_map(super::restoring::finding).take(NAMED_MAX));
         if is_blind {
             let message = "this member cannot read all records of volume backups, so it may miss overdue ones";
             report

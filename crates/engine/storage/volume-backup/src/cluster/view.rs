@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::dispatch::InvalidSecret;
 use super::ledger::Ledger;
+use super::restoring::Restoring;
 use super::rounds;
 use super::summary::Summary;
 use crate::ClaimName;
@@ -42,6 +43,7 @@ pub(super) struct View {
     pub local_path_config: Option<Config>,
     /// By the name of each repository, the revision of its Secret, or what that lacks.
     pub secrets: BTreeMap<String, Result<u64, InvalidSecret>>,
+    pub restoring: Restoring,
     /// The stored summary.
     pub summary: Option<Summary>,
     /// The state of the rounds, once one has started for the present destination.

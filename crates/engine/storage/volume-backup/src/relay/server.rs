@@ -210,6 +210,7 @@ impl Relay {
                 let step = Step {
                     access,
                     relayed: None,
+                    destination: None,
                     work,
                     writer,
                     data_dir: self.data_dir.clone(),
@@ -224,8 +225,23 @@ impl Relay {
                 })));
             }
         };
-        let launch = Launch::for_task(&Job::Relay, &access)?;
-        let origin = Origin::Object(access);
+        let (launch, origin) = if access.is_destination() {
+            let config = self
+                .config
+                .schedule
+                .as_ref()
+                .map(|schedule| schedule.repository.clone());
+            let config = config.context("it has no backup destination")?;
+            let launch = Launch::for_schedule(&Job::Relay, &config)?;
+            let origin = Origin::Schedule {
+                config,
+                expected: Expected::default(),
+                may_create: false,
+            };
+            (launch, origin)
+        } else {
+            (Launch::for_task(&Job::Relay, &access)?, Origin::Object(access))
+        };
         let order = Order { origin, permit, writer };
         self.sessions.start(node, launch, &order, self.lifetime()).await
     }

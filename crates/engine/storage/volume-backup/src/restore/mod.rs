@@ -12,7 +12,10 @@ mod migrate;
 mod move_journal;
 mod newer;
 pub(crate) mod populate;
+pub mod reader;
 mod rebind;
+pub mod records;
+pub mod request;
 pub(crate) mod scratch;
 #[cfg(test)]
 mod tests;
@@ -38,6 +41,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::sync::OnceCell;
 
+pub(crate) use self::image::parse_bytes;
 pub use self::kept::Kept;
 pub use self::lost::{LostClaims, Presence};
 pub use self::migrate::Destination;
@@ -496,19 +500,19 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
     tokio::task::spawn_blocking(work).await?
 }
 
-fn has_ended(pod: &Pod) -> bool {
+pub(crate) fn has_ended(pod: &Pod) -> bool {
     matches!(
         pod.status.as_ref().and_then(|status| status.phase.as_deref()),
         Some("Succeeded" | "Failed")
     )
 }
 
-fn reclaim_policy(volume: &PersistentVolume) -> Option<&str> {
+pub(crate) fn reclaim_policy(volume: &PersistentVolume) -> Option<&str> {
     volume.spec.as_ref()?.persistent_volume_reclaim_policy.as_deref()
 }
 
 /// Returns whether a PersistentVolume keeps the data of a deleted claim.
-fn is_retained(volume: &PersistentVolume) -> bool {
+pub(crate) fn is_retained(volume: &PersistentVolume) -> bool {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     phase == Some("Released") && reclaim_policy(volume) == Some("Retain")
 }

@@ -95,10 +95,17 @@ impl Service {
         let mut outcome = outcome.unwrap_or_else(|error| Outcome::failed(format!("{error:#}")));
         if let Some(error) = outcome.error.as_deref().map(with_field_names) {
             tracing::warn!(task = name, error, "failed to run a task of volume backups");
-            outcome.error = Some(api::shorten(&error));
+            outcome.error = Some(api::shorten(&self.without_destination(error)));
         }
         let body = Payload::Json(serde_json::json!(outcome).to_string());
         self.insist(Method::PUT, &path, Some(body)).await;
+    }
+
+    /// Returns a message without the destination's address, which is not a namespace's business.
+    fn without_destination(&self, message: String) -> String {
+        let config = self.backups.config.schedule.iter().map(|schedule| &schedule.repository);
+        let locations = config.map(|config| config.location.trim_end_matches('/'));
+        locations.fold(message, |text, location| text.replace(location, "<backup>"))
     }
 
     /// Repeats a request until it succeeds, and returns the response.
@@ -125,9 +132,17 @@ impl Service {
         }
         let data_dir = &self.backups.data_dir;
         let timeout = self.backups.config.timeout;
+        let mut destination = None;
+        if relayed.is_none() && access.is_destination() {
+            let Some(schedule) = &self.backups.config.schedule else {
+                bail!("node {} has no backup destination: set `backup`", self.node.name);
+            };
+            destination = Some(schedule.repository.clone());
+        }
         let mut step = Step {
             access,
             relayed,
+            destination,
             work,
             writer: self.as_writer().await?,
             data_dir: data_dir.clone(),

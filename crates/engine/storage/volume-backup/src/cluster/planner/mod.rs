@@ -5,6 +5,7 @@
 
 mod backups;
 mod deadlines;
+mod replacements;
 mod repositories;
 mod restores;
 mod schedules;

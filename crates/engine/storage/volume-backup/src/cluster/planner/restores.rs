@@ -5,7 +5,7 @@ use std::path::Path;
 use engenho_controller_runtime::{EventKind, reference};
 use engenho_volume_api::{NodeStorage, Source, Volume, persistent_volume, record_restored_claims};
 use foundation::human::rfc3339;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use serde_json::json;
@@ -13,18 +13,33 @@ use serde_json::json;
 use super::super::GROUP;
 use super::super::objects::{Backup, Phase, Repository, Restore, RestoreStatus, time, unix_ms};
 use super::{
-    Objects, Obstacle, Plan, RETRY_MS, Subject, View, Write, has_passed, may_run, take_ended, usable, without_address,
+    Objects, Obstacle, Plan, RETRY_MS, Subject, View, Write, has_passed, may_run, replacements, take_ended, usable,
+    without_address,
 };
+use crate::ClaimName;
 use crate::lineage::line_of;
 use crate::restore::populate::{self, Target};
 use crate::task::{Choice, Work};
 
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
     let repositories = &objects.repositories;
     let backups = &objects.backups;
-    for (index, restore) in objects.restores.iter_mut().enumerate() {
+    for index in 0..objects.restores.len() {
+        let obstacle = obstacle(view, &objects.restores[index], &objects.restores);
+        let restore = &mut objects.restores[index];
+        if obstacle.is_some() || restore.spec.replaces.is_some() || restore.spec.kept_volume.is_some() {
+            let state = match obstacle {
+                Some(obstacle) => Err(obstacle),
+                None => replacements::advance(view, (index, &mut *restore), (repositories, backups), plan),
+            };
+            if let Err((reason, message)) = state {
+                plan.awaits_claim |= reason != "Paused";
+                restore.set_ready(false, reason, &message, view.now_ms);
+            }
+            continue;
+        }
         let claim = view.claims.get(&restore.claim(&restore.spec.claim_name));
         let claim = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none());
         let uid = claim.and_then(|claim| claim.uid()).unwrap_or_default();
@@ -37,13 +52,7 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
         }
         let state = match claim {
             Some(claim) => advance(view, (index, &mut *restore), claim, repositories, backups, plan),
-            None => {
-                let message = format!(
-                    "create the claim {} with this Restore as its dataSourceRef",
-                    restore.spec.claim_name
-                );
-                Err(("ClaimNotFound", message))
-            }
+            None => Err(missing_claim(restore)),
         };
         let phase = restore.status.own.phase;
         plan.awaits_claim |= claim.is_some() && matches!(phase, Phase::Pending | Phase::Binding);
@@ -51,6 +60,48 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
             restore.set_ready(false, reason, &message, view.now_ms);
         }
     }
+    replacements::clean_up(view, &objects.restores, plan);
+}
+
+/// Returns the reason why a Restore that has not begun cannot begin.
+fn obstacle(view: &View, restore: &Restore, all: &[Restore]) -> Option<Obstacle> {
+    let spec = &restore.spec;
+    if restore.status.own.phase != Phase::Pending {
+        return None;
+    }
+    let is_plain = (spec.backup_name.is_some() || spec.repository_name.is_some())
+        && spec.replaces.is_none()
+        && spec.source_namespace.is_none();
+    if view.restoring.is_limited && !is_plain {
+        let message = "it needs format level 7: run `engenho upgrade finalize`";
+        return Some(("FormatLevel", message.to_owned()));
+    }
+    // Each would take the space of another copy.
+    let is_ahead = |other: &&Restore| {
+        spec.replaces.is_some()
+            && (other.namespace(), &other.spec.replaces) == (restore.namespace(), &spec.replaces)
+            && (other.status.own.phase != Phase::Pending || other.name() < restore.name())
+    };
+    let message = format!(
+        "the Restore {} replaces the same claim",
+        all.iter().find(is_ahead)?.name()
+    );
+    Some(("Waiting", message))
+}
+
+pub(super) fn missing_claim(restore: &Restore) -> Obstacle {
+    let name = &restore.spec.claim_name;
+    let message = format!("create the claim {name} with this Restore as its dataSourceRef");
+    ("ClaimNotFound", message)
+}
+
+pub(super) fn success(restore: &Restore) -> String {
+    let status = &restore.status.own;
+    let made = rfc3339(unix_ms(status.backup_time.as_ref()));
+    format!(
+        "Restored backup {:.8} of {made} on node {}",
+        status.snapshot_id, status.node
+    )
 }
 
 /// Takes the next step. Fails with what the restore waits for, unless it has set the condition itself.
@@ -87,17 +138,31 @@ fn advance(
         let message = "the claim does not name this Restore in dataSourceRef: create it again with that field";
         return Err(("NotDataSource", message.to_owned()));
     }
-    let Some(class) = spec.storage_class_name.and_then(|name| view.classes.get(&name)) else {
+    fill(view, (index, restore), claim, repositories, backups, plan)
+}
+
+/// Takes the next step towards a PersistentVolume with the backup, for a claim that has none.
+pub(super) fn fill(
+    view: &View,
+    (index, restore): (usize, &mut Restore),
+    claim: &PersistentVolumeClaim,
+    repositories: &[Repository],
+    backups: &[Backup],
+    plan: &mut Plan,
+) -> Result<(), Obstacle> {
+    let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+    let Some(class) = class.and_then(|name| view.classes.get(name)) else {
         return Err(("ClassNotFound", "the claim has no StorageClass that exists".to_owned()));
     };
     if let Some((task, outcome)) = take_ended(view, &mut restore.status.task) {
         let name = restore.claim(&restore.spec.claim_name);
+        let subject = reference(view.claims.get(&name).map_or(claim, |present| &**present));
         let status = &mut restore.status.own;
         status.ended_at = Some(time(view.now_ms));
         let Some(backup) = outcome.backup else {
             status.phase = Phase::Failed;
             let error = without_address(&outcome.error.unwrap_or_default(), repositories, &task.repository);
-            plan.warn(reference(claim), "RestoreFailed", error.clone());
+            plan.warn(subject, "RestoreFailed", error.clone());
             return Err(("Failed", error));
         };
         (status.phase, status.image_bytes) = (Phase::Binding, outcome.image_bytes);
@@ -113,7 +178,7 @@ fn advance(
         }
         (status.snapshot_id, status.backup_time) = (backup.id, Some(time(backup.time_ms)));
         if let Some(warning) = outcome.warning {
-            plan.warn(reference(claim), "RestoreWarning", warning);
+            plan.warn(subject, "RestoreWarning", warning);
         }
         // The volume is created only once this phase is stored, so that a bound claim is known to have the backup.
         return Err(("Binding", "the data is written".to_owned()));
@@ -126,7 +191,7 @@ fn advance(
         _ => {
             restore.status.own.phase = Phase::Pending;
             let (repository, choice) = source(view, restore, repositories, backups)?;
-            let node = node_for(view, claim, class, repository, plan)?;
+            let node = node_for(view, restore, claim, class, repository, plan)?;
             let target = target(view, claim, class, node)?;
             if let Target::Directory { path } = &target {
                 refuse_overlap(view, path)?;
@@ -136,7 +201,13 @@ fn advance(
                 choice,
                 target,
             };
-            plan.wish(view, Subject::Restore(index), node, repository.name(), work);
+            plan.wish(
+                view,
+                Subject::Restore(index),
+                node,
+                repository.map_or("", Repository::name),
+                work,
+            );
             Err((
                 "Queued",
                 format!("node {node} is busy with another backup, restore or check"),
@@ -179,11 +250,7 @@ fn conclude(
         return Err(("Binding", "the claim is being bound".to_owned()));
     }
     status.phase = Phase::Completed;
-    let made = rfc3339(unix_ms(status.backup_time.as_ref()));
-    let message = format!(
-        "Restored backup {:.8} of {made} on node {}",
-        status.snapshot_id, status.node
-    );
+    let message = success(restore);
     restore.set_ready(true, "Completed", &message, view.now_ms);
     plan.writes.push(Write::Event(
         reference(claim),
@@ -194,12 +261,13 @@ fn conclude(
     Ok(())
 }
 
+/// Returns the repository, or `None` for the cluster's destination, and the backup to look for.
 fn source<'a>(
     view: &View,
     restore: &Restore,
     repositories: &'a [Repository],
     backups: &[Backup],
-) -> Result<(&'a Repository, Choice), Obstacle> {
+) -> Result<(Option<&'a Repository>, Choice), Obstacle> {
     let spec = &restore.spec;
     let (name, claim, snapshot) = match &spec.backup_name {
         None => {
@@ -226,18 +294,31 @@ fn source<'a>(
             (backup.spec.repository_name.as_str(), &backup.spec.claim_name, snapshot)
         }
     };
-    let repository = usable(view, repositories, name, restore.namespace())?;
-    let mut allowed = repository.spec.allow_recreated_namespaces.iter();
-    let is_heir = allowed.any(|name| name == "*" || name == restore.namespace());
+    let repository = match name {
+        "" => None,
+        name => Some(usable(view, repositories, name, restore.namespace())?),
+    };
+    let is_heir = spec.source_namespace.is_some()
+        || repository.is_some_and(|repository| repository.spec.allows_recreated(restore.namespace()));
+    if !is_heir && !view.namespaces.contains_key(restore.namespace()) {
+        return Err(("Waiting", "the namespace is being deleted".to_owned()));
+    }
     let tenant = view.namespaces.get(restore.namespace()).filter(|_| !is_heir);
-    let source = restore.claim(claim);
+    let source = ClaimName {
+        namespace: spec
+            .source_namespace
+            .as_deref()
+            .unwrap_or(restore.namespace())
+            .to_owned(),
+        name: claim.clone(),
+    };
     let present = view.claims.get(&source);
     let choice = Choice {
         line: present.map_or_else(Vec::new, |claim| line_of(claim, view.volume_of(claim))),
         namespace: tenant.map(|tenant| tenant.incarnation.clone()),
         source,
         snapshot,
-        allows_other_clusters: repository.spec.allow_other_clusters,
+        allows_other_clusters: repository.is_some_and(|repository| repository.spec.allow_other_clusters),
     };
     Ok((repository, choice))
 }
@@ -245,22 +326,31 @@ fn source<'a>(
 /// Returns the node that the scheduler has chosen for the claim's pod, or else any that can hold the volume.
 fn node_for<'a>(
     view: &'a View,
+    restore: &Restore,
     claim: &'a PersistentVolumeClaim,
     class: &StorageClass,
-    repository: &Repository,
+    repository: Option<&Repository>,
     plan: &mut Plan,
 ) -> Result<&'a str, Obstacle> {
+    let may_run = |node: &str| repository.map_or_else(|| view.is_ready(node), |it| may_run(view, it, node));
     let Some(selected) = claim.annotations().get(SELECTED_NODE) else {
-        populate::target(claim, class, None, "").map_err(unsupported)?;
-        if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") {
+        let is_directory = matches!(
+            populate::target(claim, class, None, "").map_err(unsupported)?,
+            Target::Directory { .. }
+        );
+        let preferred = restore.spec.preferred_node.as_ref();
+        let is_urgent = preferred.is_some() || restore.spec.replaces.is_some();
+        if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") && !is_urgent {
             return Err((
                 "WaitForFirstConsumer",
                 "the restore starts when a pod uses the claim".to_owned(),
             ));
         }
         let has_storage = |node| NodeStorage::of(node).is_some_and(|storage| storage.problem.is_none());
-        let mut nodes = view.nodes.iter();
-        let found = nodes.find(|(name, node)| may_run(view, repository, name) && has_storage(node));
+        let is_cordoned = |node: &Node| node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+        let nodes = view.nodes.iter();
+        let nodes = nodes.filter(|(name, node)| may_run(name) && (is_directory || has_storage(node)));
+        let found = nodes.min_by_key(|(name, node)| (is_cordoned(node), preferred != Some(name)));
         let found = found.map(|(name, _)| name.as_str());
         return found.ok_or_else(|| ("NoNode", "no node with storage may use the repository".to_owned()));
     };
@@ -274,7 +364,7 @@ fn node_for<'a>(
         );
         plan.writes.push(Write::Patch(path, patch));
     }
-    if !may_run(view, repository, selected) {
+    if !may_run(selected) {
         return Err((
             "NoNode",
             format!("node {selected} is not ready, or may not use the repository"),
@@ -341,7 +431,7 @@ fn bind(
                 snapshot: name.clone(),
             });
             // The volume controller deletes it if the claim goes away first.
-            spec.provisioning = true;
+            spec.provisioning = restore.spec.replaces.is_none();
             let path = engenho_volume_api::PATH.to_owned();
             plan.writes.push(Write::Create(path, json!(Volume::new(&name, *spec))));
             return waiting("the volume is being created");
@@ -358,6 +448,9 @@ fn bind(
         &mut volume,
         &Vec::from_iter(status.former_claims.iter().map(String::as_str)),
     );
+    if restore.spec.replaces.is_some() {
+        replacements::stage(view, restore, &mut volume);
+    }
     plan.writes
         .push(Write::Create("/api/v1/persistentvolumes".to_owned(), json!(volume)));
     waiting("the claim is being bound")

@@ -1,0 +1,112 @@
+//! The data of deleted claims that a namespace can get back: DeletedClaims, and retained PersistentVolumes.
+
+use engenho_client::Kind as _;
+use engenho_volume_api::{DeletedClaim, former_claims};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+
+use super::objects::unix_ms;
+use crate::restore::is_retained;
+use crate::restore::request::{BEGAN, Origin, Source};
+use crate::task::Incarnation;
+
+/// The annotation of a restored PersistentVolume that no claim has had yet, with the UID of its Restore.
+pub(super) const STAGED: &str = "backup.engenho.io/staged-for";
+
+/// The name of a namespace, and its identity unless the data of its earlier namesakes counts too.
+pub(super) type Owner<'a> = (&'a str, Option<&'a Incarnation>);
+
+pub(super) fn of_deleted(deleted: &DeletedClaim, (namespace, incarnation): Owner<'_>) -> Option<Source> {
+    if deleted.spec.claim.namespace != namespace || deleted.is_erasing() {
+        return None;
+    }
+    let volume = PersistentVolume::from_json(deleted.spec.persistent_volume.to_string().as_bytes()).ok()?;
+    let annotations = deleted.metadata.annotations.as_ref();
+    let recorded = annotations.and_then(|all| all.get(DeletedClaim::NAMESPACE_ANNOTATION));
+    let copies = deleted.status.nodes.iter().filter(|(_, copy)| copy.is_present);
+    let copy = copies.max_by_key(|(_, copy)| copy.used_bytes);
+    let mut source = describe(
+        &volume,
+        deleted.name(),
+        deleted.spec.deleted_ms,
+        incarnation.is_none_or(|own| recorded == Some(&own.uid)),
+    )?;
+    if !source.is_withheld {
+        source.bytes = copy.map(|(_, copy)| copy.used_bytes);
+        source.node = copy.map(|(node, _)| node.clone()).unwrap_or_default();
+    }
+    Some(source)
+}
+
+pub(super) fn of_retained(volume: &PersistentVolume, (namespace, incarnation): Owner<'_>) -> Option<Source> {
+    let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
+    if claim.namespace.as_deref() != Some(namespace)
+        || !is_retained(volume)
+        || volume.metadata.deletion_timestamp.is_some()
+    {
+        return None;
+    }
+    let released_ms = unix_ms(volume.status.as_ref()?.last_phase_transition_time.as_ref());
+    // Both times are in whole seconds.
+    let is_own = incarnation.is_none_or(|own| unix_ms(volume.metadata.creation_timestamp.as_ref()) > own.created_ms);
+    describe(volume, &volume.name_any(), released_ms + 999, is_own)
+}
+
+fn describe(volume: &PersistentVolume, name: &str, time_ms: u64, is_own: bool) -> Option<Source> {
+    let spec = volume.spec.as_ref()?;
+    let claim = spec.claim_ref.as_ref()?;
+    let annotations = volume.annotations();
+    if annotations.contains_key(STAGED) {
+        return None;
+    }
+    let source = Source {
+        claim: claim.name.clone()?,
+        is_withheld: !is_own,
+        ..Source::default()
+    };
+    if !is_own {
+        return Some(source);
+    }
+    let began_ms = annotations.get(BEGAN).and_then(|text| text.parse().ok());
+    let is_replaced = annotations.contains_key(DeletedClaim::REPLACED_ANNOTATION);
+    let former = former_claims(volume).into_iter().map(str::to_owned);
+    Some(Source {
+        origin: Origin::Kept(name.to_owned()),
+        time_ms,
+        replaced_ms: is_replaced.then(|| began_ms.unwrap_or(time_ms)),
+        claim_uids: claim.uid.clone().into_iter().chain(former).collect(),
+        storage_class: spec.storage_class_name.clone().unwrap_or_default(),
+        is_block: spec.volume_mode.as_deref() == Some("Block"),
+        ..source
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn tenant_gets_only_the_kept_data_of_this_very_namespace() {
+        let own = Incarnation {
+            uid: "now".into(),
+            created_ms: 0,
+        };
+        for (namespace, recorded, incarnation, expected) in [
+            ("shop", Some("now"), Some(&own), Some(false)),
+            ("shop", Some("earlier"), Some(&own), Some(true)),
+            ("shop", None, Some(&own), Some(true)),
+            ("shop", Some("earlier"), None, Some(false)),
+            ("bank", Some("now"), Some(&own), None),
+        ] {
+            let claim = json!({"namespace": namespace, "name": "data", "uid": "u"});
+            let annotations = recorded.map(|uid| json!({DeletedClaim::NAMESPACE_ANNOTATION: uid}));
+            let spec = json!({"claim": claim, "persistentVolume": {"metadata": {}, "spec": {"claimRef": claim}}});
+            let deleted = from_value(json!({"metadata": {"name": "v", "annotations": annotations}, "spec": spec}));
+            let source = of_deleted(&deleted.unwrap(), ("shop", incarnation));
+            assert_eq!(source.as_ref().map(|source| source.is_withheld), expected);
+            assert!(source.is_none_or(|it| it.is_withheld != (it.origin == Origin::Kept("v".into()))));
+        }
+    }
+}
