@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use engenho_cli::time::Time;
 use engenho_volume_backup::ClaimName;
 
 use super::{Invocation, Profile, Run, Scope};
@@ -39,7 +40,7 @@ pub struct RestoreArgs {
     /// Test a recovery point: restore it in isolation, beside the running cluster
     #[arg(long)]
     drill: bool,
-    /// Namespace of KIND/NAME [default: default]
+    /// Namespace of KIND/NAME [default: that of the kubeconfig's context, or `default`]
     #[arg(short, long, value_name = "NAMESPACE")]
     namespace: Option<String>,
     /// Restore the namespace as a copy with this name
@@ -58,7 +59,7 @@ struct Options {
     /// Time to restore: RFC 3339, a local date and time, or an age such as 2h [default: just before the deletion of a
     /// deleted namespace or object, otherwise the newest recovery point]
     #[arg(long, value_name = "TIME")]
-    at: Option<String>,
+    at: Option<Time>,
     /// Show the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
