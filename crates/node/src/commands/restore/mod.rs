@@ -1,5 +1,7 @@
 //! `engenho restore`: its flags, and the choice between its five forms.
 
+mod file;
+
 use std::path::PathBuf;
 
 use clap::Args;
@@ -34,7 +36,8 @@ pub struct RestoreArgs {
     /// `namespace NAME`, `KIND/NAME`, or `file NAMESPACE/CLAIM PATH`
     #[arg(value_name = "WHAT", num_args = 0..=3)]
     what: Vec<String>,
-    /// Restore the whole cluster into an empty data directory, with this file from `engenho backup kit`
+    /// Restore the whole cluster into an empty data directory, with this file from `engenho backup kit`; with
+    /// `file`, read the backup without a cluster
     #[arg(long, value_name = "FILE")]
     kit: Option<PathBuf>,
     /// Test a recovery point: restore it in isolation, beside the running cluster
@@ -107,7 +110,7 @@ impl RestoreArgs {
             ([], kit) if self.drill => Form::Drill { kit },
             ([], Some(kit)) => Form::Kit(kit),
             ([], None) => return Err(usage("nothing to restore was named".to_owned())),
-            (_, kit) if self.drill || kit.is_some() => {
+            (_, kit) if self.drill || kit.is_some() && !matches!(words[..], ["file", ..]) => {
                 return Err(usage(
                     "--kit and --drill restore the whole cluster, and take no name".to_owned(),
                 ));
@@ -150,6 +153,7 @@ impl Run for RestoreArgs {
     fn profile(&self) -> Profile {
         match self.form() {
             Ok(Form::Kit(_) | Form::Drill { .. }) => Profile::new(Scope::Member),
+            Ok(Form::File { .. }) if self.kit.is_some() => Profile::new(Scope::Member),
             _ => Profile::new(Scope::Cluster).hint("see `engenho history` and `engenho backup list`"),
         }
     }
@@ -160,7 +164,7 @@ impl Run for RestoreArgs {
             Form::Namespace { .. } | Form::Object { .. } => Err(unavailable(options, cx)),
             Form::Kit(_) => Err(unavailable(options, cx)),
             Form::Drill { .. } => Err(unavailable(options, cx)),
-            Form::File { .. } => Err(unavailable(options, cx)),
+            Form::File { claim, path, out } => file::run((claim, path), out, self.kit.as_deref(), options, cx),
         }
     }
 }
@@ -201,6 +205,7 @@ mod tests {
             );
         }
         assert!(matches!(form("file a/b c --out d"), Ok(Form::File { .. })));
+        assert!(matches!(form("file a/b c --out d --kit e"), Ok(Form::File { .. })));
         assert!(matches!(form("--kit a"), Ok(Form::Kit(_))));
         assert!(matches!(form("--drill"), Ok(Form::Drill { .. })));
     }

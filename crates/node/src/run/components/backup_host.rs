@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::Bytes;
 use engenho_apiserver::Identity;
+use engenho_apiserver::extension::Extensions;
 use engenho_member::api::member_name;
 use engenho_pods::KubeletSlot;
 use engenho_volume_backup::cluster::{CONTROLLER, GetsCredentials};
@@ -31,6 +32,14 @@ pub(super) fn gets_credentials(member: Member) -> GetsCredentials {
     Box::new(move |name| {
         !format::has_custody(member.level()) || control_members(&member).iter().any(|(_, control)| control == name)
     })
+}
+
+/// Adds the queries of `engenho restore` for backups and kept data.
+pub(super) fn install_sources(cx: &super::Context<'_>, extensions: &mut Extensions) {
+    let config = cx.config.volume_backups.clone();
+    let member = cx.member.clone();
+    let is_enabled = move || format::has_custody(member.level());
+    engenho_volume_backup::cluster::install_sources(extensions, config, cx.member.cluster().to_string(), is_enabled);
 }
 
 /// Starts relaying the backups of nodes. It needs no kubelet, and is called only while this member is a control member.

@@ -19,6 +19,7 @@ use engenho_host::process_metrics::Process;
 use engenho_member::settings::ClusterSettings;
 use engenho_member::{KUBERNETES_VERSION, api, kubernetes, serve_requests};
 use engenho_pods::EgressDialer;
+use engenho_timeline::{SettingChange, TimelineHandler};
 use revoada::Member;
 use tokio::sync::watch;
 
@@ -86,7 +87,9 @@ impl ControlPlane {
         engenho_import_target::install(&mut extensions, import_facts(cx));
         let gets_credentials = super::backup_host::gets_credentials(cx.member.clone());
         engenho_volume_backup::cluster::install(&mut extensions, gets_credentials);
+        super::backup_host::install_sources(cx, &mut extensions);
         extensions.handlers.push(remote_admin.clone());
+        extensions.handlers.push(Arc::new(timeline(cx)));
         let has_load_balancer = !config.control.without_load_balancer && !config.control.without_controllers;
         let addresses = engenho_traffic::ServiceAddresses { has_load_balancer };
         extensions.admitters.push(Arc::new(addresses));
@@ -203,6 +206,26 @@ fn start_api_server(cx: &Context<'_>, local: &Arc<api::LocalApi>, config: api::A
         cx.ending.clone(),
     );
     cx.member.supervise("API server", Box::pin(serving));
+}
+
+fn timeline(cx: &Context<'_>) -> TimelineHandler {
+    let settings = Arc::downgrade(&cx.settings);
+    TimelineHandler {
+        member: cx.member.clone(),
+        settings: Box::new(move || {
+            let settings = settings.upgrade();
+            Box::pin(async move {
+                let changes = settings.ok_or("this member is stopping")?.changes().await;
+                let changes = changes.map_err(|failure| failure.message)?.into_iter();
+                Ok(Vec::from_iter(changes.map(|change| SettingChange {
+                    time_ms: change.changed.time_ms,
+                    user: change.changed.user,
+                    key: change.key,
+                    value: change.value,
+                })))
+            })
+        }),
+    }
 }
 
 /// Returns the source of the cluster's properties for imports.

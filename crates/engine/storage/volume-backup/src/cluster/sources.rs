@@ -54,12 +54,12 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub fn install_sources(
     extensions: &mut Extensions,
     config: BackupConfig,
-    cluster: impl Fn() -> String + Send + Sync + 'static,
+    cluster: String,
     is_enabled: impl Fn() -> bool + Send + Sync + 'static,
 ) {
     extensions.handlers.push(Arc::new(Queries {
         config,
-        cluster: Box::new(cluster),
+        cluster,
         is_enabled: Box::new(is_enabled),
         runner: Arc::default(),
         slots: [(); 2].map(|()| Arc::new(Semaphore::new(QUERIES_MAX))),
@@ -68,7 +68,7 @@ pub fn install_sources(
 
 struct Queries {
     config: BackupConfig,
-    cluster: Box<dyn Fn() -> String + Send + Sync>,
+    cluster: String,
     is_enabled: Box<dyn Fn() -> bool + Send + Sync>,
     runner: Arc<Runner>,
     slots: [Arc<Semaphore>; 2],
@@ -177,7 +177,7 @@ impl Queries {
     fn readings(&self, server: &Loopback, subject: &Subject) -> Result<Vec<Reading>, Status> {
         let order = |place, incarnation, repository| Order {
             place,
-            scope: Scope::new(&(self.cluster)(), &subject.name).narrow(incarnation, repository),
+            scope: Scope::new(&self.cluster, &subject.name).narrow(incarnation, repository),
             file: None,
         };
         let mut readings = Vec::new();
