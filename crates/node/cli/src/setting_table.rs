@@ -47,6 +47,8 @@ pub const SETTINGS: &[Setting] = &[
     machine("gateway-access-log", Control),
     cluster("heartbeat", Control).live().secret(),
     cluster("helm-job-image", Serving).shared(),
+    cluster("history-quota", Control),
+    cluster("history-retention", Control).shared(),
     machine("image-credential-provider-bin-dir", Serving),
     machine("image-credential-provider-config", Serving).scanned(Service),
     machine("image-quota", All),

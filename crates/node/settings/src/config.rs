@@ -79,6 +79,8 @@ pub struct RunConfig {
     /// Store size in bytes above which API clients can only shrink the store. `None` derives it from the replicas'
     /// memory.
     pub store_quota: Option<u64>,
+    /// The limits of the history of changes.
+    pub history: engenho_history::Limits,
     /// Encryption of the cluster's keys on this member's disk.
     pub key_protection: engenho_member::keys::Protection,
     /// Resources that are encrypted at rest in addition to Secrets.

@@ -22,6 +22,7 @@ pub(crate) struct MeshCallHandler {
     pub settings: Deferred<Settings>,
     pub maintenance: Deferred<engenho_maintenance::Maintenance>,
     pub notifier: Deferred<Notifier>,
+    pub history: Deferred<engenho_history::History>,
     pub traffic: Arc<engenho_traffic::Leader>,
     pub kubelet: Deferred<engenho_pods::KubeletSlot>,
     pub backup_relay: Deferred<Relay>,
@@ -37,6 +38,7 @@ impl MeshCallHandler {
         engenho_member::rotation::register_calls(&mut table, key_store);
         engenho_admin_service::controllers::register_calls(&mut table, &self.local);
         engenho_pods::register_calls(&mut table, &self.kubelet);
+        engenho_history::register_calls(&mut table, &self.history);
         engenho_upgrade::register_calls(&mut table, data_dir);
         self.traffic.register_calls(&mut table);
         Attestation::register_calls(&mut table, &self.attestation);

@@ -44,6 +44,7 @@ async fn bind(address: SocketAddr) -> Result<TcpListener> {
 pub(crate) struct Metrics {
     member: Member,
     stores: Arc<Stores>,
+    history: Arc<engenho_history::History>,
     local: Arc<LocalApi>,
     certificates: Arc<Certificates>,
     content: Arc<ImageService>,
@@ -68,6 +69,7 @@ impl Metrics {
         Arc::new(Self {
             member: cx.member.clone(),
             stores: Arc::clone(&cx.stores),
+            history: Arc::clone(&cx.history),
             local: Arc::clone(&control_plane.local),
             certificates: Arc::clone(&credentials.certificates),
             content: Arc::clone(&pods.images),
@@ -111,6 +113,9 @@ impl Metrics {
             );
         }
         cluster::collect_store(&mut out, &self.stores);
+        if let Some(stats) = self.history.stats() {
+            cluster::collect_history(&mut out, stats);
+        }
         if let Some(controllers) = self.local.controllers() {
             control::collect_controllers(&mut out, &controllers);
             if let Some(scheduler) = controllers.scheduler() {

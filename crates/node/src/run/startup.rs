@@ -145,8 +145,11 @@ pub async fn run(
     let listeners = startup.listeners(&mesh, &tcp, image_address)?;
     let announcement = startup.announcement(&listeners, &found, minor)?;
 
-    let stores = Arc::new(Stores::default().scale_watch_cache(cache_bytes));
+    let history = engenho_history::History::new(config.history);
+    let stores = Stores::default().scale_watch_cache(cache_bytes);
+    let stores = Arc::new(stores.recorded_by(history.clone()));
     let calls = MeshCallHandler::default();
+    let _ = calls.history.set(Arc::clone(&history));
     let call_table = Arc::new(calls.table(&key_store, &startup.config.data_dir));
     let options = startup.member_options(announcement.clone(), &stores, &call_table, &mesh);
     let findings = Arc::new(Findings::new(startup.name));
@@ -165,6 +168,7 @@ pub async fn run(
     );
     let member = TokioContext::new(start, consensus.handle().clone()).await?;
     let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
+    history.start(&member, &key_store, config.encrypted_resources.clone(), &findings);
     call_table.connect(&member);
     let guard = copy_guard::watch(member.clone(), data_dir.path().to_owned(), Arc::clone(&findings));
     let guard = member.stop_token().run_until_cancelled_owned(guard);
@@ -195,6 +199,7 @@ pub async fn run(
         paths,
         key_store,
         stores,
+        history,
         kubelet: Arc::default(),
         findings,
         settings: Arc::clone(&settings),

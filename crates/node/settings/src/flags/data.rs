@@ -27,6 +27,16 @@ pub(super) fn size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "expected a size of at least 1Mi, such as 500Mi or 20Gi".to_owned())
 }
 
+fn duration_or_off(text: &str) -> Result<Duration, String> {
+    match text {
+        "off" => Ok(Duration::ZERO),
+        _ => text
+            .parse()
+            .map(|Seconds(seconds)| Duration::from_secs(seconds))
+            .map_err(|error| format!("{error}, or off")),
+    }
+}
+
 /// Parses a value of `--encrypt-resources`. Other built-in resources are rejected, because authorizers and controllers
 /// read some of them directly from the store.
 fn encrypted_resource(text: &str) -> Result<String, String> {
@@ -132,6 +142,14 @@ pub struct StoreFlags {
     #[arg(long, value_name = "DURATION", default_value = "5m")]
     pub store_retention: Seconds,
 
+    /// Time for which `engenho history` and `engenho restore --at` can look back, or `off` [must match on all members]
+    #[arg(long, value_name = "DURATION", value_parser = duration_or_off, default_value = "7d")]
+    pub history_retention: Duration,
+
+    /// Maximum size of the history of changes on each replica's disk
+    #[arg(long, value_name = "SIZE", value_parser = size, default_value = "256Mi")]
+    pub history_quota: u64,
+
     /// Provider that encrypts the cluster's keys on this member's disk: file:PATH, credential:NAME (systemd),
     /// kms:SOCKET (KMS v2 plugin), or `none` for plaintext [default: the last one used, at first `none`]
     #[arg(long, value_name = "PROVIDER")]
@@ -161,6 +179,13 @@ impl StoreFlags {
                 ..EtcdOptions::default()
             },
         })
+    }
+
+    pub(super) fn history(&self) -> engenho_history::Limits {
+        engenho_history::Limits {
+            retention: self.history_retention,
+            quota_bytes: self.history_quota,
+        }
     }
 
     /// Returns the retention period of old revisions.

@@ -379,6 +379,7 @@ impl NodeFlags {
             content: self.images.into_config()?,
             etcd: self.store.etcd()?,
             store_quota: self.store.store_quota,
+            history: self.store.history(),
             key_protection: self.store.key_provider.clone().unwrap_or_default(),
             encrypted_resources: self.store.encrypt_resources.clone(),
             format_level: self.lifecycle.format_level,

@@ -88,6 +88,7 @@ impl ControlPlane {
         let gets_credentials = super::backup_host::gets_credentials(cx.member.clone());
         engenho_volume_backup::cluster::install(&mut extensions, gets_credentials);
         super::backup_host::install_sources(cx, &mut extensions);
+        extensions.handlers.push(cx.history.clone());
         extensions.handlers.push(remote_admin.clone());
         extensions.handlers.push(Arc::new(timeline(cx)));
         let has_load_balancer = !config.control.without_load_balancer && !config.control.without_controllers;

@@ -58,6 +58,7 @@ pub(crate) struct Context<'a> {
     pub paths: Paths,
     pub key_store: Arc<KeyStore>,
     pub stores: Arc<Stores>,
+    pub history: Arc<engenho_history::History>,
     pub kubelet: Arc<KubeletSlot>,
     pub findings: Arc<Findings>,
     pub settings: Arc<Settings>,

@@ -119,6 +119,29 @@ pub(super) fn collect_transitions(out: &mut Families, status: &Status) {
     );
 }
 
+pub(super) fn collect_history(out: &mut Families, stats: engenho_history::Stats) {
+    out.gauge(
+        "engenho_store_changes_bytes",
+        "Size of the history of changes on disk, in bytes.",
+        stats.bytes as f64,
+    );
+    out.counter(
+        "engenho_store_changes_recorded_total",
+        "Changes and Events that this replica has added to the history.",
+        stats.changes as f64,
+    );
+    out.counter(
+        "engenho_store_changes_dropped_total",
+        "Writes that the history has missed because its disk did not keep up.",
+        stats.lost as f64,
+    );
+    out.counter(
+        "engenho_store_changes_busy_seconds_total",
+        "Time spent writing and trimming the history of changes, including waits for the disk.",
+        stats.busy.as_secs_f64(),
+    );
+}
+
 pub(super) fn collect_store(out: &mut Families, stores: &Stores) {
     let Some(store) = stores.current() else {
         return;
