@@ -41,6 +41,7 @@ pub(crate) fn choose<'a>(versions: &[&'a Source], uid: &str, at_ms: Option<u64>)
         return backup.into_iter().chain(deleted).max_by_key(|it| it.time_ms);
     };
     let own = kept.filter(|it| it.claim_uids.iter().any(|known| known == uid));
+    let own = own.filter(|it| it.replaced_ms.is_none() || at_ms <= it.time_ms);
     let own = own.min_by_key(|it| {
         (
             it.claim_uids.first().is_none_or(|last| last != uid),
@@ -125,7 +126,7 @@ pub(crate) mod tests {
             ..kept(200, "u")
         };
         let all = [backup(10), replaced];
-        for (at, expected) in [(None, 10), (Some(189), 10), (Some(190), 200)] {
+        for (at, expected) in [(None, 10), (Some(189), 10), (Some(190), 200), (Some(201), 10)] {
             assert_eq!(chosen(&all, at), Some(expected), "{at:?}");
         }
     }

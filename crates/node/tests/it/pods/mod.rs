@@ -30,6 +30,7 @@ mod provisioned;
 mod reachability;
 mod resources;
 mod restart;
+mod restore_claims;
 mod secret_references;
 mod services;
 mod session;

@@ -41,7 +41,8 @@ fn tenant_backs_up_and_restores_only_its_own_claims() {
         with_deadline(refuse_foreign_hooks(world)).await?;
         with_deadline(use_objects(world)).await?;
         with_deadline(schedule_on_node(world)).await?;
-        with_deadline(command_on_node(world)).await
+        with_deadline(command_on_node(world)).await?;
+        with_deadline(super::restore_claims::in_place(world)).await
     });
 }
 

@@ -1,3 +1,4 @@
+mod replacements;
 mod settings;
 
 use std::sync::Arc;
