@@ -1,11 +1,13 @@
 //! `engenho restore`: its flags, and the choice between its five forms.
 
 mod file;
+mod objects;
 
 use std::path::PathBuf;
 
 use clap::Args;
 use engenho_cli::time::Time;
+use engenho_restore::Subject;
 use engenho_volume_backup::ClaimName;
 
 use super::{Invocation, Profile, Run, Scope};
@@ -81,15 +83,7 @@ enum Form {
     Drill {
         kit: Option<PathBuf>,
     },
-    Namespace {
-        name: String,
-        new_name: Option<String>,
-    },
-    Object {
-        kind: String,
-        name: String,
-        namespace: Option<String>,
-    },
+    Objects(Subject),
     File {
         claim: ClaimName,
         path: String,
@@ -122,23 +116,23 @@ impl RestoreArgs {
             },
             ([kind, name], _) if *kind != "file" && !kind.is_empty() && !name.is_empty() => {
                 let name = (*name).to_owned();
-                match kind.to_ascii_lowercase().as_str() {
-                    "namespace" | "namespaces" | "ns" => Form::Namespace {
+                Form::Objects(match kind.to_ascii_lowercase().as_str() {
+                    "namespace" | "namespaces" | "ns" => Subject::Namespace {
                         name,
                         new_name: self.new_name.clone(),
                     },
-                    _ => Form::Object {
+                    _ => Subject::Object {
                         kind: (*kind).to_owned(),
                         name,
                         namespace: self.namespace.clone(),
                     },
-                }
+                })
             }
             _ => return Err(usage(format!("`{}` names nothing to restore", self.what.join(" ")))),
         };
-        let misplaced = if self.new_name.is_some() && !matches!(form, Form::Namespace { .. }) {
+        let misplaced = if self.new_name.is_some() && !matches!(form, Form::Objects(Subject::Namespace { .. })) {
             "--as applies only to `restore namespace NAME`"
-        } else if self.namespace.is_some() && !matches!(form, Form::Object { .. }) {
+        } else if self.namespace.is_some() && !matches!(form, Form::Objects(Subject::Object { .. })) {
             "--namespace applies only to `restore KIND/NAME`"
         } else if self.out.is_some() && !matches!(form, Form::File { .. }) {
             "--out applies only to `restore file`"
@@ -161,7 +155,7 @@ impl Run for RestoreArgs {
     fn run(self, cx: &Invocation) -> Result<(), CommandError> {
         let options = &self.options;
         match self.form()? {
-            Form::Namespace { .. } | Form::Object { .. } => Err(unavailable(options, cx)),
+            Form::Objects(subject) => objects::run(subject, options, cx),
             Form::Kit(_) => Err(unavailable(options, cx)),
             Form::Drill { .. } => Err(unavailable(options, cx)),
             Form::File { claim, path, out } => file::run((claim, path), out, self.kit.as_deref(), options, cx),
@@ -194,13 +188,13 @@ mod tests {
     fn words_select_the_form() {
         for line in ["namespace shop", "ns/shop", "--yes Namespace shop"] {
             assert!(
-                matches!(form(line), Ok(Form::Namespace { name, .. }) if name == "shop"),
+                matches!(form(line), Ok(Form::Objects(Subject::Namespace { name, .. })) if name == "shop"),
                 "{line}"
             );
         }
         for line in ["deploy/web -n shop", "deploy web"] {
             assert!(
-                matches!(form(line), Ok(Form::Object { name, .. }) if name == "web"),
+                matches!(form(line), Ok(Form::Objects(Subject::Object { name, .. })) if name == "web"),
                 "{line}"
             );
         }

@@ -88,6 +88,8 @@ impl ControlPlane {
         let gets_credentials = super::backup_host::gets_credentials(cx.member.clone());
         engenho_volume_backup::cluster::install(&mut extensions, gets_credentials);
         super::backup_host::install_sources(cx, &mut extensions);
+        let kit = Arc::new(|| Box::pin(async { Ok(None) }) as _);
+        engenho_restore::install(&mut extensions, kit, cx.data_dir.join("point-state"));
         extensions.handlers.push(cx.history.clone());
         extensions.handlers.push(remote_admin.clone());
         extensions.handlers.push(Arc::new(timeline(cx)));

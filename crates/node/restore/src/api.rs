@@ -1,0 +1,140 @@
+//! Requests to the Kubernetes API with the user's credentials, with timeouts and retries.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use bytes::Bytes;
+use engenho_client::{Client, Error, KubeContext, Payload};
+use foundation::Backoff;
+use foundation::failure::{Failure, FailureKind};
+use http::Method;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::kinds::Kind;
+
+/// Outlasts the API server's own timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
+/// Time for which a write is repeated while the cluster is unavailable. It outlasts an election.
+const OUTAGE_MAX: Duration = Duration::from_secs(15);
+const FIELD_MANAGER: &str = "engenho-restore";
+
+/// A connection to a cluster, as one user.
+pub struct Cluster {
+    pub(crate) client: Client,
+    /// The namespace of the kubeconfig's context.
+    pub(crate) default_namespace: String,
+}
+
+/// Returns an error with the exit code that fits a failed request.
+pub(crate) fn failure(action: &str, error: &Error) -> anyhow::Error {
+    Failure {
+        kind: failure_kind(error),
+        message: format!("failed to {action}: {}", message(error)),
+    }
+    .into()
+}
+
+pub(crate) fn failure_kind(error: &Error) -> FailureKind {
+    match error.code() {
+        Some(401 | 403) => FailureKind::Refused,
+        Some(503) => FailureKind::NoQuorum,
+        _ => FailureKind::Failed,
+    }
+}
+
+pub(crate) fn message(error: &Error) -> String {
+    error
+        .status()
+        .map_or_else(|| error.to_string(), |status| status.message.clone())
+}
+
+impl Cluster {
+    /// Loads a kubeconfig.
+    pub async fn connect(context: &KubeContext) -> Result<Self> {
+        let mut config = context.load().await?;
+        // A recovery point can take minutes to read, so each request has a timeout of its own.
+        config.read_timeout = None;
+        Ok(Self {
+            default_namespace: config.default_namespace.clone(),
+            client: kube::Client::try_from(config)?.into(),
+        })
+    }
+
+    async fn send(&self, method: Method, path: &str, body: Option<Payload>, timeout: Duration) -> Result<Bytes, Error> {
+        let response = tokio::time::timeout(timeout, self.client.request(method, path, body)).await;
+        response.map_err(|elapsed| Error::Transport(elapsed.into()))?
+    }
+
+    pub(crate) async fn read_within<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, Error> {
+        decode(&self.send(Method::GET, path, None, timeout).await?)
+    }
+
+    pub(crate) async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.read_within(path, REQUEST_TIMEOUT).await
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Result<Option<Value>, Error> {
+        match self.read(path).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            response => response.map(Some),
+        }
+    }
+
+    pub(crate) async fn list(&self, kind: &Kind, namespace: &str) -> Result<Vec<Value>, Error> {
+        let mut list: Value = self.read(&kind.collection(namespace)).await?;
+        let items = list.get_mut("items").and_then(Value::as_array_mut);
+        Ok(items.map(std::mem::take).unwrap_or_default())
+    }
+
+    /// Sends a write. The caller must cope with the result of an earlier attempt whose response was lost.
+    pub(crate) async fn write(&self, method: Method, path: &str, body: Payload) -> Result<Value, Error> {
+        let path = match method {
+            Method::DELETE => path.to_owned(),
+            _ => format!("{path}?fieldManager={FIELD_MANAGER}"),
+        };
+        let started = Instant::now();
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+        loop {
+            let response = self.send(method.clone(), &path, Some(body.clone()), REQUEST_TIMEOUT);
+            let error = match response.await {
+                Ok(response) => return decode(&response),
+                Err(error) => error,
+            };
+            let is_outage = matches!(error, Error::Transport(_)) || matches!(error.code(), Some(429 | 503 | 504));
+            if !is_outage || started.elapsed() > OUTAGE_MAX {
+                return Err(error);
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    pub(crate) async fn patch(&self, path: &str, patch: &Value) -> Result<Value, Error> {
+        self.write(Method::PATCH, path, Payload::Merge(patch.to_string())).await
+    }
+
+    /// Deletes the object with this uid, if it still exists. The garbage collector deletes its dependents.
+    pub(crate) async fn delete(&self, path: &str, uid: &str) -> Result<(), Error> {
+        let options = serde_json::json!({"propagationPolicy": "Background", "preconditions": {"uid": uid}});
+        match self.write(Method::DELETE, path, json(&options)).await {
+            Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Passes a write through authorization, admission and validation, and stores nothing.
+    pub(crate) async fn dry_run(&self, method: Method, path: &str, object: &Value) -> Result<(), Error> {
+        let path = format!("{path}?dryRun=All");
+        let response = self.send(method, &path, Some(json(object)), REQUEST_TIMEOUT);
+        response.await.map(drop)
+    }
+}
+
+pub(crate) fn json(object: &Value) -> Payload {
+    Payload::Json(object.to_string())
+}
+
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
+    // serde's message can quote a value.
+    serde_json::from_slice(body).map_err(|_| Error::Transport("the server's response is invalid".into()))
+}
