@@ -71,6 +71,11 @@ static ENTRY_POINTS: &[EntryPoint] = &[
         main: |arguments| engenho_volume_backup::job::main(&arguments[2..]),
     },
     EntryPoint {
+        subcommand: engenho_points::child::COMMAND,
+        accepts_arguments: false,
+        main: |_| engenho_points::child::main(),
+    },
+    EntryPoint {
         subcommand: engenho_volume_backup::guard::COMMAND,
         accepts_arguments: true,
         main: |arguments| engenho_volume_backup::guard::main(&arguments[2..]),

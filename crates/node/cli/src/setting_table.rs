@@ -27,6 +27,7 @@ pub const SETTINGS: &[Setting] = &[
     cluster("authentication-token-webhook-config-file", Serving).live().shared().secret().grants_access().scanned(Keys),
     cluster("authentication-token-webhook-version", Serving).live(),
     cluster("authorization-config", Serving).live().shared().guards_access().scanned(Service),
+    cluster("backup", Serving).sent_to(Nodes),
     cluster("certificate-lifetime", Serving).sent_to(Nodes),
     creation("cluster-domain", All),
     machine("cni", Pods),

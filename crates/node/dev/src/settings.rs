@@ -52,8 +52,9 @@ impl Settings {
             {
                 continue;
             }
-            let is_path =
-                |value: &str| key.is_path || name == "volume-backup-repository" && !value.contains([':', '~']);
+            let is_path = |value: &str| {
+                key.is_path || matches!(name, "backup" | "volume-backup-repository") && !value.contains([':', '~'])
+            };
             for value in values.iter_mut().filter(|value| is_path(value.as_str())) {
                 *value = absolute(name, value)?;
             }

@@ -24,7 +24,7 @@ const SNAPSHOT_PREFIXES: [&str; 3] = ["auto.", "before-upgrade.", ".snapshot-"];
 const PASSPHRASE_PREFIX: &str = "snapshot.passphrase";
 const ARCHIVE_PREFIX: &str = "archive-";
 /// Directories with the member's state, which an archive takes.
-const STATE_DIRS: [&str; 18] = [
+const STATE_DIRS: [&str; 19] = [
     RAFT,
     "audit",
     "certs.d",
@@ -39,6 +39,7 @@ const STATE_DIRS: [&str; 18] = [
     "maintenance",
     "pending-restore",
     "point-state",
+    "recovery-point",
     SNAPSHOTS,
     "superseded",
     "upgrade",

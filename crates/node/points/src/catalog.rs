@@ -3,8 +3,11 @@
 use anyhow::{Result, anyhow, bail};
 use engenho_admin::api::PointSummary as Summary;
 use engenho_restic::{Snapshot, Unreadable};
+use engenho_volume_backup::catalog::names_tag;
 use foundation::ordered::Order;
 use serde::{Deserialize, Serialize};
+
+use crate::point::Point;
 
 /// The tag that marks a point. A later format must keep it, and the tags `cluster`, `time` and `version`.
 pub(crate) const POINT_TAG: &str = "engenho-point";
@@ -12,6 +15,28 @@ pub(crate) const POINT_TAG: &str = "engenho-point";
 pub(crate) fn tag<'a>(snapshot: &'a Snapshot, key: &str) -> Option<&'a str> {
     let mut tags = snapshot.tags.iter();
     tags.find_map(|tag| tag.strip_prefix(key)?.strip_prefix('='))
+}
+
+/// Returns the tags of a point's snapshot. They keep the snapshots that it names from being deleted.
+pub(crate) fn tags(point: &Point, version: u64, state_bytes: u64) -> Vec<String> {
+    let stored = || point.parts().filter_map(|(_, content)| content.stored());
+    let claims = point.claims.iter().filter_map(|part| part.content.stored()).count();
+    let mut tags = vec![
+        POINT_TAG.to_owned(),
+        format!("cluster={}", point.state.cluster_id),
+        format!("time={}", point.time_ms()),
+        format!("version={version}"),
+        format!("scheduled={}", point.scheduled),
+        format!("claims={claims}"),
+        format!("images={}", stored().count() - claims),
+        format!("lacking={}", point.lacks().len()),
+        format!(
+            "bytes={}",
+            stored().fold(state_bytes, |sum, part| sum.saturating_add(part.bytes))
+        ),
+    ];
+    tags.extend(stored().map(|part| names_tag(&part.id)));
+    tags
 }
 
 /// Returns `None` for a snapshot that is not a point of `cluster`.
@@ -64,6 +89,14 @@ impl Catalog {
         }
         catalog.points.order_by_key(|point| (point.version, point.id.clone()));
         catalog
+    }
+
+    /// Returns the only point whose ID begins with `prefix`.
+    pub(crate) fn find(&self, prefix: &str) -> Result<&Summary> {
+        match Vec::from_iter(self.points.iter().filter(|point| point.id.starts_with(prefix)))[..] {
+            [point] if !prefix.is_empty() => Ok(point),
+            _ => bail!("no single recovery point has the ID {prefix:.64?}: see `engenho backup list`"),
+        }
     }
 
     /// Returns the newest point, or the newest that is not after the second of `at_ms`. Fails rather than pass over a

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_restic::{Location, Repository};
@@ -13,7 +14,7 @@ use foundation::input::FILE_BYTES_MAX;
 use rustix::fs::{MemfdFlags, Mode, fchmod, memfd_create};
 
 use crate::catalog::Catalog;
-use crate::kit::Kit;
+use crate::kit::{CA_BUNDLE, Kit};
 use crate::point::{Content, FORMAT, ImagePart, POINT_FILE, Point, STATE_FILE};
 
 /// The secrets of a kit as files in memory, so that a killed command leaves none behind.
@@ -37,7 +38,7 @@ impl Access {
             access.config.s3_region.clone_from(&s3.region);
             let mut all = s3.variables.clone();
             if let Some(pem) = &s3.ca_bundle {
-                all.insert("AWS_CA_BUNDLE".to_owned(), access.add_file(pem)?.display().to_string());
+                all.insert(CA_BUNDLE.to_owned(), access.add_file(pem)?.display().to_string());
             }
             // The caller's environment must not send these credentials to another server.
             for name in ["AWS_ENDPOINT_URL", "AWS_REGION", "AWS_DEFAULT_REGION"] {
@@ -66,11 +67,20 @@ impl Access {
     }
 }
 
+pub(crate) fn read_point(repository: &Repository, id: &str) -> Result<Point> {
+    let raw = repository.read_file(id, Path::new(POINT_FILE), FILE_BYTES_MAX)?;
+    let point: Point = FORMAT.decode(Path::new(&format!("the recovery point {id:.8}")), &raw)?;
+    Ok(Point {
+        id: id.to_owned(),
+        ..point
+    })
+}
+
 /// An open backup destination.
 pub struct Destination {
     kit: Kit,
     access: Access,
-    repository: Repository,
+    repository: Arc<Repository>,
 }
 
 impl Destination {
@@ -97,7 +107,7 @@ impl Destination {
         Ok(Self {
             kit,
             access,
-            repository,
+            repository: Arc::new(repository),
         })
     }
 
@@ -109,6 +119,11 @@ impl Destination {
     /// Returns the repository.
     pub fn repository(&self) -> &Repository {
         &self.repository
+    }
+
+    /// Returns the repository for another owner.
+    pub fn shared_repository(&self) -> Arc<Repository> {
+        Arc::clone(&self.repository)
     }
 
     /// Returns the address for code that opens the repository itself. Its passphrase file lasts as long as `self`. For
@@ -141,12 +156,7 @@ impl Destination {
 
     /// Reads the point with this full ID.
     pub fn point(&self, id: &str) -> Result<Point> {
-        let raw = self.repository.read_file(id, Path::new(POINT_FILE), FILE_BYTES_MAX)?;
-        let point: Point = FORMAT.decode(Path::new(&format!("the recovery point {id:.8}")), &raw)?;
-        Ok(Point {
-            id: id.to_owned(),
-            ..point
-        })
+        read_point(&self.repository, id)
     }
 
     /// Writes a point's snapshot of the cluster into an empty directory, and returns its path. [`Kit::passphrases`]

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
 use engenho_backup::{Passphrase, Passphrases};
+use engenho_s3::variables;
+use engenho_volume_backup::RepositoryConfig;
 use foundation::failure::refused;
 use foundation::versioned::{self, Format};
 use foundation::{file, input, text};
@@ -14,6 +16,7 @@ use serde::{Deserialize, Serialize};
 const FORMAT: Format = Format { version: 1 };
 /// It has room for a host's whole bundle of CA certificates.
 const FILE_BYTES_MAX: u64 = 2 * input::MIB;
+pub(crate) const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 const NOTE: &str = "Opens all backups of this cluster. Keep it secret, and off the cluster's machines.";
 
 /// The destination of a cluster's backups, and their secrets. It has no `Debug`, so that it cannot reach a log.
@@ -62,7 +65,58 @@ struct Noted<'a> {
     kit: &'a Kit,
 }
 
+impl S3Access {
+    /// Resolves the variables as a member does: those of the file, and else those of the environment.
+    fn of(config: &RepositoryConfig, credentials_file: Option<&Path>) -> Result<Self> {
+        let mut all = credentials_file.map_or_else(variables::of_environment, variables::read)?;
+        for (name, source) in [
+            ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL"),
+            ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"),
+            ("AWS_REGION", "AWS_REGION"),
+            ("AWS_DEFAULT_REGION", "AWS_DEFAULT_REGION"),
+            (CA_BUNDLE, CA_BUNDLE),
+        ] {
+            if let Some(value) = std::env::var(source).ok().filter(|value| !value.trim().is_empty()) {
+                all.entry(name.to_owned()).or_insert_with(|| value.trim().to_owned());
+            }
+        }
+        // The S3 client also goes on without a bundle that it cannot read.
+        let read = |path: String| input::read_to_string(path, FILE_BYTES_MAX / 2).ok();
+        Ok(Self {
+            endpoint: config.s3_endpoint.clone(),
+            region: config.s3_region.clone(),
+            ca_bundle: all.remove(CA_BUNDLE).and_then(read),
+            variables: all,
+        })
+    }
+}
+
 impl Kit {
+    /// Returns the part of a kit that follows from a control member's settings: it has no IDs and no snapshot
+    /// passphrases. Blocks.
+    pub fn of_settings(config: &RepositoryConfig, credentials_file: Option<&Path>) -> Result<Self> {
+        let is_s3 = config.location.starts_with("s3://");
+        Ok(Self {
+            destination: config.location.clone(),
+            s3: is_s3.then(|| S3Access::of(config, credentials_file)).transpose()?,
+            passphrase: Passphrase::read(&config.passphrase_file)?.text().trim().to_owned(),
+            ..Self::default()
+        })
+    }
+
+    /// Returns the destination with its S3 endpoint.
+    pub(crate) fn address(&self) -> String {
+        let endpoint = self.s3.as_ref().and_then(|s3| {
+            let of_file = s3.variables.get("AWS_ENDPOINT_URL");
+            s3.endpoint.as_ref().or(of_file)
+        });
+        let location = self.destination.trim_end_matches('/');
+        match endpoint {
+            Some(endpoint) => format!("{location} at {}", endpoint.trim_end_matches('/')),
+            None => location.to_owned(),
+        }
+    }
+
     /// Reads a file, also one that an editor has saved on Windows. Blocks.
     pub fn read(path: &Path) -> Result<Self> {
         let raw = input::read(path, FILE_BYTES_MAX);

@@ -16,6 +16,7 @@ pub(crate) const S3_ENDPOINT: &str = "s3-endpoint";
 pub(crate) const POD_ENCRYPTION: &str = "pod-encryption";
 pub(crate) const PROXY_CA: &str = "requestheader-client-ca-file";
 pub(crate) const PROXY_NAMES: &str = "requestheader-allowed-names";
+pub(crate) const BACKUP: &str = "backup";
 pub(crate) const REPOSITORY: &str = "volume-backup-repository";
 pub(crate) const PASSPHRASE: &str = "volume-backup-passphrase-file";
 

@@ -5,6 +5,7 @@
 //! [`restart`]s the member. Flags only seed the record, at the cluster's creation or its [`upgrade`].
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+mod backup;
 mod cache;
 mod check;
 pub mod config;

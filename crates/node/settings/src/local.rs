@@ -14,7 +14,7 @@ use revoada_core::format;
 use super::document::Document;
 use super::failed;
 use super::follower::Settings;
-use super::keys::{self, REPOSITORY, S3_CREDENTIALS};
+use super::keys::{self, BACKUP, REPOSITORY, S3_CREDENTIALS};
 use super::plan::{self, OwnValues, Values};
 use super::record::{Author, Record, Value, as_edits};
 
@@ -35,7 +35,9 @@ fn read(key: &ConfigKey, own: &EffectiveConfig) -> Option<Result<Value, Failure>
             None => Value::read(key, &keys::without_userinfo(&key.name, values)),
         }
     } else {
-        let mut locations = ["snapshot-s3", REPOSITORY].into_iter().flat_map(|key| own.values(key));
+        let mut locations = ["snapshot-s3", REPOSITORY, BACKUP]
+            .into_iter()
+            .flat_map(|key| own.values(key));
         if key.name != S3_CREDENTIALS || !locations.any(|location| location.starts_with("s3://")) {
             return None;
         }
@@ -122,6 +124,9 @@ impl Settings {
         let change = |record: &mut Record, stamp| {
             record.edit(&as_edits(&values), Author::Founder, self.member.id(), stamp);
             record.complete = is_complete;
+            record
+                .generated_passphrase
+                .clone_from(&self.started.generated_passphrase);
             Ok(())
         };
         self.replicas.complete("its flags", change).await
@@ -181,6 +186,11 @@ impl Settings {
                 as_argument(key, own)
             );
             alarms.push(differ(message, remedy));
+        }
+        if !part.complete && flags.contains_key(BACKUP) && !format::has_custody(self.member.level()) {
+            let message = "the setting backup has no effect below format level 7";
+            let remedy = "upgrade all members, and run `engenho upgrade finalize`";
+            alarms.push(Finding::warning("SettingNotApplied", message, remedy));
         }
         for key in plan::dropped(part, self.member.id(), flags) {
             alarms.push(differ(

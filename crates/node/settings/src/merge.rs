@@ -118,11 +118,13 @@ impl Base {
 
     /// Like [`Self::build`], but leaves out the values that do not work on this member, so that it can start.
     pub(crate) fn merge(&self, own: &EffectiveConfig, in_use: &InUse, files: &MemoryFiles) -> Result<Merged> {
-        let own = &if in_use.is_complete {
+        let mut own = if in_use.is_complete {
             machine_flags(own)
         } else {
             own.clone()
         };
+        keys::find(keys::BACKUP).into_iter().for_each(|key| own.reset(key));
+        let own = &own;
         let supplied = &with_relay(in_use);
         let error = match self.build(own, supplied, files) {
             Ok(merged) => return Ok(merged),

@@ -29,7 +29,8 @@ impl InUse {
     /// Until the record is complete, a flag counts unless a command has stored its key, as it does in engenho 0.4.0.
     pub(crate) fn of(record: &Record, flags: &OwnValues) -> Self {
         let mut own = flags.clone();
-        own.retain(|key, _| !record.decides(key));
+        // Recovery points need the format level of a complete record.
+        own.retain(|key, _| !record.decides(key) && key != keys::BACKUP);
         let mut stored = record.values();
         stored.retain(|key, _| !own.contains_key(key));
         Self {

@@ -156,6 +156,9 @@ pub(crate) struct Record {
     /// In a control member's part, the security settings that have exceptions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disputed: Vec<String>,
+    /// The passphrase of `backup`, unless one is stored. It is no entry, so that no edit can change or remove it.
+    #[serde(rename = "generatedPassphrase", skip_serializing_if = "Option::is_none")]
+    pub generated_passphrase: Option<Document>,
 }
 
 impl Record {
@@ -170,15 +173,28 @@ impl Record {
             ..Self::default()
         };
         record.edit(&as_edits(values), Author::Founder, member, Stamp::default());
+        record.ensure_passphrase();
         record
+    }
+
+    /// Generates the passphrase of `backup`, if that is set and there is none.
+    pub(crate) fn ensure_passphrase(&mut self) {
+        if self.value(keys::BACKUP).is_some() || self.exceptions.contains_key(keys::BACKUP) {
+            self.generated_passphrase.get_or_insert_with(super::backup::generate);
+        }
     }
 
     /// Returns the values of the keys that this release knows.
     pub(crate) fn values(&self) -> Values {
         let known = self.entries.iter().filter(|(key, _)| keys::find(key).is_some());
-        known
-            .filter_map(|(key, entry)| Some((key.clone(), entry.value.clone()?)))
-            .collect()
+        let mut values = Values::from_iter(known.filter_map(|(key, entry)| Some((key.clone(), entry.value.clone()?))));
+        if self.generated_passphrase.is_some() && values.contains_key(keys::BACKUP) {
+            values.entry(keys::PASSPHRASE.to_owned()).or_insert_with(|| Value {
+                file: self.generated_passphrase.clone(),
+                ..Value::default()
+            });
+        }
+        values
     }
 
     /// Returns whether a member's flag for this key has no effect.
@@ -247,7 +263,8 @@ impl Record {
             // A part has it only for the node's own repository.
             return self.class == Some(Class::Node) && self.entries.contains_key(key);
         }
-        let repository = self.value(keys::REPOSITORY).and_then(|value| value.values.first());
+        let repository = self.value(keys::BACKUP).or(self.value(keys::REPOSITORY));
+        let repository = repository.and_then(|value| value.values.first());
         keys::is_needed(key, class, repository.map(String::as_str))
     }
 
@@ -279,6 +296,7 @@ impl Record {
             entries,
             class: Some(class),
             complete: self.complete,
+            generated_passphrase: self.generated_passphrase.clone().filter(|_| class == Class::Control),
             ..Self::default()
         }
     }

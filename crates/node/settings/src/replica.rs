@@ -25,10 +25,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::document::Document;
 use super::merge::Base;
 use super::record::{Author, Edits, Record, Stamp};
 use super::wire::Written;
-use super::{failed, failure, keys, restart};
+use super::{backup, failed, failure, keys, restart};
 
 /// The calls with which any member follows the settings.
 #[derive(Serialize, Deserialize)]
@@ -73,13 +74,15 @@ enum Call {
         user: String,
         dry_run: bool,
     },
+    /// Returns the generated passphrase of `backup`, and first stores one if there is none.
+    GeneratePassphrase,
 }
 
 impl Call {
     fn is_admin(&self) -> bool {
         match self {
             Self::Fetch { .. } | Self::TakeTurn | Self::EndTurn => false,
-            Self::Read | Self::Write { .. } => true,
+            Self::Read | Self::Write { .. } | Self::GeneratePassphrase => true,
         }
     }
 
@@ -87,7 +90,7 @@ impl Call {
         let work = match self {
             Self::Fetch { known: Some(_) } => POLL_WAIT,
             Self::Fetch { known: None } | Self::Read => Duration::ZERO,
-            Self::TakeTurn | Self::EndTurn | Self::Write { .. } => WRITE_DEADLINE,
+            Self::TakeTurn | Self::EndTurn | Self::Write { .. } | Self::GeneratePassphrase => WRITE_DEADLINE,
         };
         work + READ_DEADLINE + Duration::from_secs(1)
     }
@@ -211,6 +214,11 @@ impl Replicas {
         .await
     }
 
+    /// Returns the generated passphrase of `backup`, once it is stored.
+    pub(crate) async fn generate_passphrase(&self) -> Result<Document, Failure> {
+        self.call(Call::GeneratePassphrase).await
+    }
+
     pub(crate) fn require_level(&self) -> Result<(), Failure> {
         let Some(obstacle) = self.member.base_level_obstacle() else {
             return Ok(());
@@ -324,6 +332,16 @@ impl Replicas {
                 user,
                 dry_run,
             } => json!(self.store(peer, edits, user, *dry_run).await?),
+            Call::GeneratePassphrase => {
+                let (mut record, revision) = self.load(&storage)?;
+                if record.generated_passphrase.is_none() {
+                    record.generated_passphrase = Some(backup::generate());
+                    if !commit(&storage, RECORD_KEY, revision, put(&storage, &record)?).await? {
+                        return Err(failed("the settings have changed meanwhile: try again"));
+                    }
+                }
+                json!(record.generated_passphrase)
+            }
             // The first member sends these while it runs engenho 0.4.0.
             Call::Write { .. } => {
                 let message = "a flag does not change the cluster's settings: run `engenho config set`";
@@ -446,6 +464,7 @@ impl Replicas {
             return Ok(());
         }
         change(&mut record, self.stamp(self.member.id(), user))?;
+        record.ensure_passphrase();
         if !commit(&storage, RECORD_KEY, revision, put(&storage, &record)?).await? {
             return Err(failed("the settings have changed meanwhile"));
         }
@@ -461,6 +480,7 @@ impl Replicas {
             let (before, revision) = self.load(&storage)?;
             let mut after = before.clone();
             let changed = after.edit(edits, Author::Command, peer, self.stamp(peer, user));
+            after.ensure_passphrase();
             let written = Written {
                 revision: if dry_run { before.revision } else { after.revision },
                 keys: edits.keys().cloned().collect(),
@@ -520,6 +540,9 @@ fn validate(base: &Base, edits: &Edits, before: &Record, after: &Record) -> Resu
             let checked = value.as_ref().map_or(Ok(()), |value| value.check(key));
             checked.map_err(|error| invalid(format!("invalid {name}: {error:#}")))?;
         }
+    }
+    if let Some(message) = backup::obstacle(edits, before, after) {
+        return Err(failure(FailureKind::Refused, message));
     }
     match base.validate(&after.values()) {
         Err(_) if edits.values().all(Option::is_none) && base.validate(&before.values()).is_err() => Ok(()),

@@ -55,6 +55,7 @@ fn mark_withheld_repository(record: &Record, members: &mut [MemberView]) {
 impl Settings {
     /// Adds the handlers of the settings' mesh calls.
     pub fn register_calls(table: &mut CallTable, settings: &Deferred<Self>) {
+        super::backup::register_calls(table, settings);
         table.add_deferred(settings, |settings, _, request: GetReport| async move {
             Ok(settings.own_report(request.0.unwrap_or_default()))
         });
@@ -112,7 +113,8 @@ impl Settings {
         let (record, _) = self.read().await?;
         if edits.values().any(Option::is_some) {
             self.replicas.write(edits.clone(), &user, true).await?;
-            self.check_on_replicas(record, &edits).await?;
+            self.check_on_replicas(record.clone(), &edits).await?;
+            Box::pin(self.check_destination(&record, &edits, dry_run)).await?;
         }
         let written = self.replicas.write(edits, &user, dry_run).await;
         written.map_err(|error| match error.kind {

@@ -14,7 +14,7 @@ use revoada_core::format;
 use revoada_core::key::SecretKey;
 
 use super::cache::Cache;
-use super::document::MemoryFiles;
+use super::document::{Document, MemoryFiles};
 use super::merge::Base;
 use super::plan::{InUse, OwnValues, Values};
 use super::record::Record;
@@ -42,6 +42,8 @@ pub struct Started {
     pub(super) cache: Cache,
     /// The result of [`Cache::load`].
     pub(super) cached: Option<(Record, bool)>,
+    /// The passphrase of `backup` that the member is going to store in its new cluster.
+    pub(super) generated_passphrase: Option<Document>,
 }
 
 impl Started {
@@ -73,6 +75,9 @@ impl Started {
             check_files(config, &issuer)?;
             first = Record::seed(&seeds(&own_values)?, key.member_id());
             first.complete = founding_level.is_some_and(format::has_custody);
+            if !first.complete && own_values.contains_key(keys::BACKUP) {
+                return Err(unstorable(keys::BACKUP, "it needs format level 7").into());
+            }
         }
         let in_use = InUse::of(cached.as_ref().map_or(&first, |(record, _)| record), &own_values);
         if let Some(error) = source.invalid_flags.clone().filter(|_| !in_use.is_complete) {
@@ -96,8 +101,10 @@ impl Started {
             files: MemoryFiles::default(),
             cache,
             cached,
+            generated_passphrase: first.generated_passphrase,
         };
-        if !started.in_use.stored.is_empty() || started.in_use.is_complete && !started.own_values.is_empty() {
+        let drops_flags = started.in_use.is_complete || started.own_values.contains_key(keys::BACKUP);
+        if !started.in_use.stored.is_empty() || drops_flags && !started.own_values.is_empty() {
             let merged = started.base.merge(&started.own, &started.in_use, &started.files)?;
             if let Some((key, error)) = merged.failed.first_key_value().filter(|_| is_seeding) {
                 return Err(unstorable(key, error).into());

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 mod audit;
+mod backup;
 mod binary;
 mod caixa;
 mod chain;
@@ -108,6 +109,7 @@ declare::commands! {
         #[command(subcommand)] Caixa(caixa::CaixaCommand),
     }
     "Back up, move and upgrade" {
+        #[command(subcommand)] Backup(backup::BackupCommand),
         Restore(restore::RestoreArgs),
         #[command(subcommand)] Snapshot(snapshot::SnapshotCommand),
         Recover(recover::RecoverArgs),

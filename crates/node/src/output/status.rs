@@ -98,6 +98,17 @@ pub fn status_table(
         );
         lines.push(head("Snapshot", &format!("{age} ago, {}", clean(&path))));
     }
+    if let Some(point) = &status.recovery_point {
+        let text = format!(
+            "{} ago, {} recovery point {:.8} with {} and {}",
+            duration(now_ms.saturating_sub(point.time_ms)),
+            if point.lacking == 0 { "complete" } else { "incomplete" },
+            point.id,
+            plural(point.claims as usize, "claim"),
+            plural(point.images as usize, "image")
+        );
+        lines.push(head("Backup", &text));
+    }
     if let Some(upgrade) = status.upgrade.as_ref().filter(|upgrade| upgrade.phase != "Completed") {
         lines.push(head("Upgrade", &upgrade_words(upgrade)));
     }

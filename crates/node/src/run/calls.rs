@@ -8,6 +8,7 @@ use engenho_attest::Attestation;
 use engenho_member::api::{LocalApi, member_name};
 use engenho_member::keys::KeyStore;
 use engenho_notify::Notifier;
+use engenho_points::RecoveryPoints;
 use engenho_settings::Settings;
 use engenho_volume_backup::relay::{self, Relay};
 use revoada::calls::{CallTable, Callers, Codec, Deferred, Incoming, Raw};
@@ -26,6 +27,7 @@ pub(crate) struct MeshCallHandler {
     pub traffic: Arc<engenho_traffic::Leader>,
     pub kubelet: Deferred<engenho_pods::KubeletSlot>,
     pub backup_relay: Deferred<Relay>,
+    pub points: Deferred<RecoveryPoints>,
 }
 
 impl MeshCallHandler {
@@ -45,6 +47,7 @@ impl MeshCallHandler {
         Settings::register_calls(&mut table, &self.settings);
         engenho_maintenance::Maintenance::register_calls(&mut table, &self.maintenance);
         Notifier::register_calls(&mut table, &self.notifier);
+        RecoveryPoints::register_calls(&mut table, &self.points);
         table.add_deferred(&self.backup_relay, relay_backup);
         table
     }

@@ -101,6 +101,7 @@ pub(super) async fn serve(
     let maintenance = Maintenance::start(cx, machines);
     let metrics = Metrics::new(cx, &control_plane, &credentials, &pods, &maintenance);
     let notifier = super::components::notify::start(cx, &control_plane, calls);
+    let points = super::components::points::start(cx, &control_plane, &pods, &maintenance, calls);
     let admin = AdminSocket::start(
         cx,
         &control_plane,
@@ -108,7 +109,7 @@ pub(super) async fn serve(
         &pods,
         &maintenance,
         &metrics,
-        notifier,
+        (notifier, points),
     )
     .await?;
     Arc::clone(&metrics).start(cx).await;

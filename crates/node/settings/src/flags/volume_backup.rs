@@ -77,10 +77,14 @@ fn repository(location: &str, passphrase_file: PathBuf, s3: &S3ServerFlags) -> R
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Volume backups")]
 pub(crate) struct VolumeBackupFlags {
+    /// Destination of recovery points, which have the cluster's state, its claims and its imported images: an absolute
+    /// path, or s3://BUCKET/FOLDER. The --volume-backup flags set their interval and retention
+    #[arg(long, value_name = "LOCATION")]
+    backup: Option<String>,
     /// restic repository for scheduled backups of this member's volumes: an absolute path, or s3://BUCKET/FOLDER
     #[arg(long, value_name = "LOCATION")]
     volume_backup_repository: Option<String>,
-    /// File that contains the passphrase of --volume-backup-repository
+    /// File that contains the passphrase of --backup or --volume-backup-repository [default with --backup: generated]
     #[arg(long, value_name = "FILE")]
     volume_backup_passphrase_file: Option<PathBuf>,
     /// Interval between scheduled backups of a volume, or `off`
@@ -124,16 +128,29 @@ impl VolumeBackupFlags {
     }
 
     fn schedule(&self, s3: &S3ServerFlags) -> Result<Option<Schedule>, CommandError> {
-        let (Some(location), Some(interval)) = (&self.volume_backup_repository, self.volume_backup_interval.0) else {
-            return Ok(None);
+        let interval = self.volume_backup_interval.0;
+        let (flag, location) = match (&self.backup, &self.volume_backup_repository) {
+            (Some(location), Some(other)) if location.trim_end_matches('/') != other.trim_end_matches('/') => {
+                return Err(CommandError::usage(
+                    format!("backup names {location}, but volume-backup-repository names {other}"),
+                    format!(
+                        "set backup={other} to continue those backups, or else unset volume-backup-repository first"
+                    ),
+                ));
+            }
+            (Some(location), _) => ("backup", location),
+            (None, Some(location)) if interval.is_some() => ("volume-backup-repository", location),
+            (None, _) => return Ok(None),
         };
         if !location.starts_with('/') && !location.starts_with("s3://") {
             return Err(CommandError::usage(
-                "invalid --volume-backup-repository",
+                format!("invalid --{flag}"),
                 "use an absolute path, or s3://BUCKET/FOLDER",
             ));
         }
-        let Some(file) = &self.volume_backup_passphrase_file else {
+        // The cluster's settings supply the generated passphrase to control members.
+        let generated = self.backup.as_ref().map(|_| PathBuf::from(RepositoryConfig::RELAYED));
+        let Some(file) = self.volume_backup_passphrase_file.as_ref().or(generated.as_ref()) else {
             return Err(CommandError::usage(
                 "--volume-backup-repository requires a passphrase",
                 "set --volume-backup-passphrase-file, and keep a copy of that file off the cluster",
@@ -146,8 +163,8 @@ impl VolumeBackupFlags {
         }
         Ok(Some(Schedule {
             repository: repository(location, file.clone(), s3)?,
-            interval: Some(interval.max(Duration::from_secs(1))),
-            has_rounds: false,
+            interval: interval.map(|interval| interval.max(Duration::from_secs(1))),
+            has_rounds: self.backup.is_some(),
             keep: Keep {
                 last: self.volume_backup_keep.into(),
                 daily: self.volume_backup_keep_daily.into(),

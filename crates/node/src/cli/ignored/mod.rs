@@ -225,14 +225,23 @@ impl<'a> Audit<'a> {
     }
 
     fn pod_flags(&mut self, when: &str) {
-        self.ignore(true, UsedBy::Pods, when);
-        self.ignore(true, UsedBy::Schedule, when);
-        self.ignore(!self.has("snapshot-s3"), UsedBy::S3, when);
+        // A member without pods still writes recovery points.
+        let has_points = self.has("backup");
+        for flag in UsedBy::Pods.names() {
+            self.ignore(!has_points || !flag.starts_with("volume-backup-"), flag, when);
+        }
+        self.ignore(!has_points, UsedBy::Schedule, when);
+        self.ignore(!self.has("snapshot-s3") && !self.is_s3("backup"), UsedBy::S3, when);
     }
 
     fn witness_flags(&mut self, when: &str) {
-        self.pod_flags(when);
-        for flags in [UsedBy::Control, UsedBy::Serving, UsedBy::S3] {
+        for flags in [
+            UsedBy::Pods,
+            UsedBy::Schedule,
+            UsedBy::Control,
+            UsedBy::Serving,
+            UsedBy::S3,
+        ] {
             self.ignore(true, flags, when);
         }
         self.ignore(!self.is("runtime", "none"), "runtime", when);
@@ -263,17 +272,19 @@ impl<'a> Audit<'a> {
             "authentication-token-webhook-version",
         );
         self.ignore_without("otlp-endpoint", "otlp-sample-ratio");
-        self.ignore_without("volume-backup-repository", "volume-backup-interval");
-        self.ignore_without("volume-backup-repository", UsedBy::Schedule);
-        for off in ["off", "0"] {
-            self.ignore_with("volume-backup-interval", off, "volume-backup-repository");
-            self.ignore_with("volume-backup-interval", off, UsedBy::Schedule);
+        if !self.has("backup") {
+            self.ignore_without("volume-backup-repository", "volume-backup-interval");
+            self.ignore_without("volume-backup-repository", UsedBy::Schedule);
+            for off in ["off", "0"] {
+                self.ignore_with("volume-backup-interval", off, "volume-backup-repository");
+                self.ignore_with("volume-backup-interval", off, UsedBy::Schedule);
+            }
         }
-        let uses_s3 = self.has("snapshot-s3") || self.is_s3("volume-backup-repository");
+        let uses_s3 = self.has("snapshot-s3") || self.is_s3("backup") || self.is_s3("volume-backup-repository");
         self.ignore(
             !uses_s3,
             UsedBy::S3,
-            "without --snapshot-s3 or an s3:// --volume-backup-repository",
+            "without --snapshot-s3 or an s3:// --backup or --volume-backup-repository",
         );
         self.ignore(self.has("ticket-file"), "join-peers join-secret-file", "with a ticket");
         let joins = self.given.command() == "join" || self.has("ticket-file");

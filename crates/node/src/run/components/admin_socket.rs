@@ -7,6 +7,7 @@ use engenho_admin::Router;
 use engenho_admin::api::Diagnostics;
 use engenho_admin_service::{AdminService, CheckCaches, LeaveState, Observer};
 use engenho_notify::Notifier;
+use engenho_points::RecoveryPoints;
 use engenho_settings::Settings;
 
 use super::{Context, ControlPlane, Credentials, Maintenance, Pods};
@@ -27,11 +28,12 @@ impl AdminSocket {
         pods: &Pods,
         maintenance: &Maintenance,
         metrics: &Arc<Metrics>,
-        notifier: Arc<Notifier>,
+        (notifier, points): (Arc<Notifier>, Arc<RecoveryPoints>),
     ) -> Result<Self> {
         let (leave, metrics) = (Arc::new(LeaveState::default()), Arc::clone(metrics));
         let host = Arc::clone(&cx.host);
         let volume_backups = Arc::clone(&pods.volume_backups);
+        let last_of = Arc::clone(&points);
         let machines = Arc::clone(&maintenance.machines);
         let control = &cx.config.control;
         let observer = Observer::new(&cx.member, &cx.stores, &control_plane.local, &pods.images, control);
@@ -45,7 +47,7 @@ impl AdminSocket {
             content: Arc::clone(&pods.images),
             snapshots: Arc::clone(&maintenance.snapshots),
             volume_backups: Box::new(move || volume_backups.records()),
-            recovery_point: Box::new(|| None),
+            recovery_point: Box::new(move || last_of.last()),
             upgrades: Arc::clone(&maintenance.upgrades),
             attestation: Arc::clone(&control_plane.attestation),
             rotator: Arc::clone(&credentials.rotator),
@@ -70,6 +72,7 @@ impl AdminSocket {
             engenho_maintenance::Maintenance::handlers(),
         );
         router.add(notifier, Notifier::handlers());
+        router.add(points, RecoveryPoints::handlers());
         let router = Arc::new(router);
         control_plane.remote_admin.connect(&router, &observer);
         let serving = engenho_admin::serve(&cx.config.data_dir, router, cx.ending.clone()).await?;

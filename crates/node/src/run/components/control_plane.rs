@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use engenho_admin_service::RemoteAdmin;
 use engenho_apiconfig::authentication::Authentication;
 use engenho_apiconfig::{admission, audit, authorization, hardened};
@@ -88,7 +88,11 @@ impl ControlPlane {
         let gets_credentials = super::backup_host::gets_credentials(cx.member.clone());
         engenho_volume_backup::cluster::install(&mut extensions, gets_credentials);
         super::backup_host::install_sources(cx, &mut extensions);
-        let kit = Arc::new(|| Box::pin(async { Ok(None) }) as _);
+        let points = Arc::clone(&calls.points);
+        let kit = Arc::new(move || {
+            let points = points.get().cloned();
+            Box::pin(async move { points.context("this member is starting: try again")?.kit().await }) as _
+        });
         engenho_restore::install(&mut extensions, kit, cx.data_dir.join("point-state"));
         extensions.handlers.push(cx.history.clone());
         extensions.handlers.push(remote_admin.clone());
@@ -129,6 +133,7 @@ impl ControlPlane {
         let volumes = has_volumes.then(|| cx.member.clone());
         let helm = config.helm.clone();
         let backups = config.volume_backups.clone();
+        let rounds = engenho_points::RecoveryPoints::for_rounds(&calls.points);
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             engenho_import_target::add_webhook_controller(manager);
@@ -139,7 +144,7 @@ impl ControlPlane {
             if has_controllers {
                 helm.add_controller(manager);
             }
-            engenho_volume_backup::cluster::add_controller(manager, &backups, None);
+            engenho_volume_backup::cluster::add_controller(manager, &backups, Some(Arc::clone(&rounds)));
             if let Some(member) = volumes.clone() {
                 engenho_provisioner::add(manager, move || member.incarnation());
                 engenho_snapshotter::add(manager);

@@ -15,6 +15,7 @@ mod maintenance;
 pub(crate) mod no_quorum;
 pub(crate) mod notify;
 mod pods;
+pub(crate) mod points;
 mod readiness;
 mod scanned_files;
 pub(crate) mod traffic;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::plan::{Limits, Permit};
 use super::{read_frame, write_frame};
 use crate::RepositoryConfig;
+use crate::catalog::Named;
 use crate::fault::Fault;
 use crate::holder::Writer;
 use crate::identity::Expected;
@@ -50,15 +51,18 @@ fn prepare(Order { origin, permit, writer }: Order) -> Result<(Repository, Limit
     };
     let mut room = Room::Unlimited;
     let mut next_version = 0;
+    let mut named = Named::default();
     if let Permit::Backup { source, .. } = &permit {
         writer.hold(&repository)?;
         room = Room::measure(&repository, &writer, &source.claim.namespace)?;
         next_version = Catalog::read(&repository)?.next_version(&source.claim, 0);
+        named = Named::of(&repository.list_reporting(drop)?);
     }
     let limits = Limits {
         permit,
         room_bytes: room.bytes().unwrap_or(u64::MAX),
         next_version,
+        named,
         now_ms: crate::now_ms,
     };
     Ok((repository, limits, room))

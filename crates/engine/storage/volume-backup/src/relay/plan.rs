@@ -10,7 +10,7 @@ use engenho_volume_api::local_path::shared_node;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{self, Backup, Source};
+use crate::catalog::{self, Backup, Named, Source};
 use crate::task::Choice;
 
 /// Time by which a node's clock may be ahead.
@@ -50,6 +50,8 @@ pub(super) struct Limits {
     pub room_bytes: u64,
     /// The version that follows those of the claim's backups.
     pub next_version: u64,
+    /// The backups that recovery points need, which no node may delete.
+    pub named: Named,
     pub now_ms: fn() -> u64,
 }
 
@@ -76,7 +78,8 @@ impl Scope for Limits {
                 let schedule = tags.find_map(|tag| tag.strip_prefix(catalog::SCHEDULE));
                 let has_retention = object_tags.is_none() || schedule.is_some();
                 let is_of_schedule = backup.scheduled && catalog::schedule_of(snapshot) == schedule;
-                if has_retention && is_of_schedule && found.volume == source.volume {
+                if has_retention && is_of_schedule && found.volume == source.volume && !self.named.contains(&backup.id)
+                {
                     Right::Forget
                 } else {
                     Right::Read
@@ -129,6 +132,7 @@ mod tests {
             permit,
             room_bytes: 7,
             next_version: 0,
+            named: Named::default(),
             now_ms: || 0,
         }
     }
@@ -156,6 +160,11 @@ mod tests {
         ] {
             assert_eq!(for_backup(object_tag).right(&snapshot(1, 1, tag)), expected, "{tag}");
         }
+        let named = Limits {
+            named: Named::of(&[snapshot(2, 1, &catalog::names_tag("1"))]),
+            ..for_backup(None)
+        };
+        assert_eq!(named.right(&snapshot(1, 1, "")), Right::Read);
         let mut namesake = snapshot(1, 1, "line=other");
         namesake.tags.insert(0, "claim-uid=other".to_owned());
         assert_eq!(for_backup(None).right(&namesake), Right::List);
