@@ -24,6 +24,7 @@ use super::cluster_dir::{self, CleanupLock, ClusterDir, TEMPORARY_PREFIX};
 use super::helper::{self, Role};
 use super::mount_point::MountPoint;
 use super::namespaces::{self, VOLUMES};
+use super::sandbox;
 
 /// Maximum time for the removal of one member's pods.
 pub(crate) const MEMBER_DEADLINE: Duration = Duration::from_secs(90);
@@ -85,6 +86,10 @@ pub(crate) async fn clean_after_member(data_dir: &Path) -> Result<()> {
 
 /// Removes the pods of a member whose cleanup process is gone. New namespaces keep the reset away from the host's network.
 pub(crate) async fn clean_orphan(data_dir: &Path) -> Result<()> {
+    if sandbox::root::of(data_dir).exists() {
+        sandbox::root::enter("cleanup", data_dir, &[])?;
+        return clean_member(data_dir).await;
+    }
     let _volumes = MountPoint::open(Path::new(VOLUMES))?;
     namespaces::enter("cleanup", &data_dir.join("volumes"))?;
     clean_member(data_dir).await
@@ -136,9 +141,14 @@ fn kill_others_in(namespace: &Path) {
 pub(crate) async fn sweep(dir: &Path) -> Result<()> {
     if let Some(run) = cluster_dir::last_run(dir) {
         let members = cluster_dir::members(dir);
+        let sandbox = sandbox::root::of(&dir.join("n1"));
+        if foundation::boot::id().is_ok_and(|boot| boot != run.boot_id) {
+            // A sandbox has its /run on disk, and the PIDs in it mean nothing after a reboot.
+            Protected::new([])?.remove_rest(&sandbox.join("run"))?;
+        }
         let sweeps = members.iter().map(|member| sweep_member(member, run.has_pods));
         let swept = futures_util::future::join_all(sweeps).await;
-        if run.has_pods {
+        if run.has_pods && !sandbox.exists() {
             let others_run = Lan::remove_abandoned(dir.join("network")).await;
             // Clusters of earlier releases hold no lock on the mount point, and are known only by their bridges.
             if !others_run.context("failed to remove the members' network")? {

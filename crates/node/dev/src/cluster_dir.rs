@@ -165,6 +165,19 @@ impl CleanupLock {
     }
 }
 
+/// Returns the parent of temporary clusters, after the removal of the abandoned ones.
+pub(crate) async fn swept_base(has_pods: bool) -> Result<PathBuf, CommandError> {
+    // /tmp is often a tmpfs, where images would use up memory.
+    let on_disk = has_pods && std::env::var_os("TMPDIR").is_none() && Path::new("/var/tmp").is_dir();
+    let base = match on_disk {
+        true => PathBuf::from("/var/tmp"),
+        false => std::env::temp_dir(),
+    };
+    let base = std::path::absolute(&base).context("failed to find the temporary directory")?;
+    cleanup::sweep_abandoned(&base).await;
+    Ok(base)
+}
+
 /// A directory that contains one data directory per member, and that this process supervises.
 pub(crate) struct ClusterDir {
     path: PathBuf,
@@ -192,14 +205,7 @@ impl ClusterDir {
             cleanup::sweep(&dir.path).await?;
             return Ok(dir);
         }
-        // /tmp is often a tmpfs, where images would use up memory.
-        let on_disk = has_pods && std::env::var_os("TMPDIR").is_none() && Path::new("/var/tmp").is_dir();
-        let base = match on_disk {
-            true => PathBuf::from("/var/tmp"),
-            false => std::env::temp_dir(),
-        };
-        let base = std::path::absolute(&base).map_err(|error| failed(&base, &error))?;
-        cleanup::sweep_abandoned(&base).await;
+        let base = swept_base(has_pods).await?;
         for attempt in 0..100 {
             let path = base.join(format!("{TEMPORARY_PREFIX}{}-{attempt}", std::process::id()));
             match builder.create(&path).and_then(|()| set_temporary(&path, !keep)) {

@@ -22,6 +22,7 @@ mod process;
 mod readiness;
 mod relay;
 mod run;
+pub mod sandbox;
 mod screen;
 mod settings;
 

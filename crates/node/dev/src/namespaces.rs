@@ -20,10 +20,12 @@ use super::api_relay::Backend;
 use super::cleanup::MEMBER_DEADLINE;
 use super::helper::{self, Role};
 use super::ports::Ports;
-use super::relay;
+use super::{relay, sandbox};
 
 /// Mount point of local-path volumes. Each member's own directory is bind-mounted there in its mount namespace.
 pub(crate) const VOLUMES: &str = "/var/lib/engenho/volumes";
+
+const NONE: Option<&str> = None;
 
 /// A thread that stays in a member's namespaces and runs closures there.
 #[derive(Clone)]
@@ -92,6 +94,21 @@ impl MemberNamespaces {
         })
     }
 
+    /// Creates the namespaces of a [`sandbox`], which has no route out.
+    pub(crate) async fn sealed(name: &str, dir: &Path, read_only: Vec<PathBuf>) -> Result<Self> {
+        let thread = NamespaceThread::start()?;
+        let (hostname, dir) = (name.to_owned(), dir.to_owned());
+        let netns = thread
+            .run(move || sandbox::root::enter(&hostname, &dir, &read_only))
+            .context("failed to create namespaces")?;
+        Ok(Self {
+            address: Lan::attach_to_nothing(&netns).await?,
+            thread,
+            cleanup: None,
+            _relays: Vec::new(),
+        })
+    }
+
     /// Starts the cleanup process of the member in `dir`. The watcher of the pipe `alive` waits for it.
     pub(crate) fn guard(&mut self, dir: &Path, alive: &PipeWriter) -> io::Result<()> {
         let mut cleanup = helper::command(Role::Member, dir);
@@ -116,14 +133,19 @@ impl MemberNamespaces {
     }
 }
 
-/// Moves the calling thread into new namespaces, and returns the path of the network namespace.
+/// As [`unshare_all`], with the directory `volumes` at [`VOLUMES`].
 pub(crate) fn enter(hostname: &str, volumes: &Path) -> io::Result<PathBuf> {
-    const NONE: Option<&str> = None;
+    let netns = unshare_all(hostname)?;
+    std::fs::create_dir_all(volumes)?;
+    mount(Some(volumes), VOLUMES, NONE, MsFlags::MS_BIND, NONE)?;
+    Ok(netns)
+}
+
+/// Moves the calling thread into new namespaces, and returns the path of the network namespace.
+pub(crate) fn unshare_all(hostname: &str) -> io::Result<PathBuf> {
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     nix::unistd::sethostname(hostname)?;
-    std::fs::create_dir_all(volumes)?;
-    mount(Some(volumes), VOLUMES, NONE, MsFlags::MS_BIND, NONE)?;
     Ok(Path::new("/proc")
         .join(std::fs::read_link("/proc/thread-self")?)
         .join("ns/net"))

@@ -55,6 +55,15 @@ pub(crate) struct SpawnOptions {
 impl SpawnOptions {
     /// Builds the options from the cluster's settings.
     pub(super) fn new(settings: &Settings) -> Result<Self, CommandError> {
+        Ok(Self {
+            arguments: settings.arguments(),
+            kubelet_config: kubelet_config(settings.values("kubelet-config").first().map(Path::new))?,
+            ..Self::bare()?
+        })
+    }
+
+    /// Returns options without any setting.
+    pub(crate) fn bare() -> Result<Self, CommandError> {
         let executable = std::env::current_exe().map_err(|error| {
             CommandError::failed(
                 format!("failed to locate the engenho executable: {error}"),
@@ -67,8 +76,8 @@ impl SpawnOptions {
             .filter(|name| name.to_string_lossy().starts_with("ENGENHO_") || name == "NOTIFY_SOCKET");
         Ok(Self {
             executable,
-            arguments: settings.arguments(),
-            kubelet_config: kubelet_config(settings.values("kubelet-config").first().map(Path::new))?,
+            arguments: Vec::new(),
+            kubelet_config: String::new(),
             inherited: inherited.collect(),
             lb_pool: Vec::new(),
         })
@@ -88,7 +97,7 @@ impl SpawnOptions {
         options
     }
 
-    fn command(&self, data_dir: &Path) -> Command {
+    pub(crate) fn command(&self, data_dir: &Path) -> Command {
         let mut command = Command::new(&self.executable);
         for name in &self.inherited {
             command.env_remove(name);
@@ -200,13 +209,9 @@ impl ChildMember {
         all: &[SocketAddr],
         ticket: Option<&str>,
     ) -> Result<(), CommandError> {
-        let failed = |error: std::io::Error| {
-            CommandError::failed(
-                format!("failed to start member {}: {error}", self.name),
-                "check that --dir is writable and that `ulimit -u` allows more processes",
-            )
-        };
-        let log = self.open_log().map_err(failed)?;
+        let failed = |error| start_failure(&self.name, &error);
+        let mut builder = std::fs::DirBuilder::new();
+        builder.recursive(true).mode(0o700).create(&self.dir).map_err(failed)?;
         if !self.dir.join("member.key").exists() {
             let instance = format!("{:016x}", super::random());
             file::replace_volatile(&self.dir.join(INSTANCE_FILE), instance, file::PRIVATE).map_err(failed)?;
@@ -248,9 +253,17 @@ impl ChildMember {
             .args(["--name", &self.name])
             .args(["--mesh", &self.mesh().to_string()])
             .args(["--metrics", &self.ports.metrics.to_string()])
-            .args(["--no-discovery", "--stop-with-stdin"])
             .args(spawn.lb_pool.iter().map(|range| format!("--lb-pool={range}")))
-            .args(&spawn.arguments)
+            .args(&spawn.arguments);
+        self.launch(command)
+    }
+
+    /// Starts the process, in the member's namespaces if it has any.
+    pub(crate) fn launch(&mut self, mut command: Command) -> Result<(), CommandError> {
+        let failed = |error| start_failure(&self.name, &error);
+        let log = self.open_log().map_err(failed)?;
+        command
+            .args(["--no-discovery", "--stop-with-stdin"])
             .stdin(Stdio::piped())
             .stdout(log.try_clone().map_err(failed)?)
             .stderr(log)
@@ -265,10 +278,6 @@ impl ChildMember {
     }
 
     fn open_log(&self) -> std::io::Result<File> {
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.dir)?;
         OpenOptions::new().create(true).append(true).mode(0o600).open(&self.log)
     }
 
@@ -336,6 +345,13 @@ impl ChildMember {
             let _ = child.kill().await;
         }
     }
+}
+
+fn start_failure(name: &str, error: &std::io::Error) -> CommandError {
+    CommandError::failed(
+        format!("failed to start member {name}: {error}"),
+        "check that --dir is writable and that `ulimit -u` allows more processes",
+    )
 }
 
 /// Returns the error with which a member ended, from the end of its log.

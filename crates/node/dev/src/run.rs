@@ -127,7 +127,7 @@ impl Signals {
         ]))
     }
 
-    async fn recv(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         let [interrupt, terminate, hangup, quit] = &mut self.0;
         tokio::select! {
             _ = interrupt.recv() => {}

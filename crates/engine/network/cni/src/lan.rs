@@ -96,6 +96,33 @@ impl Lan {
         })
     }
 
+    /// Gives a network namespace addresses on a bridge without ports, so that a member runs there and no packet
+    /// leaves it. Returns the IPv4 address.
+    ///
+    /// # Errors
+    /// A netlink request fails.
+    pub fn attach_to_nothing(netns: &Path) -> BoxFuture<'_, Result<IpAddr, Error>> {
+        Box::pin(async move {
+            let inside = Namespace::open(netns)?.kernel().await?;
+            // The loopback interface is always the first.
+            inside.up(1, "lo").await?;
+            let link = inside
+                .ensure_bridge(INTERFACE, names::bridge_mac(INTERFACE), None)
+                .await?;
+            let placed = |address: IpAddr, prefix_len| InterfaceAddress {
+                address: IpNet::new_assert(address, prefix_len),
+                as_source: true,
+            };
+            let v4 = IpAddr::from([198, 19, 99, 2]);
+            let v6 = IpAddr::from([0x2001, 2, 0, 0, 0, 0, 0, 2]);
+            inside.add_address(link.index, INTERFACE, placed(v4, 24)).await?;
+            if let Err(error) = inside.add_address(link.index, INTERFACE, placed(v6, 64)).await {
+                tracing::debug!(%error, "failed to add an IPv6 address; the kernel may lack IPv6");
+            }
+            Ok(v4)
+        })
+    }
+
     fn claim(number: u8, state_dir: &Path) -> Option<Self> {
         let bridge = format!("{PREFIX}{number}");
         Some(Self {
