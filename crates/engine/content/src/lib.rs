@@ -31,6 +31,7 @@
 //! | `window` | limit on the bytes in flight during a layer transfer |
 //! | `unpack` | unpacking of layers into overlayfs lower directories |
 //! | `import`, `export`, `carried` | image archives and OCI layouts |
+//! | `copy` | copies of pulled images for a restore drill |
 //! | `audience`, `private_layers` | access to private images and to their layers |
 //! | `signatures` | cosign signatures, which are stored and shared but not verified |
 //! | `irreplaceable` | images that no registry supplied, and announcements of their removal |
@@ -42,6 +43,7 @@
 mod audience;
 mod blocking;
 mod carried;
+mod copy;
 mod digest;
 mod download;
 mod error;
@@ -80,6 +82,7 @@ mod window;
 mod it;
 
 pub use carried::Carried;
+pub use copy::PulledImages;
 pub use digest::{Digest, Hasher, InvalidDigest};
 pub use error::ContentError;
 pub use gc::{GcPolicy, GcResult, Usage};

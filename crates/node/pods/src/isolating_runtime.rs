@@ -1,4 +1,4 @@
-//! Wrapper of an external CRI runtime that holds a new sandbox back until its NetworkPolicies are enforced.
+//! Wrapper of a container runtime that holds a pod back until it is isolated.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,16 +7,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cni::AddressClaims;
-use engenho_cri::{Client, Duplex, Events, InfoSubject, Runtime, RuntimeError, Session, v1};
+use engenho_cri::{Duplex, Events, InfoSubject, Runtime, RuntimeError, Session, v1};
 use engenho_podspec::CONFIG_SOURCE;
 use engenho_proxy::Proxy;
 
 use crate::claims::Claims;
-use crate::network;
+use crate::{drill, network};
 
-/// An external runtime, and the proxy that enforces NetworkPolicies.
 pub(crate) struct IsolatingRuntime {
-    pub inner: Client,
+    pub inner: Arc<dyn Runtime>,
+    pub isolation: Isolation,
+}
+
+pub(crate) enum Isolation {
+    /// A sandbox of an external runtime waits until its NetworkPolicies are enforced.
+    Policies(Policies),
+    /// The rules of a [restore drill](drill), with the node's client.
+    Drill(engenho_client::Client),
+}
+
+/// The proxy that enforces NetworkPolicies.
+pub(crate) struct Policies {
     pub proxy: Proxy,
     pub claims: Arc<Claims>,
 }
@@ -27,19 +38,37 @@ fn has_host_network(config: &v1::PodSandboxConfig) -> bool {
     namespaces.is_some_and(|namespaces| namespaces.network() == v1::NamespaceMode::Node)
 }
 
-impl IsolatingRuntime {
+impl Policies {
+    async fn run_pod_sandbox(
+        &self,
+        runtime: &dyn Runtime,
+        config: v1::PodSandboxConfig,
+        handler: &str,
+    ) -> Result<String, RuntimeError> {
+        let source = config.annotations.get(CONFIG_SOURCE).map(String::as_str);
+        let claims = self
+            .claims
+            .prepare(source)
+            .await
+            .map_err(|error| RuntimeError::Failed(error.0))?;
+        let sandbox = runtime.run_pod_sandbox(config.clone(), handler).await?;
+        if let Err(error) = self.isolate(runtime, &sandbox, config, &claims).await {
+            // The kubelet would start containers in a sandbox that it finds ready.
+            runtime.stop_pod_sandbox(&sandbox).await?;
+            runtime.remove_pod_sandbox(&sandbox).await?;
+            return Err(error);
+        }
+        Ok(sandbox)
+    }
+
     async fn isolate(
         &self,
+        runtime: &dyn Runtime,
         sandbox: &str,
         config: v1::PodSandboxConfig,
         claims: &AddressClaims,
     ) -> Result<(), RuntimeError> {
-        let status = self
-            .inner
-            .pod_sandbox_status(sandbox)
-            .await?
-            .network
-            .unwrap_or_default();
+        let status = runtime.pod_sandbox_status(sandbox).await?.network.unwrap_or_default();
         let addresses = status.additional_ips.iter().map(|other| &other.ip).chain([&status.ip]);
         let addresses: Vec<IpAddr> = addresses.filter_map(|ip| ip.parse().ok()).collect();
         let pod = config.metadata.unwrap_or_default();
@@ -51,25 +80,46 @@ impl IsolatingRuntime {
     }
 }
 
-/// Implements `run_pod_sandbox`, and each listed method by calling the inner runtime.
+/// Implements the listed methods by calling the inner runtime.
 macro_rules! delegate {
     ($($method:ident($($name:ident: $kind:ty),*) -> $output:ty;)*) => {
         #[async_trait::async_trait]
         impl Runtime for IsolatingRuntime {
             async fn run_pod_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError> {
-                if has_host_network(&config) {
-                    return self.inner.run_pod_sandbox(config, handler).await;
+                match &self.isolation {
+                    Isolation::Drill(client) => drill::admit(client, &config).await?,
+                    Isolation::Policies(policies) if !has_host_network(&config) => {
+                        return policies.run_pod_sandbox(&*self.inner, config, handler).await;
+                    }
+                    Isolation::Policies(_) => {}
                 }
-                let source = config.annotations.get(CONFIG_SOURCE).map(String::as_str);
-                let claims = self.claims.prepare(source).await.map_err(|error| RuntimeError::Failed(error.0))?;
-                let sandbox = self.inner.run_pod_sandbox(config.clone(), handler).await?;
-                if let Err(error) = self.isolate(&sandbox, config, &claims).await {
-                    // The kubelet would start containers in a sandbox that it finds ready.
-                    self.inner.stop_pod_sandbox(&sandbox).await?;
-                    self.inner.remove_pod_sandbox(&sandbox).await?;
-                    return Err(error);
+                self.inner.run_pod_sandbox(config, handler).await
+            }
+
+            async fn create_container(
+                &self,
+                id: &str,
+                config: v1::ContainerConfig,
+                pod: v1::PodSandboxConfig,
+            ) -> Result<String, RuntimeError> {
+                if let Isolation::Drill(client) = &self.isolation {
+                    drill::admit(client, &pod).await?;
                 }
-                Ok(sandbox)
+                self.inner.create_container(id, config, pod).await
+            }
+
+            async fn pull_image(
+                &self,
+                image: v1::ImageSpec,
+                auth: Option<v1::AuthConfig>,
+                pod: Option<v1::PodSandboxConfig>,
+            ) -> Result<String, RuntimeError> {
+                if matches!(self.isolation, Isolation::Drill(_))
+                    && let Some(present) = self.inner.image_status(&image).await?
+                {
+                    return Ok(present.id);
+                }
+                self.inner.pull_image(image, auth, pod).await
             }
 
             $(async fn $method(&self, $($name: $kind),*) -> Result<$output, RuntimeError> {
@@ -87,7 +137,6 @@ delegate! {
     remove_pod_sandbox(id: &str) -> ();
     pod_sandbox_status(id: &str) -> v1::PodSandboxStatus;
     list_pod_sandboxes(filter: Option<v1::PodSandboxFilter>) -> Vec<v1::PodSandbox>;
-    create_container(id: &str, config: v1::ContainerConfig, pod: v1::PodSandboxConfig) -> String;
     start_container(id: &str) -> ();
     stop_container(id: &str, grace: Duration) -> ();
     remove_container(id: &str) -> ();
@@ -105,7 +154,6 @@ delegate! {
     events() -> Option<Events>;
     list_images() -> Vec<v1::Image>;
     image_status(image: &v1::ImageSpec) -> Option<v1::Image>;
-    pull_image(image: v1::ImageSpec, auth: Option<v1::AuthConfig>, pod: Option<v1::PodSandboxConfig>) -> String;
     remove_image(image: &v1::ImageSpec) -> ();
     image_fs_info() -> v1::ImageFsInfoResponse;
 }

@@ -13,6 +13,7 @@ pub mod cri_socket;
 mod deleted_claims;
 mod dialer;
 pub mod dns;
+pub mod drill;
 mod encryption;
 mod external;
 mod isolating_runtime;

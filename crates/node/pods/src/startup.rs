@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::claims::Claims;
 use super::external::ExternalComponents;
-use super::isolating_runtime::IsolatingRuntime;
+use super::isolating_runtime::{IsolatingRuntime, Isolation, Policies};
 use super::slot::{ClusterNetwork, KubeletHandles};
 use super::{
     KubeletDeps, RunningKubelet, client, condition, dns, encryption, fail, local_volumes, metrics, nat, network,
@@ -84,20 +84,22 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
             let driver = stop.run_until_cancelled(cgroup_driver(deps, &client)).await;
             settings.cgroup_driver = driver.context("the member is shutting down")?;
             let proxy = proxy.clone();
-            (
-                Arc::new(IsolatingRuntime {
-                    inner: client,
-                    proxy,
-                    claims,
-                }),
-                None,
-            )
+            let isolation = Isolation::Policies(Policies { proxy, claims });
+            let inner = Arc::new(client);
+            (Arc::new(IsolatingRuntime { inner, isolation }), None)
         }
         Runtime::Embedded => {
             let embedded = start_embedded_runtime(deps, &network, &proxy, claims, program, stop).await?;
             super::cri_socket::serve(&deps.paths, &embedded, stop);
             (Arc::new(embedded.clone()), Some(embedded))
         }
+    };
+    let runtime: Arc<dyn PodRuntime> = match deps.paths.images.parent().is_some_and(crate::drill::is_drill) {
+        true => Arc::new(IsolatingRuntime {
+            inner: runtime,
+            isolation: Isolation::Drill(client.clone()),
+        }),
+        false => runtime,
     };
     let dir = deps.paths.kubelet.clone();
     let mut setup = KubeletSetup::new(client.clone(), Arc::clone(&runtime), settings, dir, stop.clone());

@@ -96,6 +96,9 @@ pub(crate) fn start(
     let _ = calls.maintenance.set(Arc::clone(&service));
     let checked = Arc::downgrade(&service);
     (cx.findings).add_check(move || checked.upgrade().map_or_else(Vec::new, |service| service.findings()));
-    cx.supervise("drains and reboots", Arc::clone(&service).lead());
+    // A recovery point can hold a reboot in progress, whose command is not meant for the host of a drill.
+    if !engenho_pods::drill::is_drill(cx.data_dir.path()) {
+        cx.supervise("drains and reboots", Arc::clone(&service).lead());
+    }
     service
 }
