@@ -175,7 +175,8 @@ impl RecoveryPoints {
         State::update(&self.store()?, enter).await
     }
 
-    pub(crate) async fn writer(&self) -> Result<Writer> {
+    /// Returns this member as a writer of the repository.
+    pub async fn writer(&self) -> Result<Writer> {
         let data_dir = self.setup.data_dir.clone();
         Ok(Writer {
             cluster: self.setup.member.cluster().to_string(),
