@@ -40,7 +40,7 @@ async fn fill(api: &ApiClient) -> Result<Value> {
 
 #[tokio::test]
 async fn namespace_returns_from_the_history_and_a_tenant_restores_from_a_point() -> Result<()> {
-    let cluster = Cluster::found(&binary()).await?;
+    let cluster = Cluster::found(binary()).await?;
     let member = cluster.running()?;
     let api = member.api()?;
     let service = fill(&api).await?;
@@ -85,7 +85,7 @@ async fn namespace_returns_from_the_history_and_a_tenant_restores_from_a_point()
         .ok()?;
     let as_alice = async |line: &str| {
         let words = line.split(' ').chain(["--kubeconfig", &file, "--yes"]);
-        run_cli(&binary(), &Vec::from_iter(words)).await
+        run_cli(binary(), &Vec::from_iter(words)).await
     };
     as_alice("restore namespace default").await?.refused(4)?;
     let output = as_alice("restore secret/login -n shop -o json").await?.ok()?;
