@@ -51,7 +51,7 @@ pub(crate) enum Chore {
         claim: ClaimName,
         /// Name of the PersistentVolume.
         volume: String,
-        /// The number of the round, or 0 outside one.
+        /// The first start of the round, or 0 outside one.
         round: u64,
     },
     /// With the part of the data that was read last.

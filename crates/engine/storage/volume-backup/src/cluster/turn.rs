@@ -19,7 +19,7 @@ pub(super) struct Turn {
     /// The repository's address.
     pub location: String,
     pub node: String,
-    /// The latest round in which the claim had a turn, or 0.
+    /// The first start of the latest round in which the claim had a turn, or 0.
     pub round: u64,
     /// The number of its turns in that round.
     pub attempts: u32,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_volume_api::backups::LastBackup;
+use engenho_volume_api::backups::{LastBackup, VolumeBackup};
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -113,11 +113,14 @@ impl Claim<'_> {
                 turn.round != round || !turn.has_settled(round) && has_passed(view, turn.ended_ms, ROUND_RETRY_MS)
             });
         }
-        let latest = match turn {
-            None => Latest::None(since_ms(view, &self.bound)),
-            Some(turn) if turn.error.is_some() => Latest::Failed(turn.ended_ms),
-            Some(_) if peer.destination().is_some() => return false,
-            Some(turn) => Latest::Saved(turn.started_ms),
+        let unsaved = record_of(peer, &self.bound).filter(|record| record.last.is_none());
+        let latest = match (turn, unsaved) {
+            (None, _) => Latest::None(since_ms(view, &self.bound)),
+            // The member's metrics show no backup of a volume that has moved to it.
+            (Some(turn), Some(record)) if turn.node != peer.name => Latest::None(record.since_ms),
+            (Some(turn), _) if turn.error.is_some() => Latest::Failed(turn.ended_ms),
+            _ if peer.destination().is_some() => return false,
+            (Some(turn), _) => Latest::Saved(turn.started_ms),
         };
         let interval_seconds = peer.interval_seconds();
         interval_seconds.is_some_and(|seconds| latest.is_due(seconds.saturating_mul(1_000), view.now_ms))
@@ -149,11 +152,15 @@ impl Claim<'_> {
     }
 }
 
+fn record_of<'a>(peer: &'a Peer, bound: &Bound<'_>) -> Option<&'a VolumeBackup> {
+    let volume = bound.volume.metadata.name.as_ref();
+    peer.records.iter().find(|record| volume == Some(&record.volume))
+}
+
 /// Turns a backup that was deleted or found damaged into a failure, so that it is replaced.
 fn without_lost_backup(view: &View, bound: &Bound<'_>, mut turn: Turn) -> Turn {
-    let maker = view.peers.iter().filter(|peer| peer.name == turn.node);
-    let mut records = maker.flat_map(|peer| &peer.records);
-    let record = records.find(|record| bound.volume.metadata.name.as_ref() == Some(&record.volume));
+    let maker = view.peers.iter().find(|peer| peer.name == turn.node);
+    let record = maker.and_then(|peer| record_of(peer, bound));
     let is_lost = |last: &mut LastBackup| {
         record.is_some_and(|record| has_forgotten(record, last))
             || view.peers.iter().any(|peer| peer.notice.damaged.contains(&last.id))
@@ -165,10 +172,15 @@ fn without_lost_backup(view: &View, bound: &Bound<'_>, mut turn: Turn) -> Turn {
     turn
 }
 
-/// Withdraws an order that has ended, or will not, and records its result.
+/// Withdraws an order that has ended, or will not, and records its result. A check gives way to a requested round.
 fn end_order(view: &View, peer: &Peer, duties: &mut Duties, claims: &mut [Claim<'_>]) {
-    let is_over =
-        |order: &mut Order| peer.receipt(order).is_some() || !peer.is_ready || has_passed(view, order.id, TASK_MS_MAX);
+    let is_awaited = view.open_round().is_some_and(|round| round.is_requested);
+    let is_over = |order: &mut Order| {
+        peer.receipt(order).is_some()
+            || !peer.is_ready
+            || has_passed(view, order.id, TASK_MS_MAX)
+            || is_awaited && matches!(order.chore, Chore::Check(_))
+    };
     let Some(order) = duties.order.take_if(is_over) else {
         return;
     };
@@ -207,7 +219,7 @@ fn assign(view: &View, peer: &Peer, duties: &mut Duties, claims: &[Claim<'_>]) {
     }
     let running = rounds.and_then(|rounds| rounds.running.as_ref());
     let chore = match running {
-        Some(running) if running.is_open => next_backup(view, peer, claims, running.round.number),
+        Some(running) if running.is_open => next_backup(view, peer, claims, running.since_ms),
         Some(_) => None,
         None => {
             upkeep(peer, &view.peers, duties.checked_ms, view.now_ms).or_else(|| next_backup(view, peer, claims, 0))

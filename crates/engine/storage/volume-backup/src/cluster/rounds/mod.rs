@@ -71,7 +71,7 @@ pub struct Status {
 pub struct Running {
     /// The round.
     pub round: Round,
-    /// Its first start, under any leader.
+    /// Its first start, under any leader. Claims know it by this, because numbers repeat if the annotation is lost.
     pub since_ms: u64,
     /// True once the cluster's state has been saved, so that claims are backed up.
     pub is_open: bool,

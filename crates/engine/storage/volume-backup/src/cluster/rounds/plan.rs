@@ -123,7 +123,7 @@ impl Rules {
         (name, bound): (&ClaimName, &Bound<'_>),
         turn: Option<&Turn>,
     ) -> Option<Option<(Reason, String)>> {
-        if let Some(turn) = turn.filter(|turn| turn.has_settled(running.round.number)) {
+        if let Some(turn) = turn.filter(|turn| turn.has_settled(running.since_ms)) {
             let failure = |error| {
                 (
                     Reason::Failed,

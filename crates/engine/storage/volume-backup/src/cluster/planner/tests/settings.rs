@@ -236,11 +236,35 @@ fn round_backs_a_claim_up_once_also_across_a_change_of_leader() {
 }
 
 #[test]
+fn round_that_repeats_a_number_takes_no_earlier_backup_for_its_own() {
+    let mut world = World::ordering(true);
+    world.open(false);
+    world.save("1");
+    world.view.rounds = None;
+    world.pass(1);
+    world.open(false);
+    assert_eq!(world.outcome(), None);
+}
+
+#[test]
+fn check_gives_way_only_to_a_requested_round() {
+    for is_requested in [false, true] {
+        let mut world = World::ordering(true);
+        let checking = json!({"order": {"id": world.view.now_ms, "chore": {"check": 0}}});
+        let annotations = Arc::make_mut(world.view.nodes.get_mut("n2").unwrap()).annotations_mut();
+        annotations.insert(crate::orders::ANNOTATION.into(), checking.to_string());
+        world.open(is_requested);
+        assert_eq!(world.duties().order.unwrap().chore != Chore::Check(0), is_requested);
+    }
+}
+
+#[test]
 fn failed_claim_gets_a_second_attempt_and_then_its_earlier_backup() {
     let mut world = World::ordering(true);
     world.open(false);
     world.save("1");
     world.close();
+    world.pass(1);
     world.open(true);
     world.answer(Receipt::default());
     world.await_order(10_000);
