@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_control::{
-    Authority, AuthorityError, Capacity, ClusterHealth, ControlDeps, Controllers, Extension, KubeletHealth, Machine,
-    MemberInfo, Members, NodeReport, NodeTaint, NodeVersions, PortUser, Settings, UsedPort,
+    Authority, AuthorityError, Capacity, ClusterHealth, ControlDeps, Controllers, KubeletHealth, Machine, MemberInfo,
+    Members, NodeReport, NodeTaint, NodeVersions, PortUser, Settings, UsedPort,
 };
 use engenho_features::Features;
 use engenho_store::StoreClient;
@@ -22,9 +22,9 @@ use tokio_util::task::TaskTracker;
 use super::announce::NodeAnnouncement;
 use super::api::{LocalApi, Stores};
 use super::clock::JumpDetector;
-use super::hold;
 use super::keys::{ClusterInfo, KeyStore};
 use super::settings::served;
+use super::{Holds, hold};
 
 /// Interval at which a leader checks whether its local API server has started.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -41,18 +41,23 @@ const CLOCK_STEP_MAX: Duration = Duration::from_secs(1);
 /// Timeout for the controllers of a term to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Starts the controllers when this member becomes the leader, and stops them when it loses leadership. `held` has the
-/// further controllers that run during an import.
+/// Starts the controllers when this member becomes the leader, and stops them when it loses leadership.
 pub(crate) async fn run(
     member: Member,
     local: Arc<LocalApi>,
     stores: Arc<Stores>,
     key_store: Arc<KeyStore>,
     settings: Settings,
-    held: Option<Extension>,
+    holds: Option<Holds>,
     dead_machines: watch::Receiver<BTreeSet<MemberId>>,
     stop: CancellationToken,
 ) {
+    if let Some(holds) = &holds
+        && stop.run_until_cancelled(holds.released.cancelled()).await.is_none()
+    {
+        return;
+    }
+    let held = holds.map(|holds| holds.during_import);
     let (mut leadership, mut keys) = (member.watch_leadership(), key_store.info());
     loop {
         let term = *leadership.borrow_and_update();

@@ -37,19 +37,24 @@ use self::keys::KeyStore;
 /// The Kubernetes version of a new cluster. [`settings::ClusterSettings`] has that of a running one.
 pub const KUBERNETES_VERSION: &str = KubernetesVersion::DEFAULT.release();
 
+/// The reasons for which the leader holds its controllers back.
+pub struct Holds {
+    /// Runs in place of the extension in the settings, during an import.
+    pub during_import: Extension,
+    /// No controller runs on this member until it is cancelled, so that a restore can adapt the objects first.
+    pub released: CancellationToken,
+}
+
 /// Spawns the control plane's tasks, which run until `stop`: the API server of this member's replica, the handler of
 /// requests that other members forward, and the controllers while this member is the leader.
 ///
 /// `config` is `None` on a witness, which runs no API server.
-///
-/// With `held`, the leader holds its controllers back during an import, and runs `held` in place of the extension in
-/// `settings`.
 pub fn serve_requests(
     member: &Member,
     stores: &Arc<Stores>,
     key_store: &Arc<KeyStore>,
     config: Option<api::ApiServerConfig>,
-    (settings, held): (Settings, Option<Extension>),
+    (settings, holds): (Settings, Option<Holds>),
     node: Option<Arc<dyn NodeServices>>,
     stop: &CancellationToken,
 ) -> Arc<LocalApi> {
@@ -84,7 +89,7 @@ pub fn serve_requests(
             Arc::clone(stores),
             Arc::clone(key_store),
             settings,
-            held,
+            holds,
             dead_machines.subscribe(),
             stop.clone(),
         ),

@@ -323,6 +323,7 @@ fn next_steps(member: &str, voters: &[String]) -> String {
             .to_owned(),
         format!("If {member} had another data directory, never start that one again."),
         "Members that joined after the snapshot need `engenho reset --archive` and a new ticket.".to_owned(),
+        "A snapshot has no volumes. Restore those of lost machines with `engenho volume restore --all`.".to_owned(),
     ];
     if let [voter] = voters
         && voter != member
@@ -338,7 +339,7 @@ fn next_steps(member: &str, voters: &[String]) -> String {
 
 /// Returns the key that wraps the restored keys, from the given provider or else from the replaced member's. Only the
 /// flag makes a provider mandatory: its key may be lost with the old machine, or available only to the service.
-async fn data_key(
+pub(super) async fn data_key(
     given: Option<Protection>,
     is_mandatory: bool,
     data_dir: &Path,

@@ -102,6 +102,7 @@ pub(super) async fn serve(
     let metrics = Metrics::new(cx, &control_plane, &credentials, &pods, &maintenance);
     let notifier = super::components::notify::start(cx, &control_plane, calls);
     let points = super::components::points::start(cx, &control_plane, &pods, &maintenance, calls);
+    super::components::restore::start(cx, &control_plane, &pods, Arc::clone(&points));
     let admin = AdminSocket::start(
         cx,
         &control_plane,

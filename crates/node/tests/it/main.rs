@@ -31,6 +31,7 @@ mod pods;
 mod proxying;
 mod reference;
 mod reset;
+mod restore_kit;
 mod restore_objects;
 mod security;
 mod support;

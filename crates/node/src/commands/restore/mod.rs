@@ -1,6 +1,7 @@
 //! `engenho restore`: its flags, and the choice between its five forms.
 
 mod file;
+mod kit;
 mod objects;
 
 use std::path::PathBuf;
@@ -54,6 +55,8 @@ pub struct RestoreArgs {
     /// Directory that receives the file or folder
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    kit_flags: kit::Flags,
     #[command(flatten)]
     options: Options,
 }
@@ -154,9 +157,14 @@ impl Run for RestoreArgs {
 
     fn run(self, cx: &Invocation) -> Result<(), CommandError> {
         let options = &self.options;
-        match self.form()? {
+        let form = self.form()?;
+        if !matches!(form, Form::Kit(_)) && cx.flags.origin("key-provider") == crate::cli::Origin::Flag {
+            let message = "--key-provider applies only to the restore of a whole cluster";
+            return Err(CommandError::usage(message, "omit it"));
+        }
+        match form {
             Form::Objects(subject) => objects::run(subject, options, cx),
-            Form::Kit(_) => Err(unavailable(options, cx)),
+            Form::Kit(kit) => kit::run(&kit, &self.kit_flags, options, cx),
             Form::Drill { .. } => Err(unavailable(options, cx)),
             Form::File { claim, path, out } => file::run((claim, path), out, self.kit.as_deref(), options, cx),
         }

@@ -153,12 +153,16 @@ impl ControlPlane {
         if let Err(error) = quarantine::install(&cx.data_dir.join("crashes")) {
             tracing::warn!(%error, "failed to set up crash reports; a reconcile that crashes this member is not quarantined");
         }
+        let holds = engenho_member::Holds {
+            during_import: held_controllers(cx, calls),
+            released: pods.restore.controllers.clone(),
+        };
         let local = serve_requests(
             &cx.member,
             &cx.stores,
             &cx.key_store,
             None,
-            (controllers, Some(held_controllers(cx, calls))),
+            (controllers, Some(holds)),
             Some(dialer.clone()),
             &cx.ending,
         );

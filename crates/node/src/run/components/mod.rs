@@ -17,6 +17,7 @@ pub(crate) mod notify;
 mod pods;
 pub(crate) mod points;
 mod readiness;
+pub(crate) mod restore;
 mod scanned_files;
 pub(crate) mod traffic;
 

@@ -22,6 +22,8 @@ pub(crate) struct Pods {
     pub images: Arc<ImageService>,
     /// The backup state of this member's volumes.
     pub volume_backups: Arc<VolumeBackups>,
+    /// They hold the controllers and the kubelet back after `engenho restore --kit`.
+    pub restore: engenho_restore_kit::Gates,
 }
 
 impl Pods {
@@ -41,7 +43,11 @@ impl Pods {
         let ignored = engenho_admin_service::ignored_labels(&cx.member, &cx.config.labels);
         cx.findings.set("labels", ignored);
         let volume_backups = Arc::new(VolumeBackups::new(cx.data_dir.path(), cx.config.volume_backups.clone()));
-        Self { images, volume_backups }
+        Self {
+            images,
+            volume_backups,
+            restore: engenho_restore_kit::Gates::of(cx.data_dir.path()),
+        }
     }
 
     /// Starts keeping Services and host ports off the members' ports, unless this member runs no pods.
@@ -126,8 +132,12 @@ impl Pods {
             "kubelet marker",
             engenho_pods::kubelet_marker::keep(cx.paths.kubelet.clone()),
         );
-        cx.member
-            .supervise("kubelet", engenho_pods::run(deps, cx.ending.clone()));
+        let (released, ending) = (self.restore.kubelet.clone(), cx.ending.clone());
+        cx.member.supervise("kubelet", async move {
+            if ending.run_until_cancelled(released.cancelled()).await.is_some() {
+                Box::pin(engenho_pods::run(deps, ending)).await;
+            }
+        });
     }
 
     fn start_volume_backups(&self, cx: &Context<'_>, deps: &KubeletDeps) -> anyhow::Result<()> {
