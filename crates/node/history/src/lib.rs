@@ -225,3 +225,8 @@ impl Handler for History {
         Ok(response)
     }
 }
+
+/// Returns whether an annotation holds a status. The history ignores its changes, so a restore leaves it alone.
+pub fn is_status_annotation(name: &str) -> bool {
+    churn::is_status_annotation(name.as_bytes())
+}

@@ -120,7 +120,11 @@ impl Restore {
                 progress("waiting for admission webhooks");
             }
             tokio::time::sleep(backoff.next_delay()).await;
-            retry(&writer, &mut failures, is_server_error).await?;
+            // The objects of a CRD that has failed were not found.
+            retry(&writer, &mut failures, |error| {
+                is_server_error(error) || error.is_not_found()
+            })
+            .await?;
         }
         self.adopt_dependents(&writer, &mut failures).await;
         failures.extend(apply_all(&writer, removals.filter(is_binding).cloned()).await?);

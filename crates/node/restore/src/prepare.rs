@@ -63,6 +63,8 @@ pub struct Restore {
     pub object: Option<String>,
     /// True if an interrupted restore is continued.
     pub is_continued: bool,
+    /// The time that undoes the restore, or `None` if it only creates its subject.
+    pub undo_ms: Option<u64>,
     /// The objects, in the order of their writes.
     pub steps: Vec<Step>,
     /// The data of the claims.
@@ -112,11 +114,6 @@ impl Restore {
     /// Returns the moment that is restored.
     pub fn source(&self) -> Source {
         self.journal.source
-    }
-
-    /// Returns the time that undoes the restore, or `None` if its subject did not exist.
-    pub fn undo_ms(&self) -> Option<u64> {
-        (!self.journal.was_missing).then_some(self.journal.began_ms)
     }
 
     /// Returns the number of objects that are as they were.
@@ -273,25 +270,29 @@ impl<'a> Planner<'a> {
         live.extend(kind.zip(subject).map(|(kind, value)| Object { kind, value }));
         live.retain(|object| !object.value.is_null());
         let owners = self.owners(&old, &live).await?;
-        let mut planned = self.steps(old, live, &owners, journal.source.time_ms());
+        let mut planned = self.steps(old, live, &owners, &journal);
         self.try_replacements(&mut planned.steps, &owners).await;
         if self.object.is_some() {
-            self.complete_object(&mut planned.steps, &owners).await?;
+            self.complete_object(&mut planned.steps, &owners, &journal).await?;
         }
-        if planned
+        let replaces = planned
             .steps
             .iter()
-            .any(|it| it.deletes() || it.action == Action::Replace)
-            && !journal.was_missing
-        {
+            .any(|it| it.deletes() || it.action == Action::Replace);
+        if replaces {
             source::require_history(self.cluster, &self.selector()).await?;
         }
+        let undo_ms = match journal.was_missing {
+            true => replaces.then_some(self.survey.now_ms),
+            false => Some(journal.began_ms),
+        };
         let claims = self.claims(planned.claims, &journal).await?;
         let is_namespaced = self.selector().namespace.is_some();
         Ok(Restore {
             namespace: if is_namespaced { self.target } else { String::new() },
             object: self.object.map(|(kind, name)| kind.title(&name)),
             is_continued,
+            undo_ms,
             steps: planned.steps,
             claims,
             notes: self.notes,
@@ -472,16 +473,18 @@ impl<'a> Planner<'a> {
         Ok(found)
     }
 
-    fn steps(&self, old: Vec<Object>, live: Vec<Object>, owners: &Owners, time_ms: u64) -> plan::Steps {
+    fn steps(&self, old: Vec<Object>, live: Vec<Object>, owners: &Owners, journal: &Journal) -> plan::Steps {
         plan::plan(Inputs {
             kubernetes_version: &self.survey.kubernetes_version,
             source: &self.source,
             target: &self.target,
-            time_ms,
+            time_ms: journal.source.time_ms(),
             old,
             live,
             owners,
             is_whole: self.object.is_none(),
+            // In a namespace that the restore has created, everything else was added on purpose.
+            removes: self.object.is_none() && !journal.was_missing,
         })
     }
 
@@ -529,7 +532,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Fails if the one object is not restored. If it is deleted on the way, this adds its dependents, which must stay.
-    async fn complete_object(&self, steps: &mut Vec<Step>, owners: &Owners) -> Result<()> {
+    async fn complete_object(&self, steps: &mut Vec<Step>, owners: &Owners, journal: &Journal) -> Result<()> {
         if let Some(step) = steps.iter().find(|step| step.action == Action::Skip) {
             return Err(refused(format!(
                 "{} is not restored, because {}: see `engenho history` for its changes",
@@ -552,7 +555,7 @@ impl<'a> Planner<'a> {
         }
         let mut dependents = self.list(&readable).await?;
         dependents.retain(|it| manifest::owners(&it.value).iter().any(|owner| owner["uid"] == uid));
-        steps.extend(self.steps(Vec::new(), dependents, owners, 0).steps);
+        steps.extend(self.steps(Vec::new(), dependents, owners, journal).steps);
         Ok(())
     }
 

@@ -80,7 +80,8 @@ pub(super) fn clean(kind: &Kind, object: &Value) -> Value {
     let mut object = object.clone();
     RestoreRules::remove_assigned(&kind.resource(), &mut object);
     remove(&mut object, "/metadata", &SERVER_METADATA);
-    remove(&mut object, "/metadata/annotations", &OWN_ANNOTATIONS);
+    let is_own = |key: &str| OWN_ANNOTATIONS.contains(&key) || engenho_history::is_status_annotation(key);
+    remove_if(&mut object, "/metadata/annotations", &is_own);
     match kind.group_kind() {
         ("", "Namespace") => remove(&mut object, "", &["spec"]),
         ("", "Secret") if is_token(&object) => {

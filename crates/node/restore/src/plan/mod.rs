@@ -40,8 +40,10 @@ pub(crate) struct Inputs<'a> {
     pub old: Vec<Object>,
     pub live: Vec<Object>,
     pub owners: &'a Owners,
-    /// True for a namespace, whose newer objects are removed.
+    /// True for a namespace, and false for one object.
     pub is_whole: bool,
+    /// True if the objects that did not exist then are removed.
+    pub removes: bool,
 }
 
 #[derive(Default)]
@@ -102,7 +104,7 @@ pub(crate) fn plan(inputs: Inputs<'_>) -> Steps {
         if is_terminating(&value) || generated(&rules, &kind, &value).is_some() {
             continue;
         }
-        let is_removed = inputs.is_whole && is_removable(&kind, &value, inputs.time_ms);
+        let is_removed = inputs.removes && is_removable(&kind, &value, inputs.time_ms);
         let name = name(&value).to_owned();
         let mut step = Step::keep(&kind, &name, stage(&rules, &kind), Some(value));
         match kind.name().as_str() {

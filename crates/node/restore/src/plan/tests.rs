@@ -74,6 +74,7 @@ fn planned(old: &[Value], live: &[Value], target: &str, may: Rights) -> (Steps, 
         live,
         owners: &owners,
         is_whole: true,
+        removes: true,
     });
     (steps, owners)
 }
@@ -229,6 +230,16 @@ fn replacement_keeps_present_finalizers_and_assigned_values() {
     assert_eq!(updated["metadata"]["finalizers"], json!(["c/d", "a/b"]));
     assert_eq!(updated["metadata"]["uid"], "new");
     assert_eq!(update(&old, &updated), None);
+}
+
+#[test]
+fn namespace_keeps_its_mark_of_tenants_and_its_status_annotations() {
+    let old = core("Namespace", "shop", json!({}));
+    let annotations = json!({"engenho.io/had-tenants": "true", "engenho.io/backup-summary": "x"});
+    assert_eq!(
+        update(&old, &with(&old, json!({"metadata": {"annotations": annotations}}))),
+        None
+    );
 }
 
 #[test]

@@ -214,3 +214,49 @@ fn read(kit: Option<Kit>, scratch: &Path, filter: &Filter, at_ms: Option<u64>) -
     let time_ms = point.time_ms();
     Ok(Reply::Found { time_ms, items })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filter(secrets: Reach) -> Filter {
+        let reach = [("secrets", secrets), ("configmaps", Reach::Nowhere)];
+        Filter {
+            namespace: "shop".to_owned(),
+            reach: reach.map(|(name, reach)| (name.to_owned(), reach)).into(),
+            namespace_uid: "now".to_owned(),
+            ..Filter::default()
+        }
+    }
+
+    #[test]
+    fn only_readable_resources_of_the_namespace_are_selected() {
+        let selects = |path: &str| {
+            let key = storage_key::below_root(path);
+            filter(Reach::Namespace).selects(storage_key::parse(&key).unwrap())
+        };
+        assert!(selects("core/secrets/shop/a"));
+        for path in [
+            "core/secrets/shop2/a",
+            "core/configmaps/shop/a",
+            "example.org/gone/shop/a",
+            "core/nodes/shop",
+        ] {
+            assert!(!selects(path), "{path}");
+        }
+    }
+
+    #[test]
+    fn tenant_sees_no_token_and_no_earlier_namespace() {
+        let shows = |reach, kind: &str, earlier_uid| {
+            let item = Item {
+                resource: "secrets".to_owned(),
+                object: RawValue::from_string(format!(r#"{{"type":"{kind}"}}"#)).unwrap(),
+            };
+            filter(reach).shows(&item, earlier_uid)
+        };
+        let token = "kubernetes.io/service-account-token";
+        assert!(shows(Reach::Namespace, "Opaque", "now") && shows(Reach::Everywhere, token, "then"));
+        assert!(!shows(Reach::Namespace, "Opaque", "then") && !shows(Reach::Namespace, token, "now"));
+    }
+}

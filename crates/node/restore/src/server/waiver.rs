@@ -1,7 +1,7 @@
 //! The start of admission webhooks whose pods are in a namespace that a restore has created again.
 //!
-//! Every call is made. One that fails is waived only in that namespace: for the restoring user, whose objects were
-//! admitted before, and for the writes that start the webhook's own pods. Other pods wait for the webhook.
+//! Every call is made. One that fails is waived for the restoring user's CRDs and her objects in that namespace, which
+//! were admitted before, and for the writes that start the webhook's own pods. Other pods wait for the webhook.
 
 use engenho_apimachinery::json::text;
 use engenho_apimachinery::storage_key;
@@ -12,7 +12,7 @@ use engenho_import_target::{Need, need, selects};
 use serde_json::Value;
 
 use crate::journal::{Journal, OF_NAMESPACE, RESTORED_FROM};
-use crate::kinds::NAMESPACES;
+use crate::kinds::{CRDS, NAMESPACES, qualified};
 
 /// Time after the creation of the namespace at which all waivers end.
 const WAIVER_MS_MAX: u64 = 3_600_000;
@@ -34,10 +34,11 @@ fn is_waived(write: &Write<'_>, call: &FailedCall<'_>) -> Option<bool> {
     let (home, service) = call.service.filter(|_| !call.fails_open)?;
     let get = |key: String| server.get(&key).ok().flatten();
     let is_namespace = info.group.is_empty() && info.resource == NAMESPACES;
+    let is_new_crd = info.verb == "create" && qualified(&info.resource, &info.group) == CRDS;
     let namespace = match is_namespace {
         true if call.object["metadata"]["name"] != home => return None,
         true => write.old.unwrap_or(call.object).clone(),
-        false if info.namespace != home => return None,
+        false if info.namespace != home && !is_new_crd => return None,
         false => get(storage_key::cluster_scoped(storage_key::NAMESPACES, home))?,
     };
     let now_ms = server.now_unix_ms();

@@ -157,7 +157,7 @@ fn undo_command(restore: &Restore, cx: &Invocation) -> String {
         (Some(object), namespace) => format!("{} -n {namespace}", word(object)),
         (None, namespace) => format!("namespace {namespace}"),
     };
-    let (command, flags) = match restore.undo_ms() {
+    let (command, flags) = match restore.undo_ms {
         Some(undo_ms) => (
             format!("engenho restore {subject} --at {}", Time::from_unix_ms(undo_ms).exact()),
             &["data-dir", "kubeconfig", "context", "dev"][..],
