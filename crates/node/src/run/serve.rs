@@ -94,6 +94,7 @@ pub(super) async fn serve(
     let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls)?;
     housekeeping::start(cx, sockets.mesh);
     disk_space::start(cx);
+    super::components::drill::start(cx, &control_plane);
     attestation::start(cx, &control_plane, &reloadable, &source.effective);
     Reloader::start(cx, source, reloadable, &pods);
     let credentials = Credentials::start(cx, &control_plane);

@@ -1,5 +1,6 @@
 //! `engenho restore`: its flags, and the choice between its five forms.
 
+mod drill;
 mod file;
 mod kit;
 mod objects;
@@ -57,6 +58,8 @@ pub struct RestoreArgs {
     out: Option<PathBuf>,
     #[command(flatten)]
     kit_flags: kit::Flags,
+    #[command(flatten)]
+    drill_flags: drill::Flags,
     #[command(flatten)]
     options: Options,
 }
@@ -162,17 +165,16 @@ impl Run for RestoreArgs {
             let message = "--key-provider applies only to the restore of a whole cluster";
             return Err(CommandError::usage(message, "omit it"));
         }
+        if !self.drill && cx.flags.origin("timeout") == crate::cli::Origin::Flag {
+            return Err(CommandError::usage("--timeout applies only to --drill", "omit it"));
+        }
         match form {
             Form::Objects(subject) => objects::run(subject, options, cx),
             Form::Kit(kit) => kit::run(&kit, &self.kit_flags, options, cx),
-            Form::Drill { .. } => Err(unavailable(options, cx)),
+            Form::Drill { kit } => drill::run(kit.as_deref(), &self.drill_flags, options, cx),
             Form::File { claim, path, out } => file::run((claim, path), out, self.kit.as_deref(), options, cx),
         }
     }
-}
-
-fn unavailable(_: &Options, _: &Invocation) -> CommandError {
-    CommandError::usage("this build lacks that form of restore", FORMS_HINT)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod backup_host;
 mod control_plane;
 mod credentials;
 pub(crate) mod disk_space;
+pub(crate) mod drill;
 mod endpoint;
 pub(crate) mod housekeeping;
 pub(crate) mod machine;

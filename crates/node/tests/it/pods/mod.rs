@@ -9,6 +9,7 @@ mod bad_input;
 mod clients;
 mod connectivity;
 mod containerd;
+mod drill;
 mod encryption;
 mod fixture;
 mod gateway;
