@@ -64,6 +64,9 @@ pub struct DeletedClaimSpec {
 pub struct Undeletion {
     /// Its namespace, which is created if it is missing.
     pub namespace: String,
+    /// If set, the request ends once the namespace with this UID is deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace_uid: Option<String>,
     /// Its name.
     pub name: String,
     /// UID of a bound claim of that name that may be deleted.

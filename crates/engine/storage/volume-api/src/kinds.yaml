@@ -97,6 +97,7 @@
         properties:
           namespace: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
           name: {type: string, maxLength: 253, pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'}
+          namespaceUid: {type: string, description: "If set, the request ends once the namespace with this UID is deleted."}
           replaces: {type: string, description: The UID of a bound claim of that name that may be deleted. Its data is kept.}
           deletePods: {type: boolean, description: Whether the pods of that claim may be deleted.}
   status:

@@ -162,6 +162,7 @@ impl Claims {
         let mut restore = json!(request);
         // A merge patch must also remove the value of an earlier request.
         restore["replaces"] = json!(request.replaces);
+        restore["namespaceUid"] = json!(request.namespace_uid);
         let patch = json!({"metadata": {"uid": deleted.metadata.uid}, "spec": {"restore": restore}});
         api::call(
             "ask for the data",

@@ -58,7 +58,7 @@ pub(crate) fn choose<'a>(versions: &[&'a Source], uid: &str, at_ms: Option<u64>)
     Some(if is_kept_nearer { kept } else { backup })
 }
 
-/// Fails for a damaged backup, so that an older one never takes its place unasked.
+/// Fails for data that cannot be restored, so that an older backup never takes its place unasked.
 pub(crate) fn require_intact(chosen: &Source, versions: &[&Source]) -> Result<()> {
     let Some(problem) = &chosen.problem else {
         return Ok(());
@@ -67,8 +67,12 @@ pub(crate) fn require_intact(chosen: &Source, versions: &[&Source]) -> Result<()
     older.retain(|it| it.problem.is_none() && it.time_ms < chosen.time_ms);
     let choice =
         newest_backup(&older, None).map(|it| format!(", or pass --at {} for an older one", rfc3339(it.time_ms)));
+    let (data, remedy) = match chosen.origin {
+        Origin::Kept(_) => ("kept data", "check `kubectl get nodes,pv`, and repeat the command"),
+        Origin::Backup { .. } => ("backup", "run `engenho volume check --read-data --repair`"),
+    };
     bail!(
-        "the backup of the claim {} from {} {problem}: run `engenho volume check --read-data --repair`{}",
+        "the {data} of the claim {} from {} {problem}: {remedy}{}",
         chosen.claim,
         rfc3339(chosen.time_ms),
         choice.unwrap_or_default()

@@ -78,6 +78,8 @@ pub(crate) struct Steps {
     pub restore: Option<Value>,
     pub claim: Option<Value>,
     pub bare_pods: Vec<String>,
+    /// Those of them that the leader does not create again.
+    pub left_pods: Vec<String>,
 }
 
 impl Plan {
@@ -85,6 +87,13 @@ impl Plan {
     pub fn stopped_pods(&self) -> Vec<&str> {
         let names = self.claims.iter().flat_map(|claim| &claim.steps.bare_pods);
         names.map(String::as_str).collect()
+    }
+
+    /// Leaves some of [`Self::stopped_pods`] to the caller, who removes them or creates them in another form.
+    pub fn leave_pods(&mut self, is_left: impl Fn(&str) -> bool) {
+        for steps in self.claims.iter_mut().map(|claim| &mut claim.steps) {
+            steps.left_pods = steps.bare_pods.iter().filter(|name| is_left(name)).cloned().collect();
+        }
     }
 }
 
@@ -345,6 +354,8 @@ fn notes(request: &Request, versions: &[&Source], source: &Source, uid: &str) ->
         notes.extend(backup.map(|it| format!("--at {} gets the backup before it", rfc3339(it.time_ms))));
         return notes;
     }
+    let newest = choice::newest_backup(versions, None).filter(|it| it.time_ms > source.time_ms);
+    notes.extend(newest.map(|it| format!("its newest backup is of {}", rfc3339(it.time_ms))));
     let is_newer =
         |it: &&&Source| matches!(it.origin, Origin::Kept(_)) && it.replaced_ms.is_none() && it.time_ms > source.time_ms;
     if let Some(kept) = versions.iter().filter(is_newer).max_by_key(|it| it.time_ms) {

@@ -21,6 +21,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// Time for a pod that uses a new claim to appear, and to be scheduled. The claim is then filled without one.
 const POD_DELAY: Duration = Duration::from_secs(3);
 const SCHEDULING_DELAY: Duration = Duration::from_secs(30);
+const NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 struct Run<'a> {
     client: &'a Client,
@@ -59,7 +60,7 @@ impl Plan {
         let staged = Box::pin(staged).await;
         staged.context("failed to prepare the data, so this command has stopped no pod and replaced no data")?;
         for claim in &replaced {
-            run.patch(claim, json!({"pauseBefore": Pause::Start})).await?;
+            run.patch(claim, json!({"spec": {"pauseBefore": Pause::Start}})).await?;
         }
         Box::pin(run.wait(&replaced, &|phase| matches!(phase, Phase::Stopped | Phase::Starting))).await?;
         for claim in self.with_action(&[Action::Create, Action::CreateEmpty, Action::Leave]) {
@@ -72,7 +73,9 @@ impl Plan {
     pub async fn finish(&self, client: &Client, progress: &dyn Fn(&str)) -> Result<()> {
         let run = self.run(client, progress);
         for claim in self.with_action(&[Action::Replace]) {
-            run.patch(claim, json!({"pauseBefore": null})).await?;
+            let metadata = json!({"annotations": {request::LEFT_PODS: claim.steps.left_pods.join(",")}});
+            run.patch(claim, json!({"metadata": metadata, "spec": {"pauseBefore": null}}))
+                .await?;
         }
         Box::pin(run.wait(&self.with_action(&[Action::Replace, Action::Create]), &|_| false)).await?;
         // Until here, they tell a repeated command what is done.
@@ -123,8 +126,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn patch(&self, claim: &ClaimPlan, spec: Value) -> Result<()> {
-        let patch = json!({"spec": spec});
+    async fn patch(&self, claim: &ClaimPlan, patch: Value) -> Result<()> {
         let action = format!("update the Restore of the claim {}", claim.name);
         let name = claim.restore_name();
         call(&action, self.restores().patch(&name, Patch::Merge(&patch)))
@@ -147,7 +149,7 @@ impl Run<'_> {
     async fn wait(&self, claims: &[&ClaimPlan], is_enough: &dyn Fn(Phase) -> bool) -> Result<()> {
         let start = Instant::now();
         let mut changed = start;
-        let mut said = BTreeMap::new();
+        let mut seen = BTreeMap::new();
         let mut open = claims.to_vec();
         while !open.is_empty() {
             let restores = self.read().await?;
@@ -163,17 +165,15 @@ impl Run<'_> {
                 if Progress::of(restore).has_failed() {
                     bail!("failed to restore the claim {name}: {message}");
                 }
-                // The other reasons last a moment, and are of interest only if they stay.
-                let is_notable = ["Running", "Queued", "Waiting", "NoNode", "Completed"].contains(&reason)
-                    || changed.elapsed() > POD_DELAY;
-                if is_notable
-                    && reason != "Paused"
-                    && !message.is_empty()
-                    && said.get(name).is_none_or(|last| last != message)
-                {
-                    (self.progress)(&format!("claim {name}: {message}"));
-                    said.insert(name, message.to_owned());
+                let (last, since, is_said) = seen.entry(name).or_insert((String::new(), start, true));
+                if last != message {
                     changed = Instant::now();
+                    (*last, *since, *is_said) = (message.to_owned(), changed, reason == "Paused");
+                }
+                // The other reasons last a moment, and are of interest only if they stay.
+                if !*is_said && (matches!(reason, "Running" | "Completed") || since.elapsed() > NOTICE_DELAY) {
+                    (self.progress)(&format!("claim {name}: {message}"));
+                    *is_said = true;
                 }
                 if matches!(reason, "Running" | "Queued") {
                     limit = TRANSFER_MAX;
@@ -206,6 +206,6 @@ impl Run<'_> {
             return Ok(());
         }
         let node = claim.source.as_ref().map_or("", |source| &source.node);
-        self.patch(claim, json!({"preferredNode": node})).await
+        self.patch(claim, json!({"spec": {"preferredNode": node}})).await
     }
 }

@@ -138,8 +138,16 @@ fn check_data(cluster: &Cluster, deleted: &Deleted) -> Result<(), Stop> {
 }
 
 async fn step(cluster: &Cluster, deleted: &Deleted, request: &Undeletion, is_reserved: bool) -> Result<(), Stop> {
+    let namespace = cluster.cache.get::<Namespace>(&named(&request.namespace));
+    let present = namespace.as_ref().filter(|found| !is_terminating(&found.metadata));
+    if request.namespace_uid.is_some() && present.is_none_or(|found| found.metadata.uid != request.namespace_uid) {
+        return Err(Stop::Refused(format!(
+            "the namespace {} was deleted",
+            request.namespace
+        )));
+    }
     check_data(cluster, deleted)?;
-    match cluster.cache.get::<Namespace>(&named(&request.namespace)) {
+    match namespace {
         Some(found) if is_terminating(&found.metadata) => {
             let reason = format!("waiting for the deletion of the namespace {}", request.namespace);
             return Err(Stop::Waiting(reason));

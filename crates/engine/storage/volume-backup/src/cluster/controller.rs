@@ -30,6 +30,8 @@ use crate::{ClaimName, orders};
 const PERIOD: Duration = Duration::from_secs(10);
 /// The same while a restore waits for its claim to change.
 const RESTORE_PERIOD: Duration = Duration::from_secs(2);
+/// The same between the steps of a restore, during which pods may be stopped.
+const STEP_PERIOD: Duration = Duration::from_millis(200);
 
 pub(super) struct Controller {
     context: ControllerContext,
@@ -222,7 +224,7 @@ impl Reconciler for Controller {
             let intervals = view.peers.iter().filter_map(Peer::interval_seconds);
             let period = intervals.map(|seconds| Duration::from_secs(seconds.div_ceil(4)));
             let period = period.fold(if plan.awaits_claim { RESTORE_PERIOD } else { PERIOD }, Duration::min);
-            requeue = Requeue::After(period);
+            requeue = Requeue::After(if plan.has_next_step { STEP_PERIOD } else { period });
             count = errors.len() + plan.writes.len();
             for write in plan.writes {
                 errors.extend(Box::pin(self.write(write)).await.err());

@@ -1,13 +1,14 @@
 //! The data of deleted claims that a namespace can get back: DeletedClaims, and retained PersistentVolumes.
 
 use engenho_client::Kind as _;
-use engenho_volume_api::{DeletedClaim, former_claims};
+use engenho_mounts::local_path::directory_of;
+use engenho_volume_api::{DeletedClaim, former_claims, handle_of};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 
 use super::objects::unix_ms;
-use crate::restore::is_retained;
 use crate::restore::request::{BEGAN, Origin, Source};
+use crate::restore::{is_retained, reclaim_policy};
 use crate::task::Incarnation;
 
 /// The annotation of a restored PersistentVolume that no claim has had yet, with the UID of its Restore.
@@ -47,9 +48,28 @@ pub(super) fn of_retained(volume: &PersistentVolume, (namespace, incarnation): O
         return None;
     }
     let released_ms = unix_ms(volume.status.as_ref()?.last_phase_transition_time.as_ref());
-    // Both times are in whole seconds.
-    let is_own = incarnation.is_none_or(|own| unix_ms(volume.metadata.creation_timestamp.as_ref()) > own.created_ms);
+    let is_own = is_created_in(volume, incarnation);
     describe(volume, &volume.name_any(), released_ms + 999, is_own)
+}
+
+/// Returns the data of a volume that has lost its claim, and is neither kept nor retained yet.
+pub(super) fn of_releasing(volume: &PersistentVolume, (_, incarnation): Owner<'_>, now_ms: u64) -> Option<Source> {
+    let is_built_in = handle_of(volume).is_some() || directory_of(volume).is_some();
+    let phase = volume.status.as_ref()?.phase.as_deref();
+    let is_open = match reclaim_policy(volume) {
+        Some("Retain") => phase == Some("Bound"),
+        _ => is_built_in,
+    };
+    let source = describe(volume, &volume.name_any(), now_ms, is_created_in(volume, incarnation))?;
+    is_open.then(|| Source {
+        problem: Some("is still being released".to_owned()),
+        ..source
+    })
+}
+
+/// Both times are in whole seconds, so a volume of the namespace's first second may be of its predecessor.
+fn is_created_in(volume: &PersistentVolume, incarnation: Option<&Incarnation>) -> bool {
+    incarnation.is_none_or(|own| unix_ms(volume.metadata.creation_timestamp.as_ref()) > own.created_ms)
 }
 
 fn describe(volume: &PersistentVolume, name: &str, time_ms: u64, is_own: bool) -> Option<Source> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use async_trait::async_trait;
 use bytes::Bytes;
+use engenho_apimachinery::json::text;
 use engenho_apimachinery::{json_selector, storage_key};
 use engenho_apiserver::extension::{Extensions, Handler, Loopback, RequestInfo};
 use engenho_apiserver::status::GroupResource;
@@ -18,20 +19,21 @@ use engenho_volume_api::DeletedClaim;
 use foundation::task;
 use futures_util::future::join_all;
 use http::{Request, Response, header};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, Secret};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Secret};
 use kube::ResourceExt;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::objects::{REPOSITORIES, RESTORES, Repository, unix_ms};
 use super::{GROUP, dispatch, kept};
 use crate::job::{Job, Launch, Runner};
 use crate::restore::reader::{Order, Place, Scope};
 use crate::restore::records::{self, Record};
-use crate::restore::request::{FILES, FileQuery, SOURCES, Sources};
+use crate::restore::request::{FILES, FileQuery, SOURCES, Source, Sources};
+use crate::service::duty::Peer;
 use crate::task::Incarnation;
 use crate::{BackupConfig, api};
 
@@ -46,6 +48,9 @@ const LIST_BYTES_MAX: usize = 32 << 20;
 /// Time for a free slot, and for the list of a repository. Both fit into the timeout of a request.
 const SLOT_DEADLINE: Duration = Duration::from_secs(10);
 const LIST_DEADLINE: Duration = Duration::from_secs(40);
+/// Time for the leader to keep the data of a deleted claim.
+const RELEASE_DEADLINE: Duration = Duration::from_secs(15);
+const RELEASE_POLL: Duration = Duration::from_millis(500);
 /// Time after which a client that does not read loses its transfer.
 const STALL_MAX: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: usize = 64 << 10;
@@ -172,6 +177,70 @@ fn subject(server: &Loopback, name: &str, is_administrator: bool) -> Result<Subj
     })
 }
 
+/// Returns the kept data of a namespace, and that which is about to be kept. The flag is true if there is none of that.
+fn read_kept(server: &Loopback, subject: &Subject) -> Result<(Vec<Source>, bool), Status> {
+    let owner = (subject.name.as_str(), subject.incarnation.as_ref());
+    let mut found = Vec::new();
+    for stored in server.list(storage_key::PERSISTENT_VOLUMES)? {
+        let stored = stored?;
+        let bound = &stored["spec"]["claimRef"];
+        if bound["namespace"] != subject.name || text(&bound["uid"]).is_empty() {
+            continue;
+        }
+        let key = storage_key::namespaced(
+            storage_key::PERSISTENT_VOLUME_CLAIMS,
+            &subject.name,
+            text(&bound["name"]),
+        );
+        if server
+            .get(&key)?
+            .is_none_or(|claim| claim["metadata"]["uid"] != bound["uid"])
+        {
+            let volume = PersistentVolume::from_json(stored.to_string().as_bytes()).map_err(Status::internal)?;
+            let retained = kept::of_retained(&volume, owner);
+            found.extend(retained.or_else(|| kept::of_releasing(&volume, owner, server.now_unix_ms())));
+        }
+    }
+    let is_settled = found
+        .iter()
+        .all(|source| source.problem.is_none() || source.is_withheld);
+    let is_ready = |name: &String| {
+        let stored = server
+            .storage()
+            .get(&storage_key::cluster_scoped(storage_key::NODES, name));
+        let node = stored
+            .ok()
+            .flatten()
+            .and_then(|stored| Node::from_json(&stored.bytes).ok());
+        node.is_some_and(|node| Peer::of(&node).is_ready)
+    };
+    for stored in server.list(&storage_key::resource(engenho_volume_api::GROUP, "deletedclaims"))? {
+        let deleted = DeletedClaim::deserialize(&stored?).map_err(Status::internal)?;
+        if let Some(mut source) = kept::of_deleted(&deleted, owner) {
+            let nodes = &deleted.spec.nodes;
+            let is_down = !nodes.is_empty() && !nodes.iter().any(is_ready);
+            source.problem = is_down.then(|| "is on a node that is not ready".to_owned());
+            found.push(source);
+        }
+    }
+    Ok((found, is_settled))
+}
+
+/// Waits for the data of claims that have just been deleted, so that an older backup does not take its place. A
+/// directory has no object for a moment, so two looks in a row must find nothing on its way.
+async fn await_kept(server: &Loopback, subject: &Subject) -> Result<Vec<Source>, Status> {
+    let start = Instant::now();
+    let mut was_settled = false;
+    loop {
+        let (found, is_settled) = read_kept(server, subject)?;
+        if is_settled && was_settled || start.elapsed() > RELEASE_DEADLINE {
+            return Ok(found);
+        }
+        was_settled = is_settled;
+        sleep(RELEASE_POLL).await;
+    }
+}
+
 impl Queries {
     /// Returns the repositories that may have backups of a namespace.
     fn readings(&self, server: &Loopback, subject: &Subject) -> Result<Vec<Reading>, Status> {
@@ -211,23 +280,13 @@ impl Queries {
             is_administrator: subject.incarnation.is_none(),
             ..Sources::default()
         };
-        let owner = (subject.name.as_str(), subject.incarnation.as_ref());
-        for stored in server.list(&storage_key::resource(engenho_volume_api::GROUP, "deletedclaims"))? {
-            let deleted = DeletedClaim::deserialize(&stored?).map_err(Status::internal)?;
-            found.sources.extend(kept::of_deleted(&deleted, owner));
-        }
-        for stored in server.list(storage_key::PERSISTENT_VOLUMES)? {
-            let stored = stored?;
-            if stored["spec"]["claimRef"]["namespace"] == subject.name {
-                let volume = PersistentVolume::from_json(stored.to_string().as_bytes()).map_err(Status::internal)?;
-                found.sources.extend(kept::of_retained(&volume, owner));
-            }
-        }
         let lists = readings.into_iter().map(async |(name, order)| match order {
             Ok(order) => (name, Box::pin(self.list(order)).await),
             Err(reason) => (name, Err(anyhow::Error::msg(reason))),
         });
-        for (name, list) in join_all(Vec::from_iter(lists)).await {
+        let (lists, kept) = tokio::join!(join_all(Vec::from_iter(lists)), Box::pin(await_kept(server, subject)));
+        found.sources = kept?;
+        for (name, list) in lists {
             let title = name.map_or_else(
                 || "the backup destination".to_owned(),
                 |name| format!("the BackupRepository {name}"),

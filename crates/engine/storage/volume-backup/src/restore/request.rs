@@ -9,6 +9,8 @@ pub const SOURCE: &str = "backup.engenho.io/source";
 /// The annotation with the Unix time in milliseconds at which the user began a restore. The leader copies it from the
 /// Restore to the PersistentVolume that it replaces.
 pub const BEGAN: &str = "backup.engenho.io/restore-began";
+/// The annotation of a Restore with the stopped pods that the leader does not create again, separated by commas.
+pub const LEFT_PODS: &str = "backup.engenho.io/left-pods";
 /// The query for [`Sources`]. It is a POST to this name, so RBAC treats it as the creation of a Restore.
 pub const SOURCES: &str = "sources";
 /// The query with a [`FileQuery`], whose response is a stream of [`Record`](super::records::Record)s.

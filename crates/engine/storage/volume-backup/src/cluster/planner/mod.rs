@@ -69,6 +69,8 @@ pub(super) struct Plan {
     pub writes: Vec<Write>,
     /// True if a restore waits for a change of its claim.
     pub awaits_claim: bool,
+    /// True if a restore writes to an object that is not watched, and then has a next step.
+    pub has_next_step: bool,
     wishes: Vec<Wish>,
 }
 

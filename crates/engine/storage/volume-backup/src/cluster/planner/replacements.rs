@@ -15,7 +15,7 @@ use super::super::kept::{self, STAGED};
 use super::super::objects::{Backup, DAY_MS, Phase, Repository, Restore, unix_ms};
 use super::super::restoring::HOLD;
 use super::{Obstacle, Plan, View, Write, has_passed, restores};
-use crate::restore::request::{BEGAN, Pause, TEMPORARY};
+use crate::restore::request::{BEGAN, LEFT_PODS, Pause, TEMPORARY};
 use crate::restore::{has_ended, parse_bytes, populate, reclaim_policy};
 use crate::{ClaimName, hooks};
 
@@ -360,7 +360,12 @@ fn reserve(view: &View, restore: &Restore, plan: &mut Plan) -> Result<(), Obstac
     let kept = restore.spec.kept_volume.as_ref();
     let deleted = kept.and_then(|kept| view.restoring.deleted.get(kept));
     if let Some(deleted) = deleted.filter(|deleted| deleted.spec.restore.is_none() && !deleted.is_erasing()) {
-        let request = json!({"namespace": namespace, "name": name, "replaces": restore.spec.replaces});
+        let Some(tenant) = view.namespaces.get(&namespace) else {
+            return waiting("the namespace is being deleted");
+        };
+        let request = json!({
+            "namespace": namespace, "namespaceUid": tenant.incarnation.uid, "name": name, "replaces": restore.spec.replaces,
+        });
         let patch =
             json!({"metadata": {"resourceVersion": deleted.metadata.resource_version}, "spec": {"restore": request}});
         let path = format!(
@@ -456,6 +461,9 @@ fn start(
     let pods = view.restoring.pods_in(restore.namespace());
     let mut missing = status.pods.clone();
     missing.retain(|saved| pods.iter().all(|pod| saved["metadata"]["name"] != pod.name_any()));
+    if let Some(left) = restore.metadata.annotations.as_ref().and_then(|all| all.get(LEFT_PODS)) {
+        missing.retain(|saved| left.split(',').all(|name| saved["metadata"]["name"] != name));
+    }
     if !missing.is_empty() {
         let path = core_path(restore.namespace(), "pods");
         plan.writes
@@ -495,7 +503,9 @@ pub(super) fn clean_up(view: &View, restores: &[Restore], plan: &mut Plan) {
             .labels
             .iter()
             .any(|labels| labels.contains_key(TEMPORARY));
-        let changed_ms = restore.created_ms().max(unix_ms(restore.status.own.ended_at.as_ref()));
+        let ended = restore.status.own.ended_at.as_ref();
+        let ended = ended.filter(|_| restore.status.own.phase != Phase::Failed);
+        let changed_ms = restore.created_ms().max(unix_ms(ended));
         if is_idle && is_temporary && has_passed(view, changed_ms, DAY_MS) {
             plan.writes.push(Write::Delete(
                 restore.path(),

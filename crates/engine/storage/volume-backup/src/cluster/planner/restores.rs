@@ -26,6 +26,7 @@ pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
     let repositories = &objects.repositories;
     let backups = &objects.backups;
+    let earlier_writes = plan.writes.len();
     for index in 0..objects.restores.len() {
         let obstacle = obstacle(view, &objects.restores[index], &objects.restores);
         let restore = &mut objects.restores[index];
@@ -60,6 +61,7 @@ pub(super) fn plan(view: &View, objects: &mut Objects, plan: &mut Plan) {
             restore.set_ready(false, reason, &message, view.now_ms);
         }
     }
+    plan.has_next_step = plan.writes.len() > earlier_writes;
     replacements::clean_up(view, &objects.restores, plan);
 }
 
