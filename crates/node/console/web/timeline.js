@@ -21,7 +21,7 @@ function row({ timeMs, user, object, subject, summary, details = [], moreChanges
   const [, ...group] = object.resource.split(".");
   const kind = Object.hasOwn(KIND, object.kind) && KIND[object.kind].api.split("/").slice(1, -1).join() === group.join(".") ? KIND[object.kind] : undefined;
   const page = kind && object.name ? h("a", { href: `${pageUrl(kind, object)}/history` }, subject) : subject;
-  return [new Date(timeMs).toLocaleString(), user, object.namespace, page, change];
+  return [new Date(timeMs).toLocaleString(), h("span", { class: "user" }, user), object.namespace, page, change];
 }
 
 /**

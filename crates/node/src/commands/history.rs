@@ -1,5 +1,6 @@
 //! `engenho history`: the timeline of changes, and the last logs of pods.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -7,7 +8,7 @@ use engenho_admin::Target;
 use engenho_cli::output::shell_quoted;
 use engenho_cli::time::Time;
 use engenho_client::Client;
-use engenho_timeline::api::{Item, LastLogs, Timeline, TimelineQuery, last_logs_url};
+use engenho_timeline::api::{Action, Item, LastLogs, Timeline, TimelineQuery, last_logs_url};
 use foundation::failure::FailureKind;
 use http::Method;
 use serde::de::DeserializeOwned;
@@ -20,7 +21,11 @@ use crate::output::{CommandError, clean, note, print, table};
 
 /// Number of entries in the table without `--since`.
 const SCREEN_ENTRIES: usize = 40;
+/// Number of entries that are read for that table, which may fold many into one line.
+const SCREEN_ENTRIES_READ: usize = 1000;
 const ENTRIES_MAX: usize = 10_000;
+/// Number of similar entries beyond which an overview that exceeds the screen shows only the newest.
+const SIMILAR_MAX: usize = 10;
 /// Number of an update's fields in the table, unless it is wide or about one object.
 const DETAILS_MAX: usize = 3;
 /// Length of a line in the last column, under the same condition.
@@ -134,10 +139,8 @@ async fn history(args: HistoryArgs, cx: &Invocation) -> Result<(), CommandError>
         let namespace = query.namespace.unwrap_or_default();
         return last_logs(&client, &namespace, query.name.as_deref(), output).await;
     }
-    let entries_max = match (output, args.since) {
-        (Output::Table | Output::Wide, None) => SCREEN_ENTRIES,
-        _ => ENTRIES_MAX,
-    };
+    let is_screen = output != Output::Json && args.since.is_none();
+    let entries_max = if is_screen { SCREEN_ENTRIES_READ } else { ENTRIES_MAX };
     let started = Instant::now();
     let mut timeline: Timeline = get(&client, &query.url()).await?;
     while timeline.next.is_some() && timeline.entries.len() < entries_max && started.elapsed() < REQUEST_TIMEOUT {
@@ -147,7 +150,7 @@ async fn history(args: HistoryArgs, cx: &Invocation) -> Result<(), CommandError>
         timeline.omits_routine |= page.omits_routine;
         timeline.next = page.next;
     }
-    let has_more = timeline.next.is_some() || timeline.entries.len() > entries_max;
+    let mut has_more = timeline.next.is_some() || timeline.entries.len() > entries_max;
     timeline.entries.truncate(entries_max);
     timeline.entries.reverse();
     for warning in &timeline.warnings {
@@ -167,10 +170,24 @@ async fn history(args: HistoryArgs, cx: &Invocation) -> Result<(), CommandError>
         }));
     }
     let is_full = output == Output::Wide || query.name.is_some();
-    let mut lines = vec![render(&timeline.entries, is_full), String::new()];
+    let count = timeline.entries.len();
+    let mut rows = Vec::from_iter(timeline.entries.iter().map(|item| Row { item, earlier: 0 }));
+    if !is_full && count > SCREEN_ENTRIES {
+        rows = fold(rows, |item| Some(item.subject.as_str()));
+        // The difference of an update is its point, and a named kind asks for its objects.
+        let is_bulk = |item: &Item| matches!(item.verb, Action::Create | Action::Delete | Action::Event);
+        rows = fold(rows, |item| {
+            (is_bulk(item) && query.kind.is_none()).then_some(item.object.resource.as_str())
+        });
+    }
+    let is_folded = rows.len() < count;
+    if is_screen {
+        has_more |= rows.drain(..rows.len().saturating_sub(SCREEN_ENTRIES)).count() > 0;
+    }
+    let mut lines = vec![render(&rows, is_full), String::new()];
     let complete_since = timeline.complete_since_ms.map(Time::from_unix_ms);
     if has_more {
-        let oldest = timeline.entries.first().map(|item| Time::from_unix_ms(item.time_ms));
+        let oldest = rows.first().map(|row| Time::from_unix_ms(row.item.time_ms));
         let until = oldest.map_or_else(|| "TIME".to_owned(), |time| time.to_string());
         lines.push(format!(
             "There are earlier entries: choose them with --since or --until {until}."
@@ -178,10 +195,10 @@ async fn history(args: HistoryArgs, cx: &Invocation) -> Result<(), CommandError>
     } else if let Some(start) = complete_since.filter(|start| args.since.is_some_and(|since| since < *start)) {
         lines.push(format!("The history of objects is complete since {start}."));
     }
-    if timeline.omits_routine {
-        lines.push("The routine work of controllers and kubelets is left out: show it with -o wide.".to_owned());
+    if timeline.omits_routine || is_folded {
+        lines.push("Repetitions and the routine work of controllers are left out: show them with -o wide.".to_owned());
     }
-    let mut newest_first = timeline.entries.iter().rev();
+    let mut newest_first = rows.iter().rev().map(|row| row.item);
     if let Some((item, undo)) = newest_first.find_map(|item| Some((item, item.undo.as_ref()?))) {
         let subject = clean(&item.subject);
         lines.push(format!(
@@ -207,18 +224,55 @@ fn target_flags(cx: &Invocation) -> String {
     }
 }
 
-fn render(entries: &[Item], is_full: bool) -> String {
+/// An entry of the table, and the number of similar earlier ones that it stands for.
+struct Row<'a> {
+    item: &'a Item,
+    earlier: usize,
+}
+
+/// Replaces each large group of similar rows by its newest. Rows are similar if the same user did the same in the same
+/// namespace, and `group` returns the same for them.
+fn fold<'a>(mut rows: Vec<Row<'a>>, group: impl Fn(&'a Item) -> Option<&'a str>) -> Vec<Row<'a>> {
+    let mut groups = BTreeMap::<_, Vec<usize>>::new();
+    for (index, Row { item, .. }) in rows.iter().enumerate() {
+        let action = item.event.as_ref().map_or(&item.summary, |event| &event.reason);
+        if let Some(group) = group(item) {
+            let key = (&item.user, &item.object.namespace, action, group);
+            groups.entry(key).or_default().push(index);
+        }
+    }
+    let mut is_kept = vec![true; rows.len()];
+    for indexes in groups.values().filter(|indexes| indexes.len() > SIMILAR_MAX) {
+        let Some((newest, others)) = indexes.split_last() else {
+            continue;
+        };
+        for other in others {
+            rows[*newest].earlier += 1 + rows[*other].earlier;
+            is_kept[*other] = false;
+        }
+    }
+    Vec::from_iter(
+        rows.into_iter()
+            .zip(is_kept)
+            .filter_map(|(row, is_kept)| is_kept.then_some(row)),
+    )
+}
+
+fn render(entries: &[Row<'_>], is_full: bool) -> String {
     if entries.is_empty() {
-        return "No changes were found.".to_owned();
+        return "No changes were found that you may see.".to_owned();
     }
     let mut rows = Vec::new();
-    for item in entries {
+    for Row { item, earlier } in entries {
         let shown = item.details.len().min(if is_full { usize::MAX } else { DETAILS_MAX });
         let mut lines = item.details[..shown].to_vec();
         match item.details.len() - shown + item.more_changes {
             _ if lines.is_empty() => lines.push(item.summary.clone()),
             0 => {}
             more => lines.push(format!("and {more} more")),
+        }
+        if *earlier > 0 {
+            lines.push(format!("(and {earlier} like it before)"));
         }
         let time = Time::from_unix_ms(item.time_ms).to_string();
         let mut head = [
@@ -245,7 +299,7 @@ async fn last_logs(client: &Client, namespace: &str, pod: Option<&str>, output: 
     }
     match (pod, found.pods.first()) {
         (Some(pod), None) => Err(CommandError::failed(
-            format!("no last log of the pod {namespace}/{pod} is kept"),
+            format!("found no last log of the pod {namespace}/{pod}"),
             format!(
                 "use `kubectl logs` for a pod that exists; `engenho history --logs -n {namespace}` lists those that \
                  failed or were deleted within a day"
@@ -260,7 +314,7 @@ async fn last_logs(client: &Client, namespace: &str, pod: Option<&str>, output: 
             )));
             print(kept.log.as_deref().unwrap_or_default())
         }
-        (None, None) => print(&format!("No last logs are kept in the namespace {namespace}.")),
+        (None, None) => print(&format!("No last logs were found in the namespace {namespace}.")),
         (None, Some(_)) => {
             let rows = found.pods.iter().rev().map(|kept| {
                 let time = Time::from_unix_ms(kept.kept_ms).to_string();
@@ -315,9 +369,35 @@ mod tests {
             more_changes: 1,
             ..Item::default()
         };
-        let short = render(std::slice::from_ref(&item), false);
+        let rows = [Row {
+            item: &item,
+            earlier: 0,
+        }];
+        let short = render(&rows, false);
         assert_eq!((short.lines().count(), short.matches("é...").count()), (5, 3));
         assert!(short.ends_with("and 3 more") && !short.contains('\u{1b}'), "{short}");
-        assert!(render(&[item], true).ends_with("and 1 more"));
+        assert!(render(&rows, true).ends_with("and 1 more"));
+    }
+
+    #[test]
+    fn folding_hides_no_other_user_object_or_action() {
+        let item = |user: &str, subject: &str, summary: &str| Item {
+            user: user.to_owned(),
+            subject: subject.to_owned(),
+            summary: summary.to_owned(),
+            ..Item::default()
+        };
+        let mut items = vec![item("ana", "a", "changed"); 30];
+        items[3] = item("bob", "a", "changed");
+        items[4] = item("ana", "b", "changed");
+        items[5] = item("ana", "a", "deleted");
+        let rows = Vec::from_iter(items.iter().map(|item| Row { item, earlier: 0 }));
+        let rows = fold(rows, |item| Some(&item.subject));
+        let found = Vec::from_iter(rows.iter().map(|row| (row.item, row.earlier)));
+        assert_eq!(
+            found,
+            [(&items[3], 0), (&items[4], 0), (&items[5], 0), (&items[29], 26)]
+        );
+        assert!(render(&rows, false).ends_with("(and 26 like it before)"));
     }
 }

@@ -27,6 +27,9 @@ const CONTROLLERS: [&str; 7] = [
 /// Reasons of `Normal` Events that tell of a machine's failure or return.
 const OUTAGES: [&str; 3] = ["NodeNotReady", "NodeReady", "RemovingNode"];
 
+/// The start of the message of an Event whose repetitions have different messages.
+const COMBINED: &str = "(combined from similar events)";
+
 /// The position between two pages.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
@@ -234,7 +237,9 @@ pub(crate) fn merge(objects: Vec<Item>, mut others: Vec<Item>) -> Vec<Item> {
     let mut merged = Vec::new();
     for item in objects {
         if let Some(event) = &item.event {
-            let key = [&item.object.namespace, &item.subject, &event.reason, &event.message].map(String::clone);
+            let is_combined = event.message.starts_with(COMBINED);
+            let message = if is_combined { COMBINED } else { &event.message };
+            let key = [&item.object.namespace, &item.subject, &event.reason, message].map(str::to_owned);
             let is_repeated = repeated.remove(&key);
             if event.count > 1 {
                 repeated.insert(key);

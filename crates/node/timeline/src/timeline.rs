@@ -30,12 +30,6 @@ async fn selector(server: &Loopback, query: &TimelineQuery) -> Result<Selector, 
         return Ok(selector);
     }
     selector.namespace = selector.namespace.filter(|_| kind.is_namespaced);
-    // The history files an Event under the object that it is about.
-    if matches!(kind.resource.as_str(), "events" | "events.events.k8s.io") {
-        return Err(Status::bad_request(
-            "Events are listed with the object that they are about: name that object, or only a namespace",
-        ));
-    }
     selector.resource = Some(kind.resource);
     Ok(selector)
 }
