@@ -160,7 +160,8 @@ mod tests {
         #[test]
         fn malformed_json_is_never_churn_of_an_object(rest in r#"[\[\]{}"\\,:a]{0,30}"#) {
             let json = format!(r#"{{"metadata":{{"annotations":{rest}"#);
-            prop_assert!(!is_status_update(json.as_bytes(), br#"{"kind":"A"}"#));
+            let other = br#"{"kind":"A"}"#;
+            prop_assert!(!is_status_update(json.as_bytes(), other));
         }
     }
 }

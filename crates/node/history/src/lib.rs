@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`api`], `request` | The two URLs |
 //! | `entries`, `objects`, `access`, `diff`, `read` | The timeline and past objects, as far as the user may see them |
-//! | `upkeep` | Gaps, key rotations and findings |
+//! | `upkeep` | Gaps, key rotations, findings, and removal with the replica |
 //! | `recorder`, `churn` | The queue behind the store, and what it leaves out |
 //! | `log`, `segment`, `cipher`, `plan` | The files, their limits and their encryption |
 
@@ -28,7 +28,7 @@ mod segment;
 mod tests;
 mod upkeep;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,6 +39,7 @@ use engenho_member::api::{Recorders, encryption};
 use engenho_member::keys::KeyStore;
 use foundation::finding::Findings;
 use http::{HeaderValue, Request, Response, header};
+use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::format::has_custody;
 use tokio::sync::{Semaphore, watch};
@@ -49,7 +50,7 @@ pub use self::log::Limits;
 use self::recorder::{Recorder, Shared};
 pub use self::upkeep::register_calls;
 
-/// The history's directory within that of the replica, with which it is removed.
+/// The history's directory within that of the replica.
 const DIRECTORY: &str = "changes";
 /// Maximum number of requests that read the history at once.
 const READERS_MAX: usize = 4;
@@ -59,6 +60,8 @@ pub struct History {
     limits: Limits,
     shared: Arc<Shared>,
     recorders: watch::Sender<Option<Arc<Recorder>>>,
+    /// The directory of the replica that was opened last.
+    replica_dir: Mutex<Option<PathBuf>>,
     readers: Arc<Semaphore>,
 }
 
@@ -82,6 +85,7 @@ impl History {
             limits,
             shared: Arc::default(),
             recorders: watch::Sender::new(None),
+            replica_dir: Mutex::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         })
     }
@@ -114,8 +118,7 @@ impl History {
             Arc::clone(key_store),
             Arc::clone(findings),
         );
-        let upkeep = member.stop_token().run_until_cancelled_owned(Box::pin(upkeep));
-        member.supervise("history upkeep", async move { upkeep.await.unwrap_or(()) });
+        member.supervise("history upkeep", Box::pin(upkeep));
     }
 
     /// Returns the statistics, or `None` without a replica.
@@ -188,14 +191,16 @@ impl History {
 impl Recorders for History {
     fn open(&self, dir: &Path) -> Arc<dyn engenho_store::Recorder> {
         self.close();
+        *self.replica_dir.lock() = Some(dir.to_owned());
         let recorder = Recorder::start(dir.join(DIRECTORY), self.limits, Arc::clone(&self.shared));
         self.recorders.send_replace(Some(Arc::clone(&recorder)));
         recorder
     }
 
     fn close(&self) {
-        if let Some(recorder) = self.recorders.send_replace(None) {
+        if let Some(recorder) = self.recorder() {
             foundation::file::may_hang(|| recorder.close());
+            self.recorders.send_replace(None);
         }
     }
 }

@@ -89,6 +89,8 @@ pub(crate) struct Log {
     opened: (Instant, i64),
     /// Revisions up to this one were removed for their age or size, and are not fetched again.
     floor: u64,
+    /// The size after the last plan of evictions, which is too costly to make for every append.
+    planned_bytes: u64,
 }
 
 impl Log {
@@ -136,6 +138,7 @@ impl Log {
             number: files.keys().last().map_or(1, |last| last + 1),
             opened: (Instant::now(), uptime_s.unwrap_or(0)),
             floor: 0,
+            planned_bytes: 0,
         })
     }
 
@@ -330,8 +333,9 @@ impl Log {
         while self.next_expiry().is_some_and(|left| left.is_zero()) {
             self.remove_oldest()?;
         }
-        if self.bytes() > self.limits.quota_bytes / 5 {
+        if self.bytes().abs_diff(self.planned_bytes) > self.limits.quota_bytes / 100 {
             self.evict()?;
+            self.planned_bytes = self.bytes();
         }
         while self.bytes() > self.limits.quota_bytes && self.segments.len() > 1 {
             self.remove_oldest()?;

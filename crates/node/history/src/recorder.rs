@@ -181,6 +181,10 @@ impl Recorder {
             .wait_while_for(&mut queue, |queue| !queue.has_ended, CLOSE_WAIT);
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.queue.lock().is_closed
+    }
+
     fn submit(&self, job: Job) {
         let mut queue = self.queue.lock();
         if !queue.is_closed && queue.jobs.len() < JOBS_MAX {
@@ -347,6 +351,13 @@ impl Writer {
             let started = Instant::now();
             let written = self.write(revision, is_closed);
             recorder.report(written.as_ref().err());
+            if written
+                .as_ref()
+                .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            {
+                // Someone has removed files, or the directory.
+                self.log = None;
+            }
             for job in jobs {
                 job(match (&written, &mut self.log) {
                     (Ok(()), Some(log)) => Ok((log, revision)),

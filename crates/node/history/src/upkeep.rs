@@ -1,6 +1,8 @@
-//! The task that fills gaps from peers, follows key rotations, and reports a failed disk.
+//! The task that fills gaps from peers, follows key rotations, reports a failed disk, and removes obsolete histories.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,15 +17,17 @@ use revoada_core::rotation::KeyVersion;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::History;
 use crate::log::{Gap, Log};
 use crate::recorder::Recorder;
 use crate::segment::{self, Content};
+use crate::{DIRECTORY, History};
 
 /// Timeout of one call, and of one step on the log.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for which the history holds up a key rotation.
 const REENCRYPTION_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum wait for the removal of a history.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delays between attempts to fill a gap.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(300));
 
@@ -64,7 +68,7 @@ async fn supply(history: Arc<History>, incoming: Incoming, Fetch { epoch, gap }:
     }
     let recorder = history.recorder().ok_or("the replica is not open")?;
     let found = recorder.with_log(STEP_TIMEOUT, move |log, revision| match revision < gap.through {
-        true => Err(std::io::Error::other("the replica is behind")),
+        true => Err(io::Error::other("the replica is behind")),
         false => log.part_of(gap),
     });
     found.await.map(Fetched).map_err(|error| error.to_string())
@@ -82,11 +86,20 @@ struct Upkeep<'a> {
     encrypted_with: Option<(KeyVersion, bool)>,
 }
 
-/// Runs until it is dropped.
+/// Runs until the member stops.
 pub(crate) async fn run(history: Arc<History>, member: Member, key_store: Arc<KeyStore>, findings: Arc<Findings>) {
     let mut recorders = history.recorders.subscribe();
+    let stop = member.stop_token();
     loop {
-        let recorder = recorders.borrow_and_update().clone().filter(|_| history.is_enabled());
+        let recorder = recorders.borrow_and_update().clone();
+        let is_stopping = stop.is_cancelled();
+        let is_retired = member.is_removed() || !member.membership_view().config().contains(&member.id());
+        remove_obsolete(&history, is_retired && recorder.is_none()).await;
+        // A member that has left waits until its replica is closed.
+        if is_stopping && (recorder.is_none() || !is_retired) {
+            return;
+        }
+        let recorder = recorder.filter(|_| history.is_enabled() && !is_stopping);
         key_store.set_history_version(None);
         findings.clear("history");
         let work = async {
@@ -101,12 +114,38 @@ pub(crate) async fn run(history: Arc<History>, member: Member, key_store: Arc<Ke
                 settled: BTreeSet::new(),
                 encrypted_with: None,
             };
-            upkeep.run(&findings).await
+            upkeep.run(&findings).await;
+            std::future::pending().await
         };
         tokio::select! {
-            () = work => return,
-            changed = recorders.changed() => if changed.is_err() { return },
+            () = work => {}
+            _ = recorders.changed() => {}
+            () = stop.cancelled(), if !is_stopping => {}
         }
+    }
+}
+
+/// Removes the histories of earlier epochs, and with `is_retired` also the current one. The rest of a closed replica
+/// stays on disk, but it has only the present state, while a history has deleted Secrets and follows no key rotation.
+async fn remove_obsolete(history: &History, is_retired: bool) {
+    let Some(own) = history.replica_dir.lock().clone() else {
+        return;
+    };
+    let removal = tokio::task::spawn_blocking(move || {
+        let epoch = |dir: &Path| dir.file_name()?.to_str()?.strip_prefix("epoch-")?.parse::<u64>().ok();
+        for entry in std::fs::read_dir(own.parent().unwrap_or(&own))? {
+            let dir = entry?.path();
+            if (is_retired && dir == own) || epoch(&dir).is_some_and(|other| Some(other) < epoch(&own)) {
+                match std::fs::remove_dir_all(dir.join(DIRECTORY)) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    });
+    if let Ok(Ok(Err(error))) = tokio::time::timeout(REMOVAL_TIMEOUT, removal).await {
+        tracing::warn!(%error, "failed to remove the history of a closed replica");
     }
 }
 
@@ -164,6 +203,9 @@ impl Upkeep<'_> {
             .recorder
             .with_log(REENCRYPTION_TIMEOUT, move |log, _| log.reencrypt(&cipher, is_current));
         let result = work.await;
+        if self.recorder.is_closed() {
+            return false;
+        }
         // A failed disk must not keep an exposed key in use.
         self.key_store.set_history_version(Some(version));
         self.encrypted_with = result.is_ok().then_some((version, is_current));
@@ -239,9 +281,7 @@ impl Upkeep<'_> {
         };
         let insert = move |log: &mut Log, revision| match cipher.refresh_segment(&mut content)? {
             Some(_) => log.insert(content, revision),
-            None => Err(std::io::Error::other(
-                "the peer's history has a key that this member lacks",
-            )),
+            None => Err(io::Error::other("the peer's history has a key that this member lacks")),
         };
         self.recorder
             .with_log(STEP_TIMEOUT, insert)

@@ -9,6 +9,7 @@ mod access;
 mod attest;
 mod bad_input;
 mod caixa;
+mod change_history;
 mod clock;
 mod envtest;
 mod etcd;
