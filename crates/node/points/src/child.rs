@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use engenho_restic::Repository;
+use engenho_volume_backup::Writer;
 use engenho_volume_backup::job::{self, Runner};
-use engenho_volume_backup::{Keep, Writer};
 use foundation::helper::Helper;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::calls::ForgetPoint;
 use crate::destination::{Access, read_point};
+use crate::retention::Policy;
 pub use crate::writer::Absence;
 use crate::writer::{self, Listing};
 use crate::{Kit, Point};
@@ -56,9 +57,11 @@ pub(crate) enum Task {
         writer: Writer,
         dir: PathBuf,
         point: Box<Point>,
+        /// The hash of the passphrase of its state.
+        passphrase_hash: u32,
     },
-    /// The warnings. The flag allows a prune.
-    Expire(Writer, Keep, bool),
+    /// The warnings.
+    Expire(Writer, Policy),
     /// The [`Catalog`](crate::Catalog).
     List,
     /// The [`Point`] whose ID begins with this text.
@@ -118,9 +121,20 @@ fn perform(kit: &Kit, task: Task) -> Result<Value> {
             key,
             image,
         } => json!(writer::store_image(&held(&writer)?, &writer, &dir, &key, &image)?),
-        Task::Write { writer, dir, point } => json!(writer::write_point(&held(&writer)?, &writer, &dir, *point)?),
-        Task::Expire(writer, keep, may_prune) => {
-            json!(writer::expire(&held(&writer)?, &writer.cluster, keep, may_prune)?)
+        Task::Write {
+            writer,
+            dir,
+            point,
+            passphrase_hash,
+        } => json!(writer::write_point(
+            &held(&writer)?,
+            &writer,
+            &dir,
+            *point,
+            passphrase_hash
+        )?),
+        Task::Expire(writer, policy) => {
+            json!(writer::expire(&held(&writer)?, &writer.cluster, &policy)?)
         }
         Task::List => json!(Listing::read(&existing()?, &kit.cluster_id)?.catalog),
         Task::Read(prefix) => {

@@ -5,18 +5,39 @@ use std::collections::BTreeSet;
 use engenho_restic::{Retention, Snapshot, Unreadable};
 use engenho_volume_backup::Keep;
 use engenho_volume_backup::catalog::names_tag;
+use serde::{Deserialize, Serialize};
 
 use crate::writer::{Listing, StoredImage};
 use crate::{Catalog, Summary};
 
+/// The rules of one run of retention.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Policy {
+    pub keep: Keep,
+    pub may_prune: bool,
+    /// The hash of the newest snapshot passphrase in the saved kit. One point that it opens stays, however long the kit
+    /// is out of date.
+    pub saved_passphrase_hash: Option<u32>,
+}
+
+/// Returns the tag of the points whose state has the passphrase with this hash.
+pub(crate) fn passphrase_tag(hash: u32) -> String {
+    format!("passphrase-hash={hash:06x}")
+}
+
 /// Returns the newest complete point, or else the newest. Damaged ones do not count.
 pub(crate) fn best(catalog: &Catalog) -> Option<&Summary> {
-    let readable = catalog.points.iter().filter(|point| !point.is_damaged);
+    best_of(catalog.points.iter())
+}
+
+fn best_of<'a>(points: impl Iterator<Item = &'a Summary>) -> Option<&'a Summary> {
+    let readable = points.filter(|point| !point.is_damaged);
     readable.max_by_key(|point| (point.lacking == 0, point.version))
 }
 
 /// Returns the IDs of the scheduled points that no rule keeps.
-pub(crate) fn expired_points(listing: &Listing, keep: Keep) -> Vec<String> {
+pub(crate) fn expired_points(listing: &Listing, policy: &Policy) -> Vec<String> {
+    let keep = policy.keep;
     let points = &listing.catalog.points;
     let Some(latest) = points.last() else {
         return Vec::new();
@@ -40,7 +61,14 @@ pub(crate) fn expired_points(listing: &Listing, keep: Keep) -> Vec<String> {
         ..Retention::default()
     };
     let mut expired = retention.expired(&Vec::from_iter(dated));
-    expired.retain(|id| best(&listing.catalog).is_none_or(|best| best.id != *id));
+    let tag = policy.saved_passphrase_hash.map(passphrase_tag).unwrap_or_default();
+    let opened = listing.snapshots.iter().filter(|snapshot| snapshot.tags.contains(&tag));
+    let opened = BTreeSet::from_iter(opened.map(|snapshot| &snapshot.id));
+    let spared = [
+        best(&listing.catalog),
+        best_of(points.iter().filter(|point| opened.contains(&point.id))),
+    ];
+    expired.retain(|id| spared.iter().flatten().all(|point| point.id != *id));
     expired
 }
 
@@ -84,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_future_and_newest_complete_points_stay() {
+    fn manual_future_newest_complete_and_the_saved_kits_points_stay() {
         let expired = |points: &[(u64, &str)]| {
             let point = |(version, (time, tags)): (u64, &(u64, &str))| {
                 let tags = format!("{tags} engenho-point time={time} version={version} scheduled=true");
@@ -94,9 +122,16 @@ mod tests {
                 last: 1,
                 ..Keep::default()
             };
-            expired_points(&listing((0..).zip(points).map(point).collect(), Vec::new()), keep)
+            let policy = Policy {
+                keep,
+                may_prune: false,
+                saved_passphrase_hash: Some(7),
+            };
+            expired_points(&listing((0..).zip(points).map(point).collect(), Vec::new()), &policy)
         };
         assert_eq!(expired(&[(1, ""), (2, ""), (3, "")]), ["1", "0"]);
+        let saved = &passphrase_tag(7);
+        assert_eq!(expired(&[(1, saved), (2, saved), (3, ""), (4, "")]), ["2", "0"]);
         assert_eq!(
             expired(&[(1, ""), (2, ""), (3, "lacking=1"), (4, "lacking=1")]),
             ["2", "0"]

@@ -1,5 +1,6 @@
 //! The leader's work at the start and the end of a round: the cluster's state, the images, the point and retention.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
@@ -11,7 +12,7 @@ use anyhow::{Context, Result};
 use engenho_backup::Manifest;
 use engenho_volume_backup::Writer;
 use engenho_volume_backup::cluster::rounds::{ClaimOutcome, Points, Round};
-use foundation::Wait;
+use foundation::{Wait, file};
 use futures_util::future::BoxFuture;
 use revoada::calls::Deferred;
 use tokio::task::spawn_blocking;
@@ -19,12 +20,13 @@ use tokio::task::spawn_blocking;
 use crate::child::{self, Task};
 use crate::images::Wanted;
 use crate::point::STATE_FILE;
-use crate::state::{State, abridged};
+use crate::retention::Policy;
+use crate::state::{Fingerprint, State, abridged};
 use crate::writer::StoredImage;
 use crate::{ClaimPart, Content, ImagePart, Kit, Point, RecoveryPoints, Stored, Summary};
 
 /// The directory in the data directory that has the temporary files of a round.
-const SCRATCH_DIR: &str = "recovery-point";
+pub(crate) const SCRATCH_DIR: &str = "recovery-point";
 /// Time for the service to start after the controllers.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -33,6 +35,8 @@ pub(crate) struct Begun {
     kit: Kit,
     writer: Writer,
     state: Manifest,
+    /// The hash of the passphrase of the state.
+    passphrase_hash: u32,
     /// The images in the repository, oldest first.
     images: Vec<StoredImage>,
 }
@@ -85,6 +89,12 @@ fn claim_part(outcome: ClaimOutcome) -> ClaimPart {
     }
 }
 
+/// Returns an image's ID with a hash of its tags, which is all that is known of one on a member that is down.
+fn tagged_id(id: &str, references: &BTreeSet<String>) -> String {
+    let tags = Vec::from_iter(references.iter().map(String::as_str).filter(|it| !it.contains('@')));
+    format!("{id}/{}", &blake3::hash(tags.join(" ").as_bytes()).to_hex()[..16])
+}
+
 /// Removes a directory with its content, if it exists.
 async fn remove(dir: PathBuf) -> Result<()> {
     let removed = spawn_blocking(move || match fs::remove_dir_all(&dir) {
@@ -121,10 +131,12 @@ impl RecoveryPoints {
             .await?
             .context("failed to create a directory in the data directory")?;
         let state = self.setup.snapshots.save_for_point(path).await?;
+        let passphrase_hash = Fingerprint::of(&self.kit_with_passphrases().await?).snapshot_passphrase;
         *self.begun.lock() = Some(Begun {
             kit,
             writer,
             state,
+            passphrase_hash,
             images,
         });
         Ok(repository_id)
@@ -152,7 +164,12 @@ impl RecoveryPoints {
         };
         State::update(&store, record).await?;
 
-        let task = Task::Expire(begun.writer, self.schedule()?.keep, may_prune);
+        let policy = Policy {
+            keep: self.schedule()?.keep,
+            may_prune,
+            saved_passphrase_hash: State::load(&store.store)?.0.kit.map(|kit| kit.snapshot_passphrase),
+        };
+        let task = Task::Expire(begun.writer, policy);
         // The round's own time limit must not turn a stored point into a failure.
         let expired = child::run(&begun.kit, task, self.setup.config.timeout / 2).await;
         let warnings: Vec<String> = expired.unwrap_or_else(|error| vec![format!("{error:#}")]);
@@ -184,7 +201,8 @@ impl RecoveryPoints {
             });
         }
         for image in census.unreachable {
-            let earlier = begun.images.iter().rfind(|stored| stored.image == image.id);
+            let wanted = tagged_id(&image.id, &image.references);
+            let earlier = begun.images.iter().rfind(|stored| stored.image == wanted);
             images.push(ImagePart {
                 content: match earlier {
                     Some(earlier) => Content::Stored(earlier.stored.clone()),
@@ -208,6 +226,7 @@ impl RecoveryPoints {
             writer: begun.writer.clone(),
             dir: self.scratch().join("point"),
             point: Box::new(point),
+            passphrase_hash: begun.passphrase_hash,
         };
         child::run(&begun.kit, task, self.setup.config.timeout).await
     }
@@ -218,14 +237,14 @@ impl RecoveryPoints {
         if let Some(known) = begun.images.iter().rfind(|stored| stored.key == key) {
             return Ok(known.stored.clone());
         }
-        let dir = self.scratch().join("image");
-        remove(dir.clone()).await?;
-        Box::pin(self.collector.export(image, &dir)).await?;
+        // It is also removed if the leader's term ends meanwhile.
+        let dir = file::may_hang(|| tempfile::tempdir_in(self.scratch()))?;
+        Box::pin(self.collector.export(image, dir.path())).await?;
         let task = Task::StoreImage {
             writer: begun.writer.clone(),
-            dir,
+            dir: dir.path().to_owned(),
             key,
-            image: image.held.id.to_string(),
+            image: tagged_id(&image.held.id.to_string(), &image.held.references),
         };
         let stored: StoredImage = child::run(&begun.kit, task, self.setup.config.timeout).await?;
         Ok(stored.stored)

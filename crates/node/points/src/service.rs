@@ -31,7 +31,7 @@ use crate::calls::{
 };
 use crate::child::{self, Absence, Task};
 use crate::images::{self, Collector};
-use crate::round::Begun;
+use crate::round::{Begun, SCRATCH_DIR};
 use crate::state::{Situation, State};
 use crate::{Kit, Summary};
 
@@ -100,6 +100,8 @@ fn as_failure(error: anyhow::Error) -> Failure {
 impl RecoveryPoints {
     /// Creates the service. [`Self::run`] keeps its findings current.
     pub fn new(setup: PointSetup) -> Self {
+        // A crash may have left it. The next round reports it if it cannot be removed.
+        let _ = std::fs::remove_dir_all(setup.data_dir.join(SCRATCH_DIR));
         Self {
             collector: Collector {
                 member: setup.member.clone(),
@@ -154,7 +156,7 @@ impl RecoveryPoints {
         })
     }
 
-    async fn kit_with_passphrases(&self) -> Result<Kit> {
+    pub(crate) async fn kit_with_passphrases(&self) -> Result<Kit> {
         Ok(Kit {
             snapshot_passphrases: self.setup.snapshots.passphrases().await?.to_lines(),
             ..self.kit_of_settings().await?

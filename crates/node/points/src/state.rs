@@ -33,7 +33,7 @@ pub struct Fingerprint {
     repository: u32,
     credentials: u32,
     passphrase: u32,
-    snapshot_passphrase: u32,
+    pub(crate) snapshot_passphrase: u32,
 }
 
 fn short_hash(value: &Value) -> u32 {

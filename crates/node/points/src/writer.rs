@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_restic::{BackupRequest, Error, Location, Repository, Snapshot, Unreadable};
-use engenho_volume_backup::{Keep, Writer, transfer};
+use engenho_volume_backup::{Writer, transfer};
 use foundation::clock::now_ms;
 use foundation::file;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,8 @@ use crate::calls::ForgetPoint;
 use crate::catalog::{self, Catalog, summary_of, tag};
 use crate::destination::Access;
 use crate::point::{Content, FORMAT, POINT_FILE, Point, STATE_FILE, Stored};
-use crate::{Kit, Summary, retention};
+use crate::retention::{self, Policy};
+use crate::{Kit, Summary};
 
 /// The tag of an image's snapshot, whose value identifies the content.
 pub(crate) const IMAGE_TAG: &str = "engenho-image";
@@ -48,7 +49,7 @@ impl Absence {
 pub(crate) struct StoredImage {
     /// The value of [`IMAGE_TAG`].
     pub key: String,
-    /// The image ID.
+    /// The image ID, with a hash of its tags.
     pub image: String,
     pub stored: Stored,
 }
@@ -100,7 +101,7 @@ pub(crate) fn open(kit: &Kit, access: &Access, absence: Absence) -> Result<Optio
         Absence::Fails | Absence::Passes => Repository::open(opening, &passphrase),
     });
     let (place, expected) = (&kit.destination, &kit.repository_id);
-    let advice = "mount its disk on every control member, or replace a lost repository with \
+    let advice = "check that every control member mounts its disk, or replace a lost repository with \
                   `engenho backup now --new-repository`";
     let repository = match opened {
         Err(Error::NoRepository { .. }) if absence == Absence::Passes => return Ok(None),
@@ -165,6 +166,7 @@ pub(crate) fn write_point(
     writer: &Writer,
     dir: &Path,
     mut point: Point,
+    passphrase_hash: u32,
 ) -> Result<(Summary, Vec<String>)> {
     let listing = Listing::read(repository, &writer.cluster)?;
     let present = BTreeSet::from_iter(listing.snapshots.iter().map(|snapshot| snapshot.id.as_str()));
@@ -181,16 +183,17 @@ pub(crate) fn write_point(
     let last = listing.catalog.points.last();
     let version = last.map_or(0, |last| last.version.saturating_add(1));
     let state_bytes = dir.join(STATE_FILE).metadata()?.len();
-    let tags = catalog::tags(&point, version.max(point.time_ms()), state_bytes);
+    let mut tags = catalog::tags(&point, version.max(point.time_ms()), state_bytes);
+    tags.push(retention::passphrase_tag(passphrase_hash));
     let snapshot = back_up(repository, writer, dir, "point", tags)?;
     let summary = summary_of(&snapshot, &writer.cluster).context("the point's snapshot has lost its tags")?;
     Ok((summary, point.lacks()))
 }
 
 /// Applies the retention policy to points, images and claims. Returns warnings.
-pub(crate) fn expire(repository: &Repository, cluster: &str, keep: Keep, may_prune: bool) -> Result<Vec<String>> {
+pub(crate) fn expire(repository: &Repository, cluster: &str, policy: &Policy) -> Result<Vec<String>> {
     let mut listing = Listing::read(repository, cluster)?;
-    let expired = retention::expired_points(&listing, keep);
+    let expired = retention::expired_points(&listing, policy);
     if !expired.is_empty() {
         if let Some(best) = retention::best(&listing.catalog) {
             let verified = repository.verify(&best.id);
@@ -200,7 +203,7 @@ pub(crate) fn expire(repository: &Repository, cluster: &str, keep: Keep, may_pru
         listing.snapshots.retain(|snapshot| !expired.contains(&snapshot.id));
     }
     repository.forget(&retention::unused_images(&listing, cluster))?;
-    let mut warnings = engenho_volume_backup::retention::expire_claims(repository, cluster, keep)?;
+    let mut warnings = engenho_volume_backup::retention::expire_claims(repository, cluster, policy.keep)?;
     // A prune would delete the data from which a repair restores it.
     match listing.catalog.points.iter().find(|point| point.is_damaged) {
         Some(point) => warnings.push(format!(
@@ -208,7 +211,7 @@ pub(crate) fn expire(repository: &Repository, cluster: &str, keep: Keep, may_pru
              `engenho volume check --read-data --repair`, or `engenho backup forget {0:.8}`",
             point.id
         )),
-        None if may_prune => drop(transfer::prune(repository)?),
+        None if policy.may_prune => drop(transfer::prune(repository)?),
         None => {}
     }
     Ok(warnings)
@@ -276,14 +279,22 @@ mod tests {
         let [used, _unused] = ["a", "b"].map(|key| store_image(&repository, &writer, &layout, key, "id").unwrap());
         point.images[0].content = Content::Stored(used.stored);
 
-        let (summary, lacks) = write_point(&repository, &writer, &state, point).unwrap();
+        let (summary, lacks) = write_point(&repository, &writer, &state, point, 0).unwrap();
         assert_eq!(
             lacks[0],
             "claim shop/data: its backup e9436a51 is not in the repository"
         );
         assert_eq!((summary.claims, summary.images, summary.lacking), (0, 1, 3));
         assert_eq!(
-            expire(&repository, &kit.cluster_id, Keep::default(), true).unwrap(),
+            expire(
+                &repository,
+                &kit.cluster_id,
+                &Policy {
+                    may_prune: true,
+                    ..Policy::default()
+                }
+            )
+            .unwrap(),
             [""; 0]
         );
         let kept = intact_images(&repository, &kit.cluster_id).unwrap();

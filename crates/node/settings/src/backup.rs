@@ -114,9 +114,8 @@ impl Settings {
             )
         };
         let kit = kit.map_err(failed)?.map_err(unusable)?;
-        let absence = match has_destination(before, &location) {
-            true => Absence::Fails,
-            false if dry_run => Absence::Passes,
+        let absence = match dry_run || has_destination(before, &location) {
+            true => Absence::Passes,
             false => Absence::Creates,
         };
         let own = probe(&kit, absence).await.map_err(unusable)?;

@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use engenho_admin::{Client, Target};
+use engenho_admin::{Client, ClientError, Target};
 use engenho_cli::output::plural;
 use engenho_cli::time::Time;
 use engenho_points::calls::{
     AdoptDestination, ConfirmKit, Fingerprint, ForgetPoint, GetKit, GetProgress, ListPoints, ReadPoint, RequestPoint,
 };
 use engenho_points::{Content, Point, Summary};
+use foundation::failure::FailureKind;
 use foundation::human;
 use serde_json::json;
 
@@ -140,6 +141,7 @@ async fn wait(client: &Client, round: u64) -> Result<String, CommandError> {
     let mut seen_at = Instant::now();
     loop {
         let progress = match client.call(&GetProgress).await {
+            Err(ClientError::Failed(failure)) if failure.kind == FailureKind::Refused => return Err(failure.into()),
             Err(error) if seen_at.elapsed() > STALL => return Err(error.into()),
             progress => progress.unwrap_or_default(),
         };

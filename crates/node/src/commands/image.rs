@@ -195,7 +195,7 @@ async fn import(client: &Client, args: ImageImportArgs, target: &Target) -> Resu
         show(names, &mut images, &args.output)?;
     }
     engenho_cli::output::note(
-        "note: keep the archive; another member keeps a second copy if it can, but snapshots contain no images",
+        "note: keep the archive; another member keeps a second copy if it can, and so do recovery points, but not snapshots",
     );
     finish(&images, &args.output)
 }
