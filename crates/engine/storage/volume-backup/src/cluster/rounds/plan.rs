@@ -59,7 +59,7 @@ impl Rules {
             round: Round {
                 number,
                 started_ms: now_ms,
-                is_requested,
+                is_requested: resumed.map_or(is_requested, |running| running.round.is_requested),
             },
             since_ms: resumed.map_or(now_ms, |running| running.since_ms),
             ..resumed.cloned().unwrap_or_default()

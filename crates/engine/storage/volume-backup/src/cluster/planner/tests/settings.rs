@@ -341,6 +341,8 @@ fn round_starts_by_interval_request_failure_or_new_destination() {
     };
     let mut status = rules().start(Status::default(), 0, 0).unwrap();
     assert_eq!(started(&status, 2, 5), Ok(1), "a new leader goes on");
+    let resumed = rules().start(status.clone(), 2, 5).unwrap().running.unwrap();
+    assert!(!resumed.round.is_requested, "the request is for the next round");
     assert_eq!(started(&status, 0, HOUR_MS), Ok(2), "its backups would be too old");
     end(&mut status, Ok("point".into()), 5);
     assert_eq!(started(&status, 1, 10), Err(HOUR_MS - 10));
