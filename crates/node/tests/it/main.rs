@@ -30,6 +30,7 @@ mod one;
 mod otlp;
 mod pods;
 mod proxying;
+mod recovery_points;
 mod reference;
 mod reset;
 mod restore_kit;
