@@ -82,10 +82,12 @@ impl S3Access {
         }
         // The S3 client also goes on without a bundle that it cannot read.
         let read = |path: String| input::read_to_string(path, FILE_BYTES_MAX / 2).ok();
+        let endpoint = config.s3_endpoint.as_ref().or(all.get("AWS_ENDPOINT_URL"));
+        let uses_tls = endpoint.is_none_or(|url| !url.starts_with("http://"));
         Ok(Self {
             endpoint: config.s3_endpoint.clone(),
             region: config.s3_region.clone(),
-            ca_bundle: all.remove(CA_BUNDLE).and_then(read),
+            ca_bundle: all.remove(CA_BUNDLE).filter(|_| uses_tls).and_then(read),
             variables: all,
         })
     }

@@ -23,6 +23,8 @@ const TEXTS_MAX: usize = 3;
 const TEXT_CHARS_MAX: usize = 400;
 /// Least time by which a point may be late.
 const GRACE_MS_MIN: u64 = 5 * 60_000;
+/// A larger CA bundle is that of a host, which differs between members and with each update.
+const OWN_CA_BYTES_MAX: usize = 32 << 10;
 const SAVE_KIT: &str = "run `engenho backup kit --out FILE`, and keep that file off the cluster's machines";
 
 /// Short hashes of the parts of a kit. They are too short to confirm a guessed secret.
@@ -46,7 +48,11 @@ impl Fingerprint {
     pub fn of(kit: &Kit) -> Self {
         let credentials = kit.s3.as_ref().map(|s3| {
             let keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| s3.variables.get(name));
-            (keys, &s3.region, &s3.ca_bundle)
+            (
+                keys,
+                &s3.region,
+                s3.ca_bundle.as_ref().filter(|pem| pem.len() <= OWN_CA_BYTES_MAX),
+            )
         });
         Self {
             destination: short_hash(&json!(kit.address())),

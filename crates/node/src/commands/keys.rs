@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(250);
 
 const PASSPHRASE_ADVICE: &str = "The generated passphrase of automatic snapshots changes, and each replica with a schedule \
     saves a new snapshot. Older snapshots keep their passphrases. Copy all of them off the cluster: \
-    `engenho keys passphrase --all`.";
+    `engenho keys passphrase --all`. With the setting backup, also save a new kit: `engenho backup kit --out FILE`.";
 
 const KEYS_HINT: &str = "see `engenho keys status` and the leader's log";
 
