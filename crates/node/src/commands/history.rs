@@ -120,6 +120,7 @@ async fn get<T: DeserializeOwned>(client: &Client, url: &str) -> Result<T, Comma
                 400 => (FailureKind::Usage, ""),
                 401 | 403 => (FailureKind::Refused, "use a kubeconfig that has this right"),
                 404 => (FailureKind::Failed, "upgrade all members: their release has no history"),
+                503 => (FailureKind::NoQuorum, "check the voters with `engenho status`"),
                 _ => (FailureKind::Failed, "check the cluster with `engenho status`"),
             };
             CommandError::new(kind, &status.message, hint)
