@@ -313,6 +313,16 @@ impl Snapshots {
         spawn_blocking(remove).await?
     }
 
+    /// Returns the passphrase that the cluster's keys derive now, if this member has them. It does not block.
+    pub fn passphrase_of_keys(&self) -> Option<Passphrase> {
+        Some(super::passphrase::of_cluster(&self.key_store.keys()?.stored))
+    }
+
+    /// Returns the file with the passphrase of automatic snapshots, unless that is derived.
+    pub fn passphrase_file(&self) -> Option<&Path> {
+        self.config.passphrase_file.as_deref()
+    }
+
     /// Returns the derived passphrase of automatic snapshots, or the reason why there is none.
     pub fn derived_passphrase(&self) -> Result<String, String> {
         self.derived_passphrases().map(|all| all.into_iter().take(1).collect())

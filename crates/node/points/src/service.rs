@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use engenho_admin::Handlers;
 use engenho_apimachinery::storage_key;
-use engenho_backup::Snapshots;
+use engenho_backup::{Passphrase, Snapshots};
 use engenho_client::Client;
 use engenho_images::ImageService;
 use engenho_member::api::Stores;
-use engenho_member::keys::{KeyStore, replicas};
+use engenho_member::keys::replicas;
 use engenho_store::StoreClient;
 use engenho_volume_backup::cluster::rounds;
 use engenho_volume_backup::{BackupConfig, Host, Schedule, Writer};
@@ -66,8 +66,6 @@ pub struct PointSetup {
     pub credentials_file: Option<PathBuf>,
     /// Its replica.
     pub stores: Arc<Stores>,
-    /// Its keys.
-    pub key_store: Arc<KeyStore>,
     /// Saves the cluster's state.
     pub snapshots: Arc<Snapshots>,
     /// Its image store.
@@ -85,9 +83,19 @@ pub struct RecoveryPoints {
     pub(crate) collector: Collector,
     /// The round that this process has begun last.
     pub(crate) begun: Mutex<Option<Begun>>,
-    /// The kit for the findings, without the repository's ID; `None` without the cluster's keys.
-    current: Mutex<Option<Kit>>,
+    /// The part of the kit that changes only with a restart; `None` without `backup`, and on a node.
+    configured: Option<Kit>,
     started_ms: u64,
+}
+
+fn configured_kit(setup: &PointSetup) -> Option<Kit> {
+    let schedule = setup.config.schedule.as_ref().filter(|it| it.has_rounds)?;
+    let mut kit = Kit::of_settings(&schedule.repository, setup.credentials_file.as_deref()).ok()?;
+    if let Some(file) = setup.snapshots.passphrase_file() {
+        kit.snapshot_passphrases
+            .push(Passphrase::read(file).ok()?.text().to_owned());
+    }
+    Some(kit)
 }
 
 fn as_failure(error: anyhow::Error) -> Failure {
@@ -98,7 +106,7 @@ fn as_failure(error: anyhow::Error) -> Failure {
 }
 
 impl RecoveryPoints {
-    /// Creates the service. [`Self::run`] keeps its findings current.
+    /// Creates the service. Blocks.
     pub fn new(setup: PointSetup) -> Self {
         // A crash may have left it. The next round reports it if it cannot be removed.
         let _ = std::fs::remove_dir_all(setup.data_dir.join(SCRATCH_DIR));
@@ -108,26 +116,18 @@ impl RecoveryPoints {
                 service: Arc::clone(&setup.images),
             },
             begun: Mutex::default(),
-            current: Mutex::default(),
+            configured: configured_kit(&setup),
             started_ms: setup.member.clock().unix_ms(),
             setup,
         }
     }
 
-    /// Follows key rotations. Any other change of the kit restarts the member. Never returns.
-    pub async fn run(self: Arc<Self>) {
-        let mut keys = self.setup.key_store.info();
-        let mut phase = self.setup.member.watch_phase();
-        while self.schedule().is_ok() {
-            let kit = self.kit_with_passphrases().await.ok();
-            *self.current.lock() = kit;
-            tokio::select! {
-                Ok(()) = keys.changed() => {}
-                Ok(()) = phase.changed() => {}
-                else => break,
-            }
-        }
-        std::future::pending().await
+    /// Returns the kit for the findings, without the repository's ID and the earlier passphrases. It does not block.
+    fn current_kit(&self) -> Option<Kit> {
+        let mut kit = self.configured.clone()?;
+        let derived = self.setup.snapshots.passphrase_of_keys()?;
+        kit.snapshot_passphrases.push(derived.text().to_owned());
+        Some(kit)
     }
 
     pub(crate) fn schedule(&self) -> Result<&Schedule> {
@@ -205,7 +205,7 @@ impl RecoveryPoints {
 
     /// Returns the last point, as the local replica knows it.
     pub fn last(&self) -> Option<Summary> {
-        self.state_for(self.current.lock().as_ref()?).ok()?.last
+        self.state_for(&self.current_kit()?).ok()?.last
     }
 
     /// Returns the findings about points and the kit; none without a replica.
@@ -214,7 +214,7 @@ impl RecoveryPoints {
     }
 
     fn try_findings(&self) -> Option<Vec<Finding>> {
-        let mut kit = self.current.lock().clone()?;
+        let mut kit = self.current_kit()?;
         let state = self.state_for(&kit).ok()?;
         kit.repository_id.clone_from(&state.repository_id);
         let stored = self.setup.stores.current()?.get(storage_key::KUBE_SYSTEM.as_bytes());

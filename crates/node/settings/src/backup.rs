@@ -61,7 +61,7 @@ pub(crate) fn obstacle(edits: &Edits, before: &Record, after: &Record) -> Option
     }
     if has_destination(before, location) && before.value(PASSPHRASE).is_some() && after.value(PASSPHRASE).is_none() {
         return Some(format!(
-            "{PASSPHRASE} opens the recovery points in {location}: unset backup too, or set it to another destination"
+            "{PASSPHRASE} opens the recovery points in {location}: run `engenho config unset backup` first"
         ));
     }
     let is_touched = ACCESS_KEYS.iter().any(|key| edits.contains_key(*key));
@@ -189,7 +189,7 @@ mod tests {
             edit(&mut record, words).unwrap();
         }
         assert_eq!(record.values()[PASSPHRASE].values, ["own"]);
-        assert!(edit(&mut record, PASSPHRASE).unwrap_err().contains("unset backup too"));
+        assert!(edit(&mut record, PASSPHRASE).unwrap_err().contains("unset backup"));
         edit(&mut record, "backup=/a volume-backup-passphrase-file").unwrap();
         assert_eq!(record.for_class(Class::Control).values()[PASSPHRASE], passphrase);
         for class in [Class::Node, Class::Witness] {

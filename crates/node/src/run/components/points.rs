@@ -31,7 +31,6 @@ pub(crate) fn start(
         config: cx.config.volume_backups.clone(),
         credentials_file: credentials_file.map(PathBuf::from),
         stores: Arc::clone(&cx.stores),
-        key_store: Arc::clone(&cx.key_store),
         snapshots: Arc::clone(&maintenance.snapshots),
         images: Arc::clone(&pods.images),
         host: Arc::new(BackupHost {
@@ -47,6 +46,5 @@ pub(crate) fn start(
     calls.points.get_or_init(|| Arc::clone(&points));
     let checked = Arc::downgrade(&points);
     (cx.findings).add_check(move || checked.upgrade().map_or_else(Vec::new, |points| points.findings()));
-    cx.supervise("backup kit", Box::pin(Arc::clone(&points).run()));
     points
 }
