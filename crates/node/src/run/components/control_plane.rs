@@ -144,7 +144,12 @@ impl ControlPlane {
             if has_controllers {
                 helm.add_controller(manager);
             }
-            engenho_volume_backup::cluster::add_controller(manager, &backups, Some(Arc::clone(&rounds)));
+            engenho_volume_backup::cluster::add_controller(
+                manager,
+                has_controllers,
+                &backups,
+                Some(Arc::clone(&rounds)),
+            );
             if let Some(member) = volumes.clone() {
                 engenho_provisioner::add(manager, move || member.incarnation());
                 engenho_snapshotter::add(manager);

@@ -37,6 +37,8 @@ pub(super) struct Controller {
     context: ControllerContext,
     client: Client,
     recorder: EventRecorder,
+    /// False without the built-in controllers. It then follows only the schedule in the settings.
+    has_objects: bool,
     /// The location of the recovery points.
     destination: Option<String>,
     /// The latest view while a round is open.
@@ -44,11 +46,12 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    pub(crate) fn new(context: &ControllerContext, destination: Option<String>) -> Self {
+    pub(crate) fn new(context: &ControllerContext, has_objects: bool, destination: Option<String>) -> Self {
         Self {
             context: context.clone(),
             client: context.privileged_client(Self::NAME).client().clone(),
             recorder: context.privileged_recorder(Self::NAME),
+            has_objects,
             destination,
             views: watch::Sender::new(None),
         }
@@ -77,6 +80,9 @@ impl Controller {
     }
 
     fn objects(&self, errors: &mut Vec<ControlError>) -> Result<Objects, ControlError> {
+        if !self.has_objects {
+            return Ok(Objects::default());
+        }
         Ok(Objects {
             repositories: self.list((GROUP, REPOSITORIES), |it| Repository::parse(REPOSITORIES, it), errors)?,
             schedules: self.list((GROUP, SCHEDULES), |it| Schedule::parse(SCHEDULES, it), errors)?,
@@ -133,6 +139,7 @@ impl Controller {
             classes: self.by_name(),
             local_path_config: CONFIG_NAMESPACES
                 .into_iter()
+                .filter(|_| self.has_objects)
                 .find_map(|namespace| cache.get::<ConfigMap>(&Key::new(namespace, CONFIG_MAP)))
                 .map(|map| Config::of(&map)),
             summary,
@@ -172,7 +179,7 @@ impl Controller {
             )?;
             view.restoring = Restoring::read(&self.context, &objects.restores, deleted);
         }
-        view.is_partial = !errors.is_empty();
+        view.is_partial = !errors.is_empty() || !self.has_objects;
         Ok(Some(view))
     }
 
@@ -198,10 +205,11 @@ impl Reconciler for Controller {
     const NAME: &'static str = "volume-backup-controller";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.reads::<Namespace>().reads::<StorageClass>().reads::<ConfigMap>();
-        on.reads::<PersistentVolume>()
-            .reads::<PersistentVolumeClaim>()
-            .reads::<Pod>();
+        on.reads::<Namespace>().reads::<StorageClass>();
+        on.reads::<PersistentVolume>().reads::<PersistentVolumeClaim>();
+        if self.has_objects {
+            on.reads::<ConfigMap>().reads::<Pod>();
+        }
         let mut sources = on.singleton().kind::<Node>().key(storage_key::KUBE_SYSTEM);
         for plural in [REPOSITORIES, SCHEDULES, BACKUPS, RESTORES] {
             sources = sources.prefix(storage_key::resource(GROUP, plural));
@@ -214,7 +222,7 @@ impl Reconciler for Controller {
         let objects = self.objects(&mut errors)?;
         // From that level on, a tenant needs no BackupRepository to restore.
         if !objects.repositories.is_empty()
-            || revoada_core::format::has_custody(self.context.deps.members.format_level())
+            || self.has_objects && revoada_core::format::has_custody(self.context.deps.members.format_level())
         {
             errors.extend(Box::pin(roles::create(&self.client)).await.err());
         }

@@ -56,11 +56,17 @@ pub fn install(extensions: &mut Extensions, gets_credentials: GetsCredentials) {
     extensions.handlers.push(Arc::new(dispatch::Dispatch(gets_credentials)));
 }
 
-/// Adds the leader's controllers. Rounds need `points`, and a schedule that has them.
-pub fn add_controller(manager: &mut Manager, config: &BackupConfig, points: Option<Arc<dyn rounds::Points>>) {
+/// Adds the leader's controllers. Rounds need `points`, and a schedule that has them. Without `has_objects`, the
+/// objects of `backup.engenho.io` are ignored.
+pub fn add_controller(
+    manager: &mut Manager,
+    has_objects: bool,
+    config: &BackupConfig,
+    points: Option<Arc<dyn rounds::Points>>,
+) {
     let schedule = config.schedule.as_ref().filter(|schedule| schedule.has_rounds);
     let destination = schedule.map(|schedule| schedule.repository.location.clone());
-    let controller = controller::Controller::new(manager.context(), destination);
+    let controller = controller::Controller::new(manager.context(), has_objects, destination);
     if let Some((schedule, points)) = schedule.zip(points) {
         let rules = rounds::plan::Rules {
             location: schedule.repository.location.clone(),

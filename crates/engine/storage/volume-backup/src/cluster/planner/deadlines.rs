@@ -55,7 +55,7 @@ pub(super) fn plan(view: &View, mut expectations: BTreeMap<ClaimName, Expectatio
             .into_iter()
             .chain(of_members)
             .min_by_key(|it| it.ledger.deadline_ms);
-        if earliest.is_none() && view.is_partial {
+        if earliest.is_none() && view.is_partial && !bound.opts_out() {
             continue;
         }
         let ledger = earliest.map(|expectation| judge(view, claim, expectation, known.as_ref(), plan));
