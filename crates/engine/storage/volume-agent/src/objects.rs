@@ -11,6 +11,16 @@ use foundation::Backoff;
 
 use crate::Agent;
 
+/// The context of the error for a Volume that does not exist.
+#[derive(Debug)]
+pub(crate) struct Missing(String);
+
+impl std::fmt::Display for Missing {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "the Volume {} does not exist", self.0)
+    }
+}
+
 /// Timeout of an API request.
 const REQUEST_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of attempts on write conflicts.
@@ -119,7 +129,7 @@ pub(crate) async fn update(
         // Without a quorum, a volume can still be staged if its status is already right.
         let mut volume = request(api(agent).or_stale().get_opt(name))
             .await?
-            .with_context(|| format!("the Volume {name} does not exist"))?;
+            .with_context(|| Missing(name.to_owned()))?;
         let before = volume.status.nodes.get(node).cloned().unwrap_or_default();
         let mut own = before.clone();
         change(&volume, &mut own)?;

@@ -33,7 +33,8 @@ async fn patiently<T, F: Future<Output = Result<T>>>(agent: &Agent, attempt: imp
     loop {
         ensure!(!agent.shutdown.is_cancelled(), "the host is shutting down");
         match Box::pin(attempt()).await {
-            Err(_) if Instant::now() < deadline => {}
+            // A restore may have replaced the Volume, and only the kubelet's next request names the new one.
+            Err(error) if Instant::now() < deadline && !error.is::<objects::Missing>() => {}
             done => return done,
         }
         tokio::time::sleep(PAUSE_MIN).await;
