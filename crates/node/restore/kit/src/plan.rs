@@ -27,7 +27,7 @@ pub(crate) fn parts(point: &Point) -> Vec<Part> {
         subject,
         bytes,
         state: State::Queued,
-        is_begun: false,
+        was_missing: false,
     };
     let claims = point.claims.iter().filter_map(|part| {
         let stored = part.content.stored()?;

@@ -62,8 +62,8 @@ pub(crate) struct Part {
     pub subject: Subject,
     pub bytes: u64,
     pub state: State,
-    /// True once an attempt may have written data, so that data in the claim is no surprise.
-    pub is_begun: bool,
+    /// True once the claim was found without data. Any data that it has then is that of a restore.
+    pub was_missing: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

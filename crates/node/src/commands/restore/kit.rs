@@ -86,7 +86,7 @@ fn describe(point: &Point, destination: &str, data_dir: &Path, replaces_attempt:
     lost.retain(|name| *name != state.member);
     let others = match lost.is_empty() {
         true => String::new(),
-        false => format!("; {} no longer count", lost.join(", ")),
+        false => format!(", and the cluster forgets {}", lost.join(", ")),
     };
     let replaced = match replaces_attempt {
         true => "an earlier restore, whose member has never started",

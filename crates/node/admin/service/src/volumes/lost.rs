@@ -69,9 +69,10 @@ mod tests {
             (json!(null), "c", true),
         ] {
             let replicas = json!({"a": {"state": "InSync"}, "b": {"state": "InSync"}});
+            let record = json!({"phase": "Recovering", "readyBytes": 1, "replicas": replicas});
             let volume = json!({
                 "metadata": {"name": "v"},
-                "spec": {"claim": {"namespace": "shop", "name": "db"}, "record": {"phase": "Recovering", "replicas": replicas}},
+                "spec": {"claim": {"namespace": "shop", "name": "db"}, "record": record},
                 "status": {"state": "Unavailable", "nodes": {"a": {"report": report}}},
             });
             let claim = claim_of_volume(&from_value(volume).unwrap(), &names(members));

@@ -116,7 +116,7 @@ impl<'a> Pass<'a> {
             None => Op::delete(key.clone()),
             Some(state) if state == part.state => return Ok(true),
             Some(state) => {
-                part.is_begun |= matches!(state, State::Running(_));
+                part.was_missing |= matches!(state, State::Running(_) | State::Waiting(_));
                 part.state = state;
                 record::put(key.clone(), &part)?
             }
@@ -153,7 +153,10 @@ impl<'a> Pass<'a> {
         if let Some(read) = self.read(key)?.filter(|read| read.value.state == own) {
             self.write(&read, restored.as_ref().err().map(failed)).await?;
         }
-        Ok(restored.is_err().then_some(TRANSFER_BACKOFF))
+        let is_open = self.source.get().is_some_and(Result::is_ok);
+        Ok(restored
+            .is_err()
+            .then_some(if is_open { TRANSFER_BACKOFF } else { BACKOFF }))
     }
 
     async fn step(&self, part: &Part) -> Result<Step> {
@@ -162,10 +165,9 @@ impl<'a> Pass<'a> {
             true => Step::Become(State::Waiting(machine)),
             false => Step::Leave,
         };
-        // After a finding, a person may have restored the part by hand.
-        let is_reported = !part.is_active();
         let (claim, uid) = match &part.subject {
-            Subject::Image(image) if is_reported && self.has_image(image).await => return Ok(Step::Done),
+            // After a finding, a person may have imported it.
+            Subject::Image(image) if !part.is_active() && self.has_image(image).await => return Ok(Step::Done),
             Subject::Image(image) if !image.platform.starts_with(&Platform::host().to_string()) => {
                 return Ok(wait(format!("a machine of the platform {}", image.platform)));
             }
@@ -177,7 +179,7 @@ impl<'a> Pass<'a> {
         let presence = on_thread(move || Box::pin(async move { local.presence(&name, &uid).await }));
         Ok(match presence.await? {
             Presence::Deleted => Step::Done,
-            Presence::Present if part.is_begun || is_reported => Step::Done,
+            Presence::Present if part.was_missing => Step::Done,
             Presence::Present => Step::Become(State::Skipped),
             Presence::Elsewhere(node) if restorer.is_replica(&node) => Step::Leave,
             // Only a person's restore gives a volume to a member without a replica.
