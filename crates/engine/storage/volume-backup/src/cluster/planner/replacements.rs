@@ -24,6 +24,8 @@ const POLICY: &str = "backup.engenho.io/reclaim-policy";
 const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// Replaced data counts for at least this fraction of its volume's size, which limits the number of restores.
 const SHARE_MIN: u64 = 16;
+/// Time for a node to find a directory that no pod has mounted. It deletes only those that it has a record of.
+const DISCOVERY_MS: u64 = 150_000;
 
 fn volume_path(name: &str) -> String {
     format!("/api/v1/persistentvolumes/{name}")
@@ -552,6 +554,7 @@ pub(super) fn clean_up(view: &View, restores: &[Restore], plan: &mut Plan) {
                 )
             }
             None if open().any(|restore| restore.metadata.uid.as_ref() == Some(uid)) => continue,
+            None if !has_passed(view, unix_ms(volume.metadata.creation_timestamp.as_ref()), DISCOVERY_MS) => continue,
             // It is released and deleted. No claim has had it, and the repository has its data.
             None if is_gone || owner.name == Some(placeholder(uid)) => (
                 json!({DeletedClaim::PERIOD_ANNOTATION: "false"}),
