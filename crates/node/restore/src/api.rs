@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
-use engenho_client::{Client, Error, KubeContext, Payload};
-use foundation::Backoff;
+use engenho_apimachinery::json::{items, texts};
+use engenho_client::{Client, Error, KubeContext, Payload, Status};
 use foundation::failure::{Failure, FailureKind};
+use foundation::{Backoff, Wait};
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -17,6 +18,9 @@ use crate::kinds::Kind;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 /// Time for which a write is repeated while the cluster is unavailable. It outlasts an election.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
+/// Time in which a deleted object must be gone, and a new CRD be served.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(120);
+pub(crate) const POLL: Duration = Duration::from_millis(200);
 const FIELD_MANAGER: &str = "engenho-restore";
 
 /// A connection to a cluster, as one user.
@@ -122,6 +126,28 @@ impl Cluster {
         }
     }
 
+    /// Waits until the object with this uid is gone, or fails with a conflict. Returns the object if someone has created it again.
+    pub(crate) async fn wait_until_gone(
+        &self,
+        path: &str,
+        uid: &str,
+        title: &str,
+        progress: &dyn Fn(&str),
+    ) -> Result<Option<Value>, Error> {
+        progress(&format!("waiting for the deletion of {title} to finish"));
+        let wait = Wait::new(format!("the deletion of {title}"), WAIT_MAX).every(POLL);
+        let gone = wait.until(async || match self.get(path).await {
+            Ok(Some(live)) if live["metadata"]["uid"] == uid => Err(held_by(&live)),
+            response => response.map_err(|error| message(&error)),
+        });
+        let conflict = |message| Status {
+            code: 409,
+            message,
+            ..Status::default()
+        };
+        gone.await.map_err(|error| conflict(error.to_string()).into())
+    }
+
     /// Passes a write through authorization, admission and validation, and stores nothing.
     pub(crate) async fn dry_run(&self, method: Method, path: &str, object: &Value) -> Result<(), Error> {
         let path = format!("{path}?dryRun=All");
@@ -137,4 +163,16 @@ pub(crate) fn json(object: &Value) -> Payload {
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     // serde's message can quote a value.
     serde_json::from_slice(body).map_err(|_| Error::Transport("the server's response is invalid".into()))
+}
+
+/// Describes what holds back a deletion.
+fn held_by(object: &Value) -> String {
+    let conditions = items(&object["status"]["conditions"]).iter();
+    let conditions = conditions.filter(|it| object["kind"] == "Namespace" && it["status"] == "True");
+    let messages = conditions.filter_map(|condition| condition["message"].as_str());
+    let reasons = Vec::from_iter(texts(&object["metadata"]["finalizers"]).chain(messages));
+    match reasons.is_empty() {
+        true => "it is still terminating".to_owned(),
+        false => format!("finalizers hold it ({})", reasons.join("; ")),
+    }
 }

@@ -91,17 +91,20 @@ impl Restore {
         }
         self.detach_dependents(&writer).await?;
 
-        // The removal of a RoleBinding may end the user's own rights.
-        let is_binding = |step: &&Step| step.kind.group == "rbac.authorization.k8s.io";
+        // A change to a Role or RoleBinding may end the user's own rights.
+        let is_last = |step: &&Step| step.kind.group == "rbac.authorization.k8s.io" && step.action != Action::Create;
         let removals = self.steps.iter().rev().filter(|step| step.action == Action::Remove);
-        let mut failures = apply_all(&writer, removals.clone().filter(|it| !is_binding(it)).cloned()).await?;
+        let mut failures = apply_all(&writer, removals.filter(|it| !is_last(it)).cloned()).await?;
         let stopped = self.claims.as_ref().map(|it| it.stopped_pods()).unwrap_or_default();
         let is_left = |step: &Step| match step.kind.group_kind() {
             ("", "Namespace") => step.action == Action::Create,
             ("", "Pod") => stopped.iter().any(|name| *name == step.name),
             _ => false,
         };
-        let writes = self.steps.iter().filter(|step| step.writes() && !is_left(step));
+        let writes = self
+            .steps
+            .iter()
+            .filter(|step| step.writes() && !is_left(step) && !is_last(step));
         failures.extend(apply_all(&writer, writes.cloned()).await?);
         // A later step may have raised a quota. A conflict has already had its retries.
         retry(&writer, &mut failures, |error| !error.is_conflict()).await?;
@@ -127,11 +130,17 @@ impl Restore {
             .await?;
         }
         self.adopt_dependents(&writer, &mut failures).await;
-        failures.extend(apply_all(&writer, removals.filter(is_binding).cloned()).await?);
         if has_journal && failures.is_empty() {
             let cleared = self.holder.clear(cluster).await;
             cleared.map_err(|error| failure("record the end of the restore", &error))?;
         }
+        let last = self
+            .steps
+            .iter()
+            .rev()
+            .filter(is_last)
+            .filter(|it| it.writes() || it.deletes());
+        failures.extend(apply_all(&writer, last.cloned()).await?);
         let failed = |(step, error): (Step, Error)| Failed {
             object: step.object,
             message: api::message(&error),
@@ -146,14 +155,9 @@ impl Restore {
         if let Some(mut step) = self.steps.iter().find(is_creation).cloned() {
             annotate(&mut step.desired, self.holder.key, &self.journal.encode());
             annotate(&mut step.desired, RESTORED_FROM, &self.original);
-            return match writer.apply(&mut step).await {
-                Ok(()) => Ok(true),
-                Err(error) if error.is_conflict() => Err(foundation::failure::refused(format!(
-                    "{}: remove those finalizers, or pass --as to restore a copy",
-                    api::message(&error)
-                ))),
-                Err(error) => Err(failure(&format!("create {}", step.object), &error)),
-            };
+            let created = writer.apply(&mut step).await;
+            created.map_err(|error| failure(&format!("create {}", step.object), &error))?;
+            return Ok(true);
         }
         let is_atomic = self.object.is_some() && self.claims.is_none() && !self.steps.iter().any(Step::deletes);
         if is_atomic {
@@ -217,9 +221,19 @@ impl Restore {
         let replaced = plan.claims.iter();
         let replaced = replaced.filter(|claim| claim.action == engenho_restore_claims::Action::Replace);
         let replaced = Vec::from_iter(replaced.map(|claim| claim.name.as_str()));
-        if !replaced.is_empty() && self.object.is_none() {
-            let retired = stale_pods::retire(writer, &self.kinds, &self.steps, &replaced).await;
-            retired.map_err(|error| failure("stop the pods of newer templates", &error))?;
+        let retired = match replaced.is_empty() || self.object.is_some() {
+            true => Ok(()),
+            false => stale_pods::retire(writer, &self.kinds, &self.steps, &replaced).await,
+        };
+        // A repeated command may succeed where this one has failed, unless it lacks a right.
+        match retired {
+            Err(error) if error.code() == Some(403) => {
+                (writer.progress)(&format!(
+                    "failed to delete the pods of newer templates: {}",
+                    api::message(&error)
+                ));
+            }
+            retired => retired.map_err(|error| failure("delete the pods of newer templates", &error))?,
         }
         Box::pin(plan.finish(&writer.cluster.client, writer.progress)).await
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use anyhow::Result;
-use engenho_apimachinery::json::text;
+use engenho_apimachinery::json::{text, uid};
 use engenho_apimachinery::names;
 use engenho_history::api::{At, Selector};
 use engenho_import_plan::RestoreRules;
@@ -106,8 +106,9 @@ struct Planner<'a> {
 
 impl Restore {
     /// Plans a restore, and changes nothing.
-    pub async fn plan(cluster: &Cluster, request: &Request) -> Result<Self> {
+    pub async fn plan(cluster: &Cluster, request: &Request, progress: &dyn Fn(&str)) -> Result<Self> {
         let planner = Planner::new(cluster, &request.subject).await?;
+        planner.wait_for_deletions(progress).await?;
         Box::pin(planner.plan(request.at.as_ref())).await
     }
 
@@ -226,6 +227,40 @@ impl<'a> Planner<'a> {
             Err(error) if error.code() == Some(403) => Ok(Some(Value::Null)),
             response => response.map_err(|error| failure(&format!("read the namespace {name}"), &error)),
         }
+    }
+
+    /// Waits until a terminating namespace is gone, because only then is the data of its claims kept. A copy needs only
+    /// the claims of the original to be gone, so it also works if a finalizer holds that.
+    async fn wait_for_deletions(&self, progress: &dyn Fn(&str)) -> Result<()> {
+        if self.object.is_some() {
+            return Ok(());
+        }
+        let mut awaited = Vec::new();
+        if let Some(namespace) = self.namespace(&self.target).await?.filter(is_terminating) {
+            let path = format!("/api/v1/namespaces/{}", self.target);
+            awaited.push((
+                path,
+                namespace,
+                format!("the namespace {}", self.target),
+                ", or pass --as with a new name",
+            ));
+        }
+        if let Some(kind) = kinds::find(&self.survey.kinds, CLAIMS).filter(|_| self.source != self.target)
+            && self.namespace(&self.source).await?.as_ref().is_some_and(is_terminating)
+        {
+            let claims = self.cluster.list(kind, &self.source).await;
+            for claim in claims.map_err(|error| failure("list the claims", &error))? {
+                let name = manifest::name(&claim);
+                awaited.push((kind.path(&self.source, name), claim.clone(), kind.title(name), ""));
+            }
+        }
+        for (path, object, title, or_else) in awaited {
+            self.cluster
+                .wait_until_gone(&path, uid(&object), &title, progress)
+                .await
+                .map_err(|error| refused(format!("{}: remove what holds it{or_else}", api::message(&error))))?;
+        }
+        Ok(())
     }
 
     async fn plan(mut self, at: Option<&(u64, String)>) -> Result<Restore> {
@@ -476,6 +511,7 @@ impl<'a> Planner<'a> {
     fn steps(&self, old: Vec<Object>, live: Vec<Object>, owners: &Owners, journal: &Journal) -> plan::Steps {
         plan::plan(Inputs {
             kubernetes_version: &self.survey.kubernetes_version,
+            user: &self.survey.user,
             source: &self.source,
             target: &self.target,
             time_ms: journal.source.time_ms(),

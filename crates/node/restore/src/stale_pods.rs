@@ -10,10 +10,11 @@ use engenho_client::Error;
 use foundation::Wait;
 use serde_json::{Value, json};
 
+use crate::api::POLL;
 use crate::kinds::{self, Kind};
 use crate::plan::manifest::{name, owners};
 use crate::plan::{Action, Step};
-use crate::writer::{POLL, Writer};
+use crate::writer::Writer;
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(30);

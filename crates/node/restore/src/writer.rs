@@ -1,24 +1,20 @@
 //! The writes of one step. Each can be repeated, and copes with controllers that write the same object.
 
 use std::cell::RefCell;
-use std::time::Duration;
 
-use engenho_apimachinery::json::{texts, uid};
+use engenho_apimachinery::json::uid;
 use engenho_client::Error;
 use foundation::Wait;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::api::{self, Cluster};
+use crate::api::{self, Cluster, POLL, WAIT_MAX};
 use crate::kinds::{CRDS, Kind, Rights};
 use crate::plan::manifest::{self, is_terminating};
 use crate::plan::{Action, Owners, Step};
 
 /// Maximum number of times that a write loses against another writer.
 const CONFLICTS_MAX: usize = 10;
-/// Time in which a deleted object must be gone, and a new CRD be served.
-const WAIT_MAX: Duration = Duration::from_secs(120);
-pub(crate) const POLL: Duration = Duration::from_millis(200);
 
 pub(crate) struct Writer<'a> {
     pub cluster: &'a Cluster,
@@ -66,8 +62,11 @@ impl Writer<'_> {
         let path = self.path(step);
         let mut conflicts = 0;
         let written = loop {
-            if step.live.as_ref().is_some_and(is_terminating) {
-                step.live = self.wait_until_gone(step).await?;
+            if let Some(live) = step.live.as_ref().filter(|live| is_terminating(live)) {
+                step.live = self
+                    .cluster
+                    .wait_until_gone(&path, uid(live), &step.object, self.progress)
+                    .await?;
             }
             let (method, to, object) = match &step.live {
                 None => {
@@ -101,25 +100,6 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Waits for the end of a deletion. Returns the object if someone has created it again.
-    async fn wait_until_gone(&self, step: &Step) -> Result<Option<Value>, Error> {
-        (self.progress)(&format!("waiting for the deletion of {} to finish", step.object));
-        let path = self.path(step);
-        let wait = Wait::new(format!("the deletion of {}", step.object), WAIT_MAX).every(POLL);
-        let gone = wait.until(async || match self.cluster.get(&path).await {
-            Ok(Some(live)) if is_terminating(&live) => Err(held_by(&live)),
-            response => response.map_err(|error| api::message(&error)),
-        });
-        gone.await.map_err(|error| {
-            let refusal = engenho_client::Status {
-                code: 409,
-                message: error.to_string(),
-                ..Default::default()
-            };
-            refusal.into()
-        })
-    }
-
     /// If the kind is not served in time, the writes of its objects report that.
     async fn wait_until_served(&self, kind: &Kind) {
         let path = format!("{}?limit=1", kind.collection(self.namespace));
@@ -147,17 +127,5 @@ impl Writer<'_> {
             }
         }
         Ok(())
-    }
-}
-
-/// Describes what holds back a deletion.
-fn held_by(object: &Value) -> String {
-    let conditions = engenho_apimachinery::json::items(&object["status"]["conditions"]).iter();
-    let conditions = conditions.filter(|it| object["kind"] == "Namespace" && it["status"] == "True");
-    let messages = conditions.filter_map(|condition| condition["message"].as_str());
-    let reasons = Vec::from_iter(texts(&object["metadata"]["finalizers"]).chain(messages));
-    match reasons.is_empty() {
-        true => "it is still terminating".to_owned(),
-        false => format!("finalizers hold it ({})", reasons.join("; ")),
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct Object {
 
 pub(crate) struct Inputs<'a> {
     pub kubernetes_version: &'a str,
+    /// The name of the restoring user.
+    pub user: &'a str,
     /// The namespace of the earlier objects.
     pub source: &'a str,
     /// The namespace of the present objects.
@@ -105,11 +107,14 @@ pub(crate) fn plan(inputs: Inputs<'_>) -> Steps {
             continue;
         }
         let is_removed = inputs.removes && is_removable(&kind, &value, inputs.time_ms);
+        let is_own =
+            account(&kind, &value).is_some_and(|it| inputs.user == format!("system:serviceaccount:{target}:{it}"));
         let name = name(&value).to_owned();
         let mut step = Step::keep(&kind, &name, stage(&rules, &kind), Some(value));
         match kind.name().as_str() {
             _ if !is_removed => {}
             CLAIMS | SNAPSHOTS => step.skip("it did not exist then, but has data"),
+            _ if is_own => step.skip("it did not exist then, but you are using it"),
             _ if !kind.may.delete => step.skip(NOT_ALLOWED),
             _ => step.action = Action::Remove,
         }
@@ -169,6 +174,17 @@ fn is_removable(kind: &Kind, object: &Value, time_ms: u64) -> bool {
             created.is_ok_and(|created| created.as_millisecond().unsigned_abs() > time_ms)
         }
         _ => true,
+    }
+}
+
+/// Returns the name of a ServiceAccount, or of the one whose token a Secret has.
+fn account<'a>(kind: &Kind, object: &'a Value) -> Option<&'a str> {
+    match kind.group_kind() {
+        ("", "ServiceAccount") => Some(name(object)),
+        ("", "Secret") if is_token(object) => {
+            object["metadata"]["annotations"]["kubernetes.io/service-account.name"].as_str()
+        }
+        _ => None,
     }
 }
 

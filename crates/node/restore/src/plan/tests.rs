@@ -67,6 +67,7 @@ fn planned(old: &[Value], live: &[Value], target: &str, may: Rights) -> (Steps, 
     }
     let steps = plan(Inputs {
         kubernetes_version: "1.36",
+        user: "system:serviceaccount:shop:robot",
         source: "shop",
         target,
         time_ms: TIME_MS,
@@ -155,6 +156,12 @@ fn newer_claims_snapshots_and_hidden_tokens_stay() {
     ];
     assert_eq!(actions(&[], &live, ALL), expected);
     assert_eq!(actions(&live[4..], &[], ALL), ["Skip monday"]);
+}
+
+#[test]
+fn restoring_account_is_not_removed() {
+    let live = ["other", "robot"].map(|name| core("ServiceAccount", name, json!({})));
+    assert_eq!(actions(&[], &live, ALL), ["Remove other", "Skip robot"]);
 }
 
 #[test]

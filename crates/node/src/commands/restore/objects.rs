@@ -19,7 +19,8 @@ pub(super) fn run(subject: Subject, options: &Options, cx: &Invocation) -> Resul
 
 async fn restore(request: Request, options: &Options, cx: &Invocation) -> Result<(), CommandError> {
     let cluster = Cluster::connect(&kubeconfig(&cx.target)?).await?;
-    let mut restore = Box::pin(Restore::plan(&cluster, &request)).await?;
+    let progress = |line: &str| note(&escape_line(line));
+    let mut restore = Box::pin(Restore::plan(&cluster, &request, &progress)).await?;
     let is_json = options.output.output == Output::Json;
     let show = |text: &str| match is_json {
         true => {
@@ -40,7 +41,6 @@ async fn restore(request: Request, options: &Options, cx: &Invocation) -> Result
             confirm("restore", "Restore it?", "type `yes` to restore")?;
         }
         let undo = undo_command(&restore, cx);
-        let progress = |line: &str| note(&escape_line(line));
         let result = Box::pin(restore.execute(&cluster, &progress)).await;
         if result.as_ref().is_ok_and(Vec::is_empty) {
             show(&format!("restored {}", escape_line(&title(&restore))))?;
