@@ -52,7 +52,7 @@ pub(crate) fn choose<'a>(versions: &[&'a Source], uid: &str, at_ms: Option<u64>)
         return backup.or(own);
     };
     let is_kept_nearer = match kept.replaced_ms {
-        Some(began_ms) => began_ms / 1000 <= at_ms / 1000,
+        Some(began_ms) => began_ms <= at_ms,
         None => kept.time_ms.abs_diff(at_ms) < at_ms.saturating_sub(backup.time_ms),
     };
     Some(if is_kept_nearer { kept } else { backup })
@@ -130,7 +130,7 @@ pub(crate) mod tests {
             ..kept(200, "u")
         };
         let all = [backup(10), replaced];
-        for (at, expected) in [(None, 10), (Some(189), 10), (Some(190), 200), (Some(201), 10)] {
+        for (at, expected) in [(None, 10), (Some(190), 10), (Some(191), 200), (Some(201), 10)] {
             assert_eq!(chosen(&all, at), Some(expected), "{at:?}");
         }
     }
