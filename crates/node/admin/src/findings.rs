@@ -35,7 +35,13 @@ pub fn is_alarm(finding: &Finding) -> bool {
 /// Returns true if the finding is in the status's `warnings`. A script that expects none does not mean workloads.
 pub fn is_warning(finding: &Finding) -> bool {
     let is_of_quorum = matches!(&*finding.code, "QuorumAtRisk" | "SoleRelay");
-    finding.severity < Severity::Alarm && (is_of_quorum || !engenho_survival::is_own(finding))
+    // These tell how an operation goes, which is no fault.
+    let is_progress = finding.severity == Severity::Notice
+        && matches!(
+            &*finding.code,
+            "RestoreRunning" | "RestoreFinished" | "RestoreBackupsPaused" | "DrillPassed"
+        );
+    finding.severity < Severity::Alarm && !is_progress && (is_of_quorum || !engenho_survival::is_own(finding))
 }
 
 pub(crate) fn serialize<S: Serializer>(findings: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {

@@ -89,19 +89,11 @@ pub(crate) fn exceptions(status: &FullStatus) -> Vec<Exception> {
     all
 }
 
-/// Returns whether a notice tells how an operation goes, which is no fault.
-fn is_progress(finding: &Finding) -> bool {
-    matches!(
-        &*finding.code,
-        "RestoreRunning" | "RestoreFinished" | "RestoreBackupsPaused"
-    )
-}
-
 fn label(finding: &Finding) -> &'static str {
     match finding.severity {
         Severity::Alarm if is_alarm(finding) => "Alarm",
         Severity::Alarm => PROBLEM,
-        Severity::Notice if !is_warning(finding) || is_progress(finding) => NOTICE,
+        Severity::Notice if !is_warning(finding) => NOTICE,
         Severity::Warning | Severity::Notice => WARNING,
     }
 }
