@@ -86,7 +86,10 @@ impl Restore {
             progress,
         };
         let has_journal = self.begin(&writer).await?;
-        if let Some(claims) = &self.claims {
+        if let Some(claims) = &mut self.claims {
+            let removed = self.steps.iter().filter(|step| step.action == Action::Remove);
+            let removed = removed.filter(|step| step.kind.group_kind() == ("", "Pod"));
+            claims.leave_pods(|name| removed.clone().any(|step| step.name == name));
             Box::pin(claims.begin(&cluster.client, progress)).await?;
         }
         self.detach_dependents(&writer).await?;
@@ -98,7 +101,8 @@ impl Restore {
         let stopped = self.claims.as_ref().map(|it| it.stopped_pods()).unwrap_or_default();
         let is_left = |step: &Step| match step.kind.group_kind() {
             ("", "Namespace") => step.action == Action::Create,
-            ("", "Pod") => stopped.iter().any(|name| *name == step.name),
+            // The leader creates a stopped pod again, unless one of its name exists by then.
+            ("", "Pod") => step.action == Action::Replace && stopped.iter().any(|name| *name == step.name),
             _ => false,
         };
         let writes = self

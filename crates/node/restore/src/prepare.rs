@@ -280,10 +280,13 @@ impl<'a> Planner<'a> {
         let held = held.map_err(|error| failure("look for an interrupted restore", &error))?;
         let unfinished = Journal::of(&held, holder.key, self.survey.now_ms);
         let unfinished = unfinished.filter(|journal| journal.is_for(&request) && !is_terminating(&held));
+        // It may be kept data, or a backup that is newer than any recovery point.
+        let wants_newest_data = at.is_none() && self.object.as_ref().is_some_and(|(kind, _)| kind.name() == CLAIMS);
         let wanted = match (&unfinished, at) {
             (Some(journal), _) => Wanted::Continued(journal.source),
             (None, Some((at_ms, _))) => Wanted::Time(*at_ms),
             (None, None) if self.is_deleted(was_missing).await? => Wanted::BeforeDeletion,
+            (None, None) if wants_newest_data => Wanted::Time(self.survey.now_ms),
             (None, None) => Wanted::NewestPoint,
         };
         let earlier = source::read(self.cluster, &self.selector(), wanted, &self.title()).await?;
@@ -321,7 +324,7 @@ impl<'a> Planner<'a> {
             true => replaces.then_some(self.survey.now_ms),
             false => Some(journal.began_ms),
         };
-        let claims = self.claims(planned.claims, &journal).await?;
+        let claims = self.claims(planned.claims, &journal, wants_newest_data).await?;
         let is_namespaced = self.selector().namespace.is_some();
         Ok(Restore {
             namespace: if is_namespaced { self.target } else { String::new() },
@@ -595,7 +598,12 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    async fn claims(&self, claims: Vec<Value>, journal: &Journal) -> Result<Option<engenho_restore_claims::Plan>> {
+    async fn claims(
+        &self,
+        claims: Vec<Value>,
+        journal: &Journal,
+        wants_newest: bool,
+    ) -> Result<Option<engenho_restore_claims::Plan>> {
         if claims.is_empty() || journal.has_data {
             return Ok(None);
         }
@@ -604,6 +612,7 @@ impl<'a> Planner<'a> {
             target: self.target.clone(),
             claims,
             at_ms: match journal.source {
+                _ if wants_newest => None,
                 Source::Deletion { .. } => None,
                 source => Some(source.time_ms()),
             },

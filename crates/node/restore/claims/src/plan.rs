@@ -89,7 +89,7 @@ impl Plan {
         names.map(String::as_str).collect()
     }
 
-    /// Leaves some of [`Self::stopped_pods`] to the caller, who removes them or creates them in another form.
+    /// Keeps the leader from creating some of [`Self::stopped_pods`] again.
     pub fn leave_pods(&mut self, is_left: impl Fn(&str) -> bool) {
         for steps in self.claims.iter_mut().map(|claim| &mut claim.steps) {
             steps.left_pods = steps.bare_pods.iter().filter(|name| is_left(name)).cloned().collect();

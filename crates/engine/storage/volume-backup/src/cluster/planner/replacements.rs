@@ -268,7 +268,8 @@ fn stop(
 ) -> Result<(), Obstacle> {
     let waiting = |message: String| Err(("Stopping", message));
     let mut users = Vec::new();
-    if let Some(claim) = claim.filter(|claim| is_old(restore, claim)) {
+    let is_stopping = restore.status.own.phase == Phase::Stopping;
+    if let Some(claim) = claim.filter(|claim| is_stopping && is_old(restore, claim)) {
         let Some(deleted_at) = &claim.metadata.deletion_timestamp else {
             delete_claim(view, restore, claim, plan);
             return waiting("the claim is being deleted".to_owned());
