@@ -3,18 +3,18 @@
 use anyhow::ensure;
 use engenho_harness::eventually;
 use serde_json::{Value, json};
+use tokio::process::Command;
 
 use super::SOON;
 use super::objects::{deployment, spec};
 use super::world::{HostKind, World, on_hosts, with_deadline};
 use crate::support::{cli_json, set_config};
 
+/// Runs a command with an empty TMPDIR, however full the host's disk is, and fails if it leaves anything there.
+const ON_OWN_DISK: &str = r#"mount -t tmpfs -o size=4g drill "$TMPDIR"; "$@"; test -z "$(ls -A "$TMPDIR")""#;
+
 #[test]
 fn drill_proves_a_claim_names_a_host_pod_and_leaves_nothing() {
-    let disk = rustix::fs::statvfs(std::env::temp_dir()).unwrap();
-    if disk.f_bavail < disk.f_blocks / 5 || disk.f_bavail * disk.f_frsize < 8 << 30 {
-        return eprintln!("skipped: a drill needs more free disk space");
-    }
     on_hosts(&[HostKind::RunsPods], Some(1), async |world: &mut World| {
         with_deadline(drill(world)).await
     });
@@ -46,7 +46,12 @@ async fn drill(world: &World) -> anyhow::Result<()> {
     session.shell("deploy/db", "mv /data/saved /data/moved").await?;
 
     let scratch = tempfile::tempdir()?;
-    let mut command = member.command(&["restore", "--drill", "--yes", "--timeout=60s", "-o", "json"]);
+    let drill = member.command(&["restore", "--drill", "--yes", "--timeout=60s", "-o", "json"]);
+    let mut command = Command::new("unshare");
+    command.args(["-m", "sh", "-ec", ON_OWN_DISK, "sh"]);
+    command
+        .arg(drill.as_std().get_program())
+        .args(drill.as_std().get_args());
     command.env("TMPDIR", scratch.path());
     let report: Value = engenho_harness::run(command, 3 * SOON).await?.ok()?.parse()?;
     let items = report["items"].as_array().into_iter().flatten();
@@ -58,7 +63,6 @@ async fn drill(world: &World) -> anyhow::Result<()> {
     ] {
         ensure!(results.contains(&json!(expected)), "{report}");
     }
-    ensure!(std::fs::read_dir(scratch.path())?.next().is_none());
     ensure!(session.shell("deploy/db", "ls /data").await?.trim() == "moved");
     ensure!(
         cli_json(member, &["status"]).await?["findings"]
