@@ -67,6 +67,19 @@ impl Access {
     }
 }
 
+impl Kit {
+    /// Makes this process use the kit's secrets until it ends, and returns the address of the repository.
+    pub fn install(&self) -> Result<RepositoryConfig> {
+        let access = Box::leak(Box::new(Access::new(self)?));
+        access
+            .credentials_file
+            .as_deref()
+            .into_iter()
+            .for_each(variables::install);
+        Ok(access.config.clone())
+    }
+}
+
 pub(crate) fn read_point(repository: &Repository, id: &str) -> Result<Point> {
     let raw = repository.read_file(id, Path::new(POINT_FILE), FILE_BYTES_MAX)?;
     let point: Point = FORMAT.decode(Path::new(&format!("the recovery point {id:.8}")), &raw)?;

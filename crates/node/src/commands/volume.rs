@@ -131,7 +131,7 @@ fn volume(command: VolumeCommand, data_dir: &Path, target: &Target) -> Result<()
     match command {
         VolumeCommand::List(output) => list(&directories(&inventory)?, data_dir, output.output),
         VolumeCommand::Backup(args) => volume_backup::backup(&args, data_dir),
-        VolumeCommand::Backups(args) => volume_backup::backups(&args),
+        VolumeCommand::Backups(args) => volume_backup::backups(&args, data_dir),
         VolumeCommand::Restore(args) => volume_backup::restore(&args, data_dir, target, inventory.clone()),
         VolumeCommand::Forget(args) => volume_backup::forget(&args, data_dir),
         VolumeCommand::Replicas(command) => block_on(volume_replicas::run(command, target)),

@@ -11,6 +11,7 @@ use engenho_admin::{Client, Target};
 use engenho_cli::output::note;
 use engenho_client::KubeContext;
 use engenho_mounts::local_path::Inventory;
+use engenho_points::calls::GetKit;
 use engenho_settings::flags::RepositoryFlags;
 use engenho_volume_api::backups::{BackupVerification, VolumeBackup};
 use engenho_volume_backup::catalog::Backup;
@@ -34,7 +35,7 @@ pub(super) const UNRECORDED_NOTE: &str = "LAST BACKUP leaves out backups from ot
     source of a restore; `engenho volume backups` lists those of a repository";
 
 /// Makes `--repository` optional.
-fn of_schedule(repository: clap::Arg) -> clap::Arg {
+pub(super) fn of_schedule(repository: clap::Arg) -> clap::Arg {
     repository
         .required(false)
         .help("restic repository: a directory, or s3://BUCKET/FOLDER [default: that of this member's backup schedule]")
@@ -64,6 +65,7 @@ pub struct VolumeBackupArgs {
 
 /// Arguments of `volume backups`.
 #[derive(Debug, Args)]
+#[command(mut_arg("repository", of_schedule), mut_arg("passphrase_file", |arg| arg.required(false)))]
 pub struct VolumeBackupsArgs {
     /// Claim whose backups to list [default: all claims]
     #[arg(value_name = "NAMESPACE/CLAIM")]
@@ -104,6 +106,7 @@ pub struct VolumeRestoreArgs {
 
 /// Arguments of `volume forget`.
 #[derive(Debug, Args)]
+#[command(mut_arg("repository", of_schedule), mut_arg("passphrase_file", |arg| arg.required(false)))]
 pub struct VolumeForgetArgs {
     /// Backups to delete, as printed by `engenho volume backups`
     #[arg(value_name = "ID", required = true)]
@@ -164,8 +167,8 @@ pub(super) fn backup(args: &VolumeBackupArgs, data_dir: &Path) -> Result<(), Com
     report(failures, args.all)
 }
 
-pub(super) fn backups(args: &VolumeBackupsArgs) -> Result<(), CommandError> {
-    let catalog = Catalog::read(&args.repository.config()?.open()?)?;
+pub(super) fn backups(args: &VolumeBackupsArgs, data_dir: &Path) -> Result<(), CommandError> {
+    let catalog = Catalog::read(&source_repository(&args.repository, data_dir)?.open()?)?;
     for id in catalog.damaged() {
         note(&format!(
             "warning: backup {id:.8} is left out, because its snapshot file is damaged or missing"
@@ -178,7 +181,7 @@ pub(super) fn backups(args: &VolumeBackupsArgs) -> Result<(), CommandError> {
 }
 
 pub(super) fn forget(args: &VolumeForgetArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let config = args.repository.config()?;
+    let config = source_repository(&args.repository, data_dir)?;
     let repository = config.open()?;
     transfer::require_holder(data_dir, &repository)?;
     let catalog = Catalog::read(&repository)?;
@@ -316,8 +319,19 @@ fn way_back(Kept { name, expires }: &Kept) -> String {
     }
 }
 
+/// Returns the cluster's backup destination with its stored secrets, if the member may tell them.
+fn destination(data_dir: &Path) -> Option<RepositoryConfig> {
+    let mut kit = None;
+    let asked = block_on(async {
+        let client = Client::open(&Target::Member(data_dir.to_owned())).await?;
+        kit = client.call(&GetKit {}).await?;
+        Ok(())
+    });
+    asked.ok().and(kit)?.install().ok()
+}
+
 /// Returns the repository of the flags, or else that of the member's schedule.
-fn source_repository(flags: &RepositoryFlags, data_dir: &Path) -> Result<RepositoryConfig, CommandError> {
+pub(super) fn source_repository(flags: &RepositoryFlags, data_dir: &Path) -> Result<RepositoryConfig, CommandError> {
     let unknown = |error: anyhow::Error| {
         let cause = CommandError::from(error).message;
         CommandError::usage(
@@ -325,8 +339,12 @@ fn source_repository(flags: &RepositoryFlags, data_dir: &Path) -> Result<Reposit
             "pass --repository and --passphrase-file",
         )
     };
+    let of_member = || match destination(data_dir) {
+        None => transfer::scheduled_repository(data_dir),
+        found => Ok(found),
+    };
     if !flags.has_location()
-        && let Some(scheduled) = transfer::scheduled_repository(data_dir).map_err(unknown)?
+        && let Some(scheduled) = of_member().map_err(unknown)?
     {
         note(&format!(
             "using {}, the repository of this member's backup schedule",

@@ -9,6 +9,7 @@ use engenho_volume_backup::verify::{self, ReadData, parse_subset};
 use serde_json::json;
 
 use super::volume_backup::own_member;
+use super::volume_backup::{of_schedule, source_repository};
 use super::{block_on, print_json};
 use crate::cli::{Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, duration, print, rfc3339};
@@ -17,6 +18,7 @@ const REPOSITORY_HINT: &str = "check --repository and --passphrase-file";
 
 /// Arguments of `volume check`.
 #[derive(Debug, Args)]
+#[command(mut_arg("repository", of_schedule), mut_arg("passphrase_file", |arg| arg.required(false)))]
 pub struct VolumeCheckArgs {
     /// Also read and verify all data
     #[arg(long)]
@@ -35,6 +37,7 @@ pub struct VolumeCheckArgs {
 
 /// Arguments of `volume rehearse`.
 #[derive(Debug, Args)]
+#[command(mut_arg("repository", of_schedule), mut_arg("passphrase_file", |arg| arg.required(false)))]
 pub struct VolumeRehearseArgs {
     /// Claim whose backup to read
     #[arg(value_name = "NAMESPACE/CLAIM")]
@@ -57,7 +60,7 @@ pub(super) fn check(args: &VolumeCheckArgs, data_dir: &Path) -> Result<(), Comma
         output,
     } = args;
     let read_data = read_data_subset.unwrap_or(if *read_data { ReadData::All } else { ReadData::None });
-    let checked = verify::check(data_dir, &repository.config()?, read_data, *repair)
+    let checked = verify::check(data_dir, &source_repository(repository, data_dir)?, read_data, *repair)
         .map_err(|error| CommandError::from(error).or_hint(REPOSITORY_HINT))?;
     if output.output == Output::Json {
         print_json(&json!(checked))?;
@@ -82,7 +85,7 @@ pub(super) fn rehearse(args: &VolumeRehearseArgs, data_dir: &Path) -> Result<(),
         repository,
         output,
     } = args;
-    let (config, mut cluster) = (repository.config()?, String::new());
+    let (config, mut cluster) = (source_repository(repository, data_dir)?, String::new());
     // Without a member, the backups of one cluster are still unambiguous.
     let _ = block_on(async {
         cluster = own_member(data_dir).await?.0;

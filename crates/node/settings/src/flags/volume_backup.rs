@@ -40,7 +40,7 @@ impl RepositoryFlags {
         }
     }
 
-    /// Returns whether `--repository` is given. Only `volume backup` and `restore` can do without.
+    /// Returns whether `--repository` is given.
     pub fn has_location(&self) -> bool {
         self.repository.is_some()
     }

@@ -14,7 +14,6 @@ use super::{Cli, EffectiveConfig, Origin};
 use crate::commands::config::ConfigCommand;
 use crate::commands::dev::DevLine;
 use crate::commands::snapshot::SnapshotCommand;
-use crate::commands::volume::VolumeCommand;
 use crate::commands::{Command, Run, Scope};
 
 /// Returns a warning for each flag that the command does not use.
@@ -157,11 +156,9 @@ impl<'a> Audit<'a> {
                 self.ignore(is_remote, "data-dir", "with --kubeconfig or --context");
             }
             Scope::Host => self.ignore(true, "kubeconfig context", &format!("{on}, which acts on this machine")),
-            // It tells the member, if there is one.
-            Scope::Repository if matches!(command, Command::Volume(VolumeCommand::Forget(_))) => {}
-            Scope::Kubeconfig | Scope::Repository => self.ignore(true, "data-dir", &on),
+            Scope::Kubeconfig => self.ignore(true, "data-dir", &on),
             Scope::Offline => self.ignore(true, "data-dir kubeconfig context", &on),
-            Scope::Member | Scope::MemberAndCluster => {}
+            Scope::Member | Scope::MemberAndCluster | Scope::Repository => {}
         }
         let has_no_settings = matches!(
             command,

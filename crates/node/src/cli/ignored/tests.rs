@@ -91,8 +91,7 @@ fn every_command_uses_refuses_or_warns_about_each_global_flag() {
         assert_eq!(warned(&line), [""; 0], "{line}");
         let local = format!("{line} --data-dir /d");
         let remote = format!("{line} --kubeconfig /k --context c");
-        let is_unused =
-            matches!(scope, Scope::Kubeconfig | Scope::Repository | Scope::Offline) && name != "volume forget";
+        let is_unused = matches!(scope, Scope::Kubeconfig | Scope::Offline);
         assert_eq!(warned(&local) == ["--data-dir"], is_unused, "{local}");
         match (scope, crate::commands::target::of(&parsed(&remote))) {
             (Scope::Host | Scope::Offline, Ok(_)) => assert_eq!(warned(&remote), ["--kubeconfig", "--context"]),
