@@ -155,7 +155,8 @@ impl Writer {
                 bail!(
                     "the backup repository is held by another epoch of this cluster, which may still run{place}: \
                      run `engenho volume backup --all --take-over` with this repository if those machines are gone \
-                     or have joined this epoch, or else use another repository"
+                     or have joined this epoch (for the setting backup: `engenho backup now --take-over`), or else use \
+                     another repository"
                 )
             }
         }
