@@ -116,7 +116,11 @@ fn every_cluster_command_opens_the_given_target() {
         if parsed(&format!("{name} {}", required(command))).command.profile().scope != Scope::Cluster {
             continue;
         }
-        let change = if name == "formation set" { "--voters 3" } else { "" };
+        let change = match name.as_str() {
+            "formation set" => "--voters 3",
+            "restore" => "cm/a",
+            _ => "",
+        };
         for flag in ["--data-dir", "--kubeconfig"] {
             let line = format!("{name} {} {change} {flag} {missing}", required(command));
             let error = crate::commands::execute(parsed(&line)).unwrap_err();
