@@ -142,10 +142,6 @@ pub(crate) fn node(name: &OsStr, status: &Status, extras: Option<&Extras>, warn:
 }
 
 fn read_xattrs(path: &Path, has_skipped: &mut bool) -> io::Result<Vec<Value>> {
-    // Most files have none, and need no buffer.
-    if rustix::fs::listxattr(path, &mut [0_u8; 0][..]) == Ok(0) {
-        return Ok(Vec::new());
-    }
     let mut list = vec![0_u8; XATTR_BYTES_MAX];
     let length = match rustix::fs::listxattr(path, list.as_mut_slice()) {
         Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
