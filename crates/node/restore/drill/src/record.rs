@@ -44,7 +44,10 @@ pub fn finding(config_map: &[u8]) -> Option<Finding> {
     let object: Value = serde_json::from_slice(config_map).ok()?;
     let text = object["data"][KEY].as_str()?;
     let record: Record = FORMAT.decode(KEY.as_ref(), text.as_bytes()).ok()?;
-    let drill = format!("the last restore drill, at {}", rfc3339(record.started_ms));
+    let drill = format!(
+        "the last restore drill, at {}",
+        rfc3339(record.started_ms / 1000 * 1000)
+    );
     let finding = match &record.failure {
         None => Finding::notice("DrillPassed", format!("{drill}, passed: {}", record.counts()), ""),
         Some(failure) => Finding::warning(
