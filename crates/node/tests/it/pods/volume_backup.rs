@@ -530,6 +530,14 @@ async fn forget_elsewhere(world: &mut World) -> anyhow::Result<()> {
     let unset = ["config", "unset", "volume-backup-interval"];
     world.cluster.members[0].cli(&unset).await?.ok()?;
     eventually("the kubelet has started", SOON, async || shell(world, "true").await).await?;
+    eventually("a backup that the restart interrupted is done", SOON, async || {
+        let line = "get node/n1 -o jsonpath={.metadata.annotations}";
+        let annotations = world.session().ok(line).await?;
+        let is_idle = annotations.contains(r#"intervalSeconds\":86400"#) && annotations.contains(r#"order\":null"#);
+        ensure!(is_idle, "{annotations}");
+        Ok(())
+    })
+    .await?;
     let (member, other) = (&world.cluster.members[0], path(world, "third"));
     let line = format!("volume backup default/data -o json --repository {other}");
     let back_up = async || {
