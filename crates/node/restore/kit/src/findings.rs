@@ -130,18 +130,17 @@ fn jobs(held: &[String]) -> Option<Finding> {
 }
 
 fn repository(record: &Record, around: &Surroundings) -> Option<Finding> {
-    const CODE: &str = "RestoreBackupsPaused";
     let last = time(record.last_write_ms);
     let paused = format!("backups are paused, because the original cluster wrote to their repository at {last}");
     let finding = match (record.take_over, plan::take_over_ms(record, around.interval_ms)) {
         (TakeOver::Settled, _) => return None,
         (TakeOver::OriginalRuns, _) => Finding::warning(
-            CODE,
+            "RestoreBackupsPaused",
             format!("{paused}, after the restore began"),
             format!("set `backup` to another destination, or shut the original down for good and {TAKE_OVER}"),
         ),
         (TakeOver::Waiting, Some(due_ms)) => Finding::notice(
-            CODE,
+            "RestoreBackupsPaused",
             format!(
                 "{paused} and may still run; they go on after {} if it writes nothing more",
                 time(due_ms)
@@ -149,7 +148,7 @@ fn repository(record: &Record, around: &Surroundings) -> Option<Finding> {
             format!("if it is gone for good, {TAKE_OVER} to go on now"),
         ),
         (TakeOver::Waiting, None) => Finding::warning(
-            CODE,
+            "RestoreBackupsPaused",
             format!("{paused} and may still run"),
             format!("if it is gone for good, {TAKE_OVER}"),
         ),
