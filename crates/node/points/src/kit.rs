@@ -229,7 +229,7 @@ pub(crate) mod tests {
 
         std::fs::write(&path, "notes").unwrap();
         assert!(kit().write(&path).is_err() && kit().write(dir.path()).is_err());
-        assert_eq!(std::fs::read(&path).unwrap(), b"notes");
+        assert_eq!(foundation::input::read(&path, 64).unwrap(), b"notes");
     }
 
     #[test]
