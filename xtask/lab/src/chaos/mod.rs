@@ -20,6 +20,7 @@ mod postgres;
 mod prediction;
 mod reboots;
 mod resources;
+mod restores;
 mod step;
 mod tenant;
 mod workload;
@@ -88,6 +89,11 @@ pub(crate) struct Args {
     #[arg(conflicts_with_all = ["failovers", "backups", "kills", "faults", "nat", "capture"], requires = "seeds")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     reboots: Option<u32>,
+    /// Instead of the steps, make and restore recovery points this many times under kills, then lose all machines
+    #[arg(long, value_name = "N", conflicts_with_all = ["steps", "minutes", "only", "no_faults", "previous"])]
+    #[arg(conflicts_with_all = ["failovers", "backups", "kills", "reboots", "faults", "nat", "capture"])]
+    #[arg(requires = "seeds", value_parser = clap::value_parser!(u32).range(1..))]
+    restores: Option<u32>,
     /// With --backups, the largest changing file to try on local-path. The disk of --out needs room for three
     #[arg(long, value_name = "MIB", default_value_t = 16384)]
     hot_mib_max: u64,
@@ -172,6 +178,10 @@ fn replay_flags(args: &Args, seed: u64, binary: &Path) -> anyhow::Result<Vec<Str
         flags.push(format!("--kills={count}"));
         return Ok(flags);
     }
+    if let Some(count) = args.restores {
+        flags.push(format!("--restores={count}"));
+        return Ok(flags);
+    }
     if args.failovers.or(args.backups).or(args.reboots).is_some() {
         let programs = args.programs.find()?;
         flags.extend(args.reboots.map(|count| format!("--reboots={count}")));
@@ -229,6 +239,9 @@ fn run_inside(args: &Args, binary: &Path, root: &Path) -> anyhow::Result<()> {
     if args.reboots.is_some() {
         plan.layout = Layout::with_pool(3, Class::Control);
     }
+    if args.restores.is_some() {
+        plan.layout = Layout::with_pool(4, Class::Control);
+    }
     if args.nat {
         plan.layout = plan.layout.behind_nat();
     }
@@ -260,6 +273,9 @@ async fn play(args: &Args, plan: &mut Plan, world: &mut World) -> anyhow::Result
     }
     if let Some(count) = args.reboots {
         return Box::pin(reboots::play(world, &args.programs.find()?, count)).await;
+    }
+    if let Some(count) = args.restores {
+        return Box::pin(restores::play(world, args.seeds.start, count)).await;
     }
     if args.capture {
         world.install_previous()?;

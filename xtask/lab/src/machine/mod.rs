@@ -152,14 +152,14 @@ impl Machine {
         command
     }
 
-    /// Runs an engenho command on this machine.
-    pub(crate) async fn try_engenho(&self, args: &[&str]) -> anyhow::Result<CliOutput> {
+    /// Runs an engenho command on this machine. Dropping the future kills the command.
+    pub(crate) fn try_engenho(&self, args: &[&str]) -> impl Future<Output = anyhow::Result<CliOutput>> + use<> {
         let mut command = self.command(&self.installed);
         command.args(args).arg("--data-dir").arg(self.member.data_dir());
         command
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        engenho_harness::run(command.into(), COMMAND).await
+        engenho_harness::run(command.into(), COMMAND)
     }
 
     /// Runs an engenho command that must succeed, and returns its output.
