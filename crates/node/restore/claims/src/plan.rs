@@ -325,16 +325,18 @@ fn decide_claim(request: &Request, sources: &Sources, present: &Present, old: &V
 
 /// Returns the reason why a claim has no source.
 pub(crate) fn lack(sources: &Sources, versions: &[&Source], name: &str) -> String {
-    match versions.iter().map(|it| it.time_ms).min() {
+    let backups = versions.iter().filter(|it| matches!(it.origin, Origin::Backup { .. }));
+    match backups.map(|it| it.time_ms).min() {
         Some(oldest_ms) => format!(
-            "it has no backup of that time, and its oldest data is of {}",
+            "it has no backup of that time, and its oldest is of {}",
             rfc3339(oldest_ms)
         ),
         None if sources.sources.iter().any(|it| it.claim == name && it.is_withheld) => {
             "its data may be of an earlier namespace of this name, so only a cluster administrator can restore it"
                 .to_owned()
         }
-        None => "it has no backup and no kept data".to_owned(),
+        None if versions.is_empty() => "it has no backup and no kept data".to_owned(),
+        None => "it has no backup, and its kept data is of another time".to_owned(),
     }
 }
 
