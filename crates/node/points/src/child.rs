@@ -91,6 +91,9 @@ pub async fn probe(kit: &Kit, absence: Absence) -> Result<Option<String>> {
 }
 
 fn perform(kit: &Kit, task: Task) -> Result<Value> {
+    if matches!(task, Task::StoreImage { .. } | Task::Expire(..)) {
+        engenho_volume_backup::job::lower_priority();
+    }
     let access = Access::new(kit)?;
     let open = |absence| writer::open(kit, &access, absence);
     let existing = || open(Absence::Fails)?.context("the backup repository is missing");

@@ -382,11 +382,12 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
             .context("only a member starts this command: use `engenho volume backup`")?;
         let job: Job = serde_json::from_slice(job.as_encoded_bytes())?;
         let input = start()?;
-        if matches!(job, Job::Relay) {
-            return job.run(&input).map(drop);
-        }
         if matches!(job, Job::Read) {
             Thread::isolated("member watch").spawn(exit_with_member)?;
+            return job.run(&input).map(drop);
+        }
+        lower_priority();
+        if matches!(job, Job::Relay) {
             return job.run(&input).map(drop);
         }
         conclude(|| job.run(&input))
@@ -408,11 +409,14 @@ fn run_main(helper: &Helper, run: impl FnOnce() -> Result<()>) -> ExitCode {
     )
 }
 
-/// Lowers this process's priority, and returns the first line of its input.
-fn start() -> Result<String> {
-    // Pods come first, for memory and for the CPU.
-    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+/// Gives pods and the member the CPU first. That is for bulk work, and not for a query that a command waits for.
+pub fn lower_priority() {
     let _ = rustix::process::nice(10);
+}
+
+/// Makes this process the OOM killer's first choice, and returns the first line of its input.
+fn start() -> Result<String> {
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let mut input = String::new();
     io::stdin().read_line(&mut input)?;
     Ok(input)
