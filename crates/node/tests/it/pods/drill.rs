@@ -14,6 +14,7 @@ use crate::support::{cli_json, set_config};
 const ON_OWN_DISK: &str = r#"mount -t tmpfs -o size=4g drill "$TMPDIR"; "$@"; test -z "$(ls -A "$TMPDIR")""#;
 
 #[test]
+#[ignore = "takes minutes; `.ci/extended long` runs it"]
 fn drill_proves_a_claim_names_a_host_pod_and_leaves_nothing() {
     on_hosts(&[HostKind::RunsPods], Some(1), async |world: &mut World| {
         with_deadline(drill(world)).await
