@@ -15,6 +15,18 @@ use crate::request::Stored;
 /// Maximum number of remembered decisions.
 const DECISIONS_MAX: usize = 10_000;
 
+/// Refuses a node. Its rights cover what its pods need now, and not the earlier values of their Secrets.
+///
+/// # Errors
+/// 403 for a node.
+pub fn refuse_node(user: &Identity, path: &str) -> Result<(), Status> {
+    let reason = "a node may not read earlier objects";
+    match user.in_group("system:nodes") {
+        true => Err(Status::forbidden_path(&user.user, "get", path, reason)),
+        false => Ok(()),
+    }
+}
+
 /// The rights of one request's user.
 pub(crate) struct Access<'a> {
     server: &'a Loopback,
@@ -92,5 +104,21 @@ impl<'a> Access<'a> {
             self.user.user
         );
         Status::forbidden(resource, name, &message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_reads_no_earlier_objects() {
+        for (group, code) in [("system:nodes", Some(403)), ("system:authenticated", None)] {
+            let user = Identity {
+                groups: vec![group.to_owned()],
+                ..Identity::default()
+            };
+            assert_eq!(refuse_node(&user, "/").err().map(|status| status.code), code);
+        }
     }
 }

@@ -44,6 +44,7 @@ use revoada::Member;
 use revoada_core::format::has_custody;
 use tokio::sync::{Semaphore, watch};
 
+pub use self::access::refuse_node;
 use self::api::{ENTRIES_PATH, OBJECTS_PATH, Page, Past, Unavailable};
 use self::cipher::Cipher;
 pub use self::log::Limits;
@@ -218,6 +219,7 @@ impl Handler for History {
         user: &Identity,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
+        refuse_node(user, &info.path)?;
         let query = request.uri().query().unwrap_or_default().to_owned();
         let json = Box::pin(self.respond(server, &info.path, &query, user)).await;
         if json.as_ref().is_err_and(|status| status.code == 503) {

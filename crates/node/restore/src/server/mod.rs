@@ -43,6 +43,7 @@ impl Handler for Reads {
         user: &Identity,
         _: Request<Body>,
     ) -> Result<Response<Body>, Status> {
+        engenho_history::refuse_node(user, &info.path)?;
         // The rights must be today's.
         let storage = server.storage();
         storage.linearize().await.map_err(|error| storage.read_status(&error))?;
