@@ -29,7 +29,7 @@ struct Claim<'a> {
     /// The member that backs it up.
     in_charge: Option<&'a Peer>,
     turn: Option<Turn>,
-    /// True while any member has the order for its backup.
+    /// True while a member that holds it has the order for its backup.
     is_ordered: bool,
 }
 
@@ -68,11 +68,10 @@ pub(super) fn plan(view: &View, plan: &mut Plan) {
     }
     let orders = members
         .iter()
-        .filter_map(|(.., duties)| duties.as_ref()?.order.as_ref());
-    for order in orders {
+        .filter_map(|(peer, _, duties)| Some((peer, duties.as_ref()?.order.as_ref()?)));
+    for (peer, order) in orders {
         // Its volume may have got another member in charge meanwhile.
-        let ordered = claims.iter_mut().find(|claim| claim.is_subject_of(order));
-        if let Some(claim) = ordered {
+        if let Some(claim) = subject(&mut claims, peer, order) {
             claim.is_ordered = true;
         }
     }
@@ -152,6 +151,12 @@ impl Claim<'_> {
     }
 }
 
+/// Returns the claim of an order. A node can change its own annotations, and must not speak for the volume of another.
+fn subject<'a, 'b>(claims: &'a mut [Claim<'b>], peer: &Peer, order: &Order) -> Option<&'a mut Claim<'b>> {
+    let mut held = claims.iter_mut().filter(|claim| claim.is_held_by(peer));
+    held.find(|claim| claim.is_subject_of(order))
+}
+
 fn record_of<'a>(peer: &'a Peer, bound: &Bound<'_>) -> Option<&'a VolumeBackup> {
     let volume = bound.volume.metadata.name.as_ref();
     peer.records.iter().find(|record| volume == Some(&record.volume))
@@ -184,10 +189,7 @@ fn end_order(view: &View, peer: &Peer, duties: &mut Duties, claims: &mut [Claim<
     let Some(order) = duties.order.take_if(is_over) else {
         return;
     };
-    // A node can change its own annotations, and must not speak for the volume of another.
-    let mut held = claims.iter_mut().filter(|claim| claim.is_held_by(peer));
-    let claim = held.find(|claim| claim.is_subject_of(&order));
-    match (&order.chore, claim, peer.receipt(&order)) {
+    match (&order.chore, subject(claims, peer, &order), peer.receipt(&order)) {
         (Chore::Backup { round, .. }, Some(claim), Some(receipt)) => {
             claim.add_turn(view, peer, (order.id, *round), receipt);
         }

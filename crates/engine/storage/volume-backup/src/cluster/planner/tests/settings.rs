@@ -178,6 +178,17 @@ fn receipt_of_a_node_without_the_volume_is_ignored() {
 }
 
 #[test]
+fn order_of_a_node_without_the_volume_delays_no_backup() {
+    let chore = World::ordering(false).await_order(300_000);
+    let mut world = World::ordering(false);
+    let forged = json!({"order": {"id": world.view.now_ms, "chore": chore}});
+    let annotations = Arc::make_mut(world.view.nodes.get_mut("n1").unwrap()).annotations_mut();
+    annotations.insert(crate::orders::ANNOTATION.into(), forged.to_string());
+    world.view.peers[0].notice.orders = Some(OrderState::default());
+    assert_eq!(world.await_order(300_000), chore);
+}
+
+#[test]
 fn namespace_with_slow_backups_yields_to_the_others() {
     let mut world = World::ordering(false);
     ["1", "2", "3"].into_iter().for_each(|name| world.add_claim("a", name));
