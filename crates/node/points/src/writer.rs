@@ -1,6 +1,6 @@
 //! Changes to the repository: new images and points, and their deletion. Everything here blocks.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -169,10 +169,16 @@ pub(crate) fn write_point(
     passphrase_hash: u32,
 ) -> Result<(Summary, Vec<String>)> {
     let listing = Listing::read(repository, &writer.cluster)?;
-    let present = BTreeSet::from_iter(listing.snapshots.iter().map(|snapshot| snapshot.id.as_str()));
-    let claims = point.claims.iter_mut().map(|part| &mut part.content);
-    for content in claims.chain(point.images.iter_mut().map(|part| &mut part.content)) {
-        if let Some(stored) = content.stored().filter(|stored| !present.contains(stored.id.as_str())) {
+    let present = BTreeMap::from_iter(listing.snapshots.iter().map(|one| (one.id.as_str(), one)));
+    let claims = point
+        .claims
+        .iter_mut()
+        .map(|part| (&mut part.content, Some(part.uid.as_str())));
+    for (content, uid) in claims.chain(point.images.iter_mut().map(|part| (&mut part.content, None))) {
+        // A node reports the ID of a backup, and must not give a claim the data of another.
+        let is_own = |snapshot: &&Snapshot| tag(snapshot, "claim-uid") == uid;
+        let is_present = |stored: &Stored| present.get(stored.id.as_str()).is_some_and(is_own);
+        if let Some(stored) = content.stored().filter(|stored| !is_present(stored)) {
             let gone = format!("its backup {:.8} is not in the repository", stored.id);
             let reasons = Vec::from_iter(stored.shortfall.clone().into_iter().chain([gone]));
             *content = Content::Missing(reasons.join(", but "));
@@ -249,6 +255,26 @@ mod tests {
     use super::*;
     use crate::Destination;
     use crate::point::tests::point;
+
+    #[test]
+    fn point_names_no_backup_of_another_claim() {
+        let [home, state] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        std::fs::write(state.path().join(STATE_FILE), "state").unwrap();
+        let repository = Repository::open_or_create(Location::Directory(home.path().join("r")), "secret").unwrap();
+        let writer = Writer {
+            cluster: point().state.cluster_id.to_string(),
+            ..Writer::default()
+        };
+        for (uid, claims) in [(point().claims[0].uid.as_str(), 1), ("other", 0)] {
+            let tags = vec![format!("claim-uid={uid}")];
+            let id = back_up(&repository, &writer, state.path(), "data", tags).unwrap().id;
+            let mut point = point();
+            let stored = point.claims[0].content.stored().unwrap().clone();
+            point.claims[0].content = Content::Stored(Stored { id, ..stored });
+            let (summary, _) = write_point(&repository, &writer, state.path(), point, 0).unwrap();
+            assert_eq!(summary.claims, claims);
+        }
+    }
 
     #[test]
     fn point_names_only_present_parts_and_reads_back_through_its_kit() {
