@@ -298,6 +298,7 @@ impl<'a> Planner<'a> {
             None => Journal::new(request, user, earlier.source, self.survey.now_ms, was_missing),
         };
 
+        let founded_ms = earlier.founded_ms();
         let (old, kinds) = self.sort_out(earlier).await?;
         let mut live = Vec::new();
         if self.object.is_none() && !was_missing {
@@ -324,7 +325,9 @@ impl<'a> Planner<'a> {
             true => replaces.then_some(self.survey.now_ms),
             false => Some(journal.began_ms),
         };
-        let claims = self.claims(planned.claims, &journal, wants_newest_data).await?;
+        let claims = self
+            .claims(planned.claims, &journal, wants_newest_data, founded_ms)
+            .await?;
         let is_namespaced = self.selector().namespace.is_some();
         Ok(Restore {
             namespace: if is_namespaced { self.target } else { String::new() },
@@ -603,6 +606,7 @@ impl<'a> Planner<'a> {
         claims: Vec<Value>,
         journal: &Journal,
         wants_newest: bool,
+        founded_ms: u64,
     ) -> Result<Option<engenho_restore_claims::Plan>> {
         if claims.is_empty() || journal.has_data {
             return Ok(None);
@@ -616,6 +620,7 @@ impl<'a> Planner<'a> {
                 Source::Deletion { .. } => None,
                 source => Some(source.time_ms()),
             },
+            founded_ms,
             began_ms: journal.began_ms,
         };
         let plan = Box::pin(engenho_restore_claims::plan(&self.cluster.client, request)).await?;

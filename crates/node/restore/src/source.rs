@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::api::{Cluster, failure};
-use crate::kinds::CRDS;
+use crate::journal::RESTORED_FROM;
+use crate::kinds::{CRDS, NAMESPACES};
 use crate::wire::{self, Item, OBJECT_BYTES_MAX, POINT_PATH, PointReply};
 
 /// Time in which a member must download and read a recovery point.
@@ -57,6 +58,17 @@ pub(crate) struct Earlier {
     pub items: Vec<Item<Value>>,
     /// The resources whose objects are left out, besides those that the user may not read.
     pub withheld: Vec<String>,
+}
+
+impl Earlier {
+    /// Returns the creation of the Namespace, or 0 if that is unknown, or if a restore has brought it back.
+    pub(crate) fn founded_ms(&self) -> u64 {
+        let namespace = self.items.iter().find(|item| item.resource == NAMESPACES);
+        let metadata = namespace.map(|item| &item.object["metadata"]);
+        let metadata = metadata.filter(|it| it["annotations"][RESTORED_FROM] != it["name"]);
+        let created = metadata.and_then(|it| it["creationTimestamp"].as_str()?.parse::<jiff::Timestamp>().ok());
+        created.map_or(0, |created| created.as_millisecond().unsigned_abs())
+    }
 }
 
 /// The moment that a command asks for.

@@ -33,6 +33,8 @@ pub struct Request {
     pub claims: Vec<Value>,
     /// The time of the data in Unix milliseconds; `None` for the newest.
     pub at_ms: Option<u64>,
+    /// The creation of the namespace, if it has no data of an earlier one of its name; else 0.
+    pub founded_ms: u64,
     /// The time that undoes this restore.
     pub began_ms: u64,
 }

@@ -258,9 +258,11 @@ fn decide_claim(request: &Request, sources: &Sources, present: &Present, old: &V
             .iter()
             .filter(|it| is_done && matches!(it.origin, Origin::Kept(_))),
     );
-    if request.at_ms.is_some() && text(&old["spec"]["volumeName"]).is_empty() {
-        versions.retain(|it| it.claim_uids.iter().any(|known| known == uid));
-    }
+    let was_unbound = request.at_ms.is_some() && text(&old["spec"]["volumeName"]).is_empty();
+    // An administrator also sees the data of earlier namespaces of the name, which may have been someone else's.
+    versions.retain(|it| {
+        it.claim_uids.iter().any(|known| known == uid) || !was_unbound && it.time_ms >= request.founded_ms
+    });
     plan.steps.superseded = earlier.map(|it| text(&it["metadata"]["uid"]).to_owned());
     let Some(source) = choice::choose(&versions, uid, request.at_ms) else {
         if let Some(fault) = sources.unreadable.first() {
@@ -464,6 +466,27 @@ mod tests {
             ..Sources::default()
         };
         assert!(try_decide(unreadable, &Present::default()).is_err());
+    }
+
+    #[test]
+    fn data_of_an_earlier_namespace_of_the_name_replaces_nothing() {
+        for (uid, seconds, action) in [
+            ("new", 9, Action::Leave),
+            ("new", 10, Action::Replace),
+            ("u", 9, Action::Replace),
+        ] {
+            let request = Request {
+                claims: vec![claim(uid)],
+                founded_ms: 10_000,
+                ..Request::default()
+            };
+            let sources = Sources {
+                sources: vec![backup(seconds)],
+                ..Sources::default()
+            };
+            let plan = decide(&request, &sources, &with_claim(uid)).unwrap();
+            assert_eq!(plan.claims[0].action, action, "{uid} {seconds}");
+        }
     }
 
     #[test]
