@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, Key};
 use engenho_features::{Feature, KubernetesVersion};
-use engenho_scheduler::{Event, ExtendedClaim, Placement, PvcInfo, SELECTED_NODE, Volumes, resource_claims};
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
+use engenho_scheduler::{Event, ExtendedClaim, Placement, PvInfo, PvcInfo, SELECTED_NODE, Volumes, resource_claims};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -266,9 +266,26 @@ impl Scheduler {
                     format!("provisioning failed for PersistentVolumeClaim {name} on the selected node"),
                 ));
             }
+            if row.bound && self.is_unreachable(&row.volume, &placement.node) {
+                return Err(bind_error(
+                    pod,
+                    format!("PersistentVolumeClaim {name} was bound to a volume on another node"),
+                ));
+            }
             all &= row.bound;
         }
         Ok(all)
+    }
+
+    /// Returns whether a volume's node affinity excludes a node. A restore binds a claim wherever its data is.
+    fn is_unreachable(&self, volume: &str, node: &str) -> bool {
+        let cache = &self.context.cache;
+        let volume = cache.get::<PersistentVolume>(&Key::new("", volume));
+        let found = volume.zip(cache.get::<Node>(&Key::new("", node)));
+        found.is_some_and(|(volume, object)| {
+            let labels = object.metadata.labels.clone().unwrap_or_default();
+            !PvInfo::new(&volume).reached_from(node, &labels)
+        })
     }
 }
 
