@@ -17,4 +17,5 @@ mod service_accounts;
 mod terms;
 mod tokens;
 mod unreadable;
+mod volume_binding;
 mod world;
