@@ -265,12 +265,12 @@ mod tests {
             cluster: point().state.cluster_id.to_string(),
             ..Writer::default()
         };
-        for (uid, claims) in [(point().claims[0].uid.as_str(), 1), ("other", 0)] {
+        for (uid, claims) in [(point().claims[1].uid.as_str(), 1), ("other", 0)] {
             let tags = vec![format!("claim-uid={uid}")];
             let id = back_up(&repository, &writer, state.path(), "data", tags).unwrap().id;
             let mut point = point();
-            let stored = point.claims[0].content.stored().unwrap().clone();
-            point.claims[0].content = Content::Stored(Stored { id, ..stored });
+            let stored = point.claims[1].content.stored().unwrap().clone();
+            point.claims[1].content = Content::Stored(Stored { id, ..stored });
             let (summary, _) = write_point(&repository, &writer, state.path(), point, 0).unwrap();
             assert_eq!(summary.claims, claims);
         }
