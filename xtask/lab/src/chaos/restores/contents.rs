@@ -71,6 +71,7 @@ impl Contents {
 /// Removes the fields that the cluster assigns.
 fn declared(mut object: Value) -> Value {
     let is_claim = object["kind"] == "PersistentVolumeClaim";
+    let is_restored = object["spec"]["dataSourceRef"]["kind"] == "Restore";
     let mut remove = |pointer: &str, is_assigned: &dyn Fn(&str) -> bool| {
         if let Some(fields) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
             fields.retain(|name, _| !is_assigned(name));
@@ -84,6 +85,7 @@ fn declared(mut object: Value) -> Value {
     remove("/spec", &|name| {
         ["clusterIP", "clusterIPs", "volumeName"].contains(&name)
     });
+    remove("/spec", &|name| is_restored && name.starts_with("dataSource"));
     object
 }
 
