@@ -6,7 +6,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use engenho_apimachinery::json::{items, texts};
 use engenho_client::{Client, Error, KubeContext, Payload, Status};
-use foundation::failure::{Failure, FailureKind};
+pub(crate) use engenho_restore_claims::errors::{failure, failure_kind, message};
 use foundation::{Backoff, Wait};
 use http::Method;
 use serde::de::DeserializeOwned;
@@ -28,29 +28,6 @@ pub struct Cluster {
     pub(crate) client: Client,
     /// The namespace of the kubeconfig's context.
     pub(crate) default_namespace: String,
-}
-
-/// Returns an error with the exit code that fits a failed request.
-pub(crate) fn failure(action: &str, error: &Error) -> anyhow::Error {
-    Failure {
-        kind: failure_kind(error),
-        message: format!("failed to {action}: {}", message(error)),
-    }
-    .into()
-}
-
-pub(crate) fn failure_kind(error: &Error) -> FailureKind {
-    match error.code() {
-        Some(401 | 403) => FailureKind::Refused,
-        Some(503) => FailureKind::NoQuorum,
-        _ => FailureKind::Failed,
-    }
-}
-
-pub(crate) fn message(error: &Error) -> String {
-    error
-        .status()
-        .map_or_else(|| error.to_string(), |status| status.message.clone())
 }
 
 impl Cluster {

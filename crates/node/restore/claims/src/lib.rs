@@ -4,6 +4,7 @@
 //! the data and the leader replaces the claims, so the command runs anywhere and can be repeated.
 
 mod choice;
+pub mod errors;
 pub mod files;
 mod plan;
 mod run;
@@ -66,7 +67,7 @@ fn core_path(namespace: &str, plural: &str) -> String {
 async fn call<T>(action: &str, request: impl Future<Output = engenho_client::Result<T>>) -> Result<T> {
     let result = tokio::time::timeout(REQUEST_DEADLINE, Box::pin(request)).await;
     let result = result.with_context(|| format!("failed to {action} in time: check `engenho status`"))?;
-    result.with_context(|| format!("failed to {action}"))
+    result.map_err(|error| errors::failure(action, &error))
 }
 
 async fn list(client: &Client, path: &str) -> Result<Vec<Value>> {
