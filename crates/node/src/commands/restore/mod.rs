@@ -138,6 +138,8 @@ impl RestoreArgs {
         };
         let misplaced = if self.new_name.is_some() && !matches!(form, Form::Objects(Subject::Namespace { .. })) {
             "--as applies only to `restore namespace NAME`"
+        } else if self.new_name.is_some() && self.new_name.as_deref() == words.last().copied() {
+            "--as needs another name than the namespace's own"
         } else if self.namespace.is_some() && !matches!(form, Form::Objects(Subject::Object { .. })) {
             "--namespace applies only to `restore KIND/NAME`"
         } else if self.out.is_some() && !matches!(form, Form::File { .. }) {
@@ -222,6 +224,8 @@ mod tests {
             "deploy/",
             "deploy/web --as x",
             "namespace shop -n x",
+            "namespace shop --as shop",
+            "ns/shop --as shop",
             "namespace shop --out x",
             "namespace shop --kit x",
             "deploy/web --drill",
