@@ -22,7 +22,7 @@ async fn pod_follows_a_claim_that_is_bound_on_another_node_than_the_selected_one
         "storageClassName": "late", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
     world.create(CLAIMS, claim).await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db"}, "spec": {
-        "containers": [{"name": "db", "image": "db"}],
+        "containers": [{"name": "db", "image": "db"}], "tolerations": [{"operator": "Exists"}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}});
     world.create(PODS, pod).await;
 
@@ -32,7 +32,9 @@ async fn pod_follows_a_claim_that_is_bound_on_another_node_than_the_selected_one
         .wait_for(&path, "a selected node", |claim| selected(claim).is_string())
         .await;
     let other = if selected(&claim) == "n1" { "n2" } else { "n1" };
-    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [other]}]});
+    let node = world.node(other).await.unwrap();
+    let host = &node["metadata"]["labels"]["kubernetes.io/hostname"];
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [host]}]});
     let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "restored"}, "spec": {
         "storageClassName": "late", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Mi"},
         "claimRef": {"namespace": "default", "name": "data", "uid": claim["metadata"]["uid"]},
