@@ -19,6 +19,13 @@ pub(super) fn claim_of_volume(volume: &Volume, members: &BTreeSet<String>) -> Op
     Some(format!("{}/{}", claim.namespace, claim.name))
 }
 
+/// Returns the names of the Volumes that these PersistentVolumes refer to. Any other Volume only remembers its last
+/// claim, as kept data does after a restore of the cluster, and a claim of that name has other data.
+pub(super) fn handles(persistent_volumes: impl Iterator<Item = Value>) -> BTreeSet<String> {
+    let handle = |volume: Value| Some(volume["spec"]["csi"]["volumeHandle"].as_str()?.to_owned());
+    persistent_volumes.filter_map(handle).collect()
+}
+
 /// Returns the claim of a local-path PersistentVolume that is on none of the `hosts`.
 pub(super) fn claim_of_directory(volume: &Value, hosts: &BTreeSet<String>) -> Option<String> {
     let local = LocalVolume::of(volume)?;
@@ -78,6 +85,13 @@ mod tests {
             let claim = claim_of_volume(&from_value(volume).unwrap(), &names(members));
             assert_eq!(claim.as_deref(), is_lost.then_some("shop/db"), "{report} {members}");
         }
+    }
+
+    #[test]
+    fn persistent_volume_names_its_volume_by_handle() {
+        let csi = json!({"metadata": {"name": "a"}, "spec": {"csi": {"volumeHandle": "b"}}});
+        let local = json!({"metadata": {"name": "c"}, "spec": {"local": {}}});
+        assert_eq!(handles([csi, local].into_iter()), names("b"));
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod removal;
 mod snapshots;
 mod switches;
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,21 +49,22 @@ pub(crate) fn stored(stores: &Stores) -> Option<Vec<Volume>> {
         .collect()
 }
 
+fn objects(store: &Store, prefix: &'static str) -> impl Iterator<Item = Value> + use<> {
+    let read = store.range(&RangeRequest::new(KeyRange::prefix(prefix)));
+    let stored = read.into_iter().flat_map(|read| read.kvs);
+    stored.filter_map(|kv| serde_json::from_slice(&kv.value).ok())
+}
+
 /// Returns the claims whose local-path volumes are on a machine that is no member.
 fn lost_directories(store: &Store, members: &BTreeSet<String>) -> BTreeSet<String> {
-    let objects = |prefix: &'static str| {
-        let read = store.range(&RangeRequest::new(KeyRange::prefix(prefix)));
-        let stored = read.into_iter().flat_map(|read| read.kvs);
-        stored.filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok())
-    };
     let is_stray = |volume: &Value| lost::claim_of_directory(volume, members).is_some();
-    let strays = Vec::from_iter(objects(storage_key::PERSISTENT_VOLUMES).filter(is_stray));
+    let strays = Vec::from_iter(objects(store, storage_key::PERSISTENT_VOLUMES).filter(is_stray));
     if strays.is_empty() {
         return BTreeSet::new();
     }
     // A Node's host name can differ from its member's name.
     let host = |node: Value| Some(node["metadata"]["labels"][TOPOLOGY_KEY].as_str()?.to_owned());
-    let hosts = objects(storage_key::NODES).filter_map(host).collect();
+    let hosts = objects(store, storage_key::NODES).filter_map(host).collect();
     let claims = strays
         .iter()
         .filter_map(|volume| lost::claim_of_directory(volume, &hosts));
@@ -176,9 +178,10 @@ impl AdminService {
                 let volumes = stored(&self.stores).unwrap_or_default();
                 let is_restoring = |claim: &str| store.get(pending::claim_key(claim).as_bytes()).is_some();
                 let (mut lost, mut rows) = (lost_directories(&store, members), Vec::new());
+                let in_use = LazyCell::new(|| lost::handles(objects(&store, storage_key::PERSISTENT_VOLUMES)));
                 for volume in &volumes {
                     match lost::claim_of_volume(volume, members) {
-                        Some(claim) => drop(lost.insert(claim)),
+                        Some(claim) => lost.extend(in_use.contains(volume.name()).then_some(claim)),
                         None => rows.push(plan::row(volume, alive)),
                     }
                 }
