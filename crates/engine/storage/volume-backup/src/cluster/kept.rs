@@ -48,7 +48,9 @@ pub(super) fn of_retained(volume: &PersistentVolume, (namespace, incarnation): O
         return None;
     }
     let released_ms = unix_ms(volume.status.as_ref()?.last_phase_transition_time.as_ref());
-    let is_own = is_created_in(volume, incarnation);
+    // Binding a Released volume again is an administrator's decision, unless the tenant's own restore released it.
+    let is_replaced = volume.annotations().contains_key(DeletedClaim::REPLACED_ANNOTATION);
+    let is_own = is_created_in(volume, incarnation) && (incarnation.is_none() || is_replaced);
     describe(volume, &volume.name_any(), released_ms + 999, is_own)
 }
 
@@ -106,6 +108,29 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn tenant_gets_a_released_volume_only_if_a_restore_replaced_it() {
+        let own = Incarnation {
+            uid: "now".into(),
+            created_ms: 0,
+        };
+        for (is_replaced, incarnation, is_withheld) in [
+            (false, Some(&own), true),
+            (true, Some(&own), false),
+            (false, None, false),
+        ] {
+            let annotations = is_replaced.then(|| json!({DeletedClaim::REPLACED_ANNOTATION: "true"}));
+            let volume = json!({
+                "metadata": {"name": "v", "creationTimestamp": "2027-01-01T00:00:00Z", "annotations": annotations},
+                "spec": {"claimRef": {"namespace": "shop", "name": "data"}, "persistentVolumeReclaimPolicy": "Retain"},
+                "status": {"phase": "Released"},
+            });
+            let volume = PersistentVolume::from_json(volume.to_string().as_bytes()).unwrap();
+            let source = of_retained(&volume, ("shop", incarnation)).unwrap();
+            assert_eq!(source.is_withheld, is_withheld);
+        }
+    }
 
     #[test]
     fn tenant_gets_only_the_kept_data_of_this_very_namespace() {

@@ -17,7 +17,7 @@ use super::super::objects::DAY_MS;
 use super::super::summary::NAMESPACE;
 use super::super::view::View;
 use super::plan::{self, Rules};
-use super::{ANNOTATION, ClaimOutcome, Points, REQUEST, Reason, Running, Status};
+use super::{ANNOTATION, ClaimOutcome, Points, REQUEST, Running, Status};
 use crate::ClaimName;
 
 /// Longest sleep. It bounds the effect of a step of the clock.
@@ -111,7 +111,7 @@ impl Driver {
                     let unused = self
                         .rules
                         .outcome(&view, running, (name, claim.uid().unwrap_or_default().as_str()));
-                    let unused = unused.filter(|it| it.lack.as_ref().is_some_and(|it| it.reason == Reason::NeverUsed));
+                    let unused = unused.filter(|it| it.lack.as_ref().is_some_and(|it| !it.reason.is_fault()));
                     claims.insert((name.clone(), claim.uid().unwrap_or_default()), unused);
                 }
             }

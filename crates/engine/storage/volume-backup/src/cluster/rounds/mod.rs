@@ -148,7 +148,7 @@ pub enum Reason {
 impl Reason {
     /// Returns whether it makes a recovery point incomplete.
     pub fn is_fault(self) -> bool {
-        !matches!(self, Self::Deleted | Self::OptedOut | Self::NeverUsed)
+        !matches!(self, Self::OptedOut | Self::NeverUsed)
     }
 }
 
