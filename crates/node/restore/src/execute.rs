@@ -85,6 +85,7 @@ impl Restore {
             owners: RefCell::new(std::mem::take(&mut self.owners)),
             progress,
         };
+        self.journal.refused_ms = None;
         let has_journal = self.begin(&writer).await?;
         if let Some(claims) = &mut self.claims {
             let removed = self.steps.iter().filter(|step| step.action == Action::Remove);
@@ -134,9 +135,13 @@ impl Restore {
             .await?;
         }
         self.adopt_dependents(&writer, &mut failures).await;
-        if has_journal && failures.is_empty() {
-            let cleared = self.holder.clear(cluster).await;
-            cleared.map_err(|error| failure("record the end of the restore", &error))?;
+        if has_journal {
+            self.journal.refused_ms = Some(foundation::clock::now_ms());
+            let recorded = match failures.is_empty() {
+                true => self.holder.clear(cluster).await,
+                false => self.holder.write(cluster, &self.journal).await,
+            };
+            recorded.map_err(|error| failure("record the end of the restore", &error))?;
         }
         let last = self
             .steps

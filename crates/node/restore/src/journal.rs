@@ -21,6 +21,8 @@ pub(crate) const RESTORED_FROM: &str = "engenho.io/restored-from";
 
 /// Time after which an interrupted restore is no longer continued.
 pub(crate) const LIFETIME_MS: u64 = 24 * 3_600_000;
+/// Time after which a restore that has ended with refused objects is no longer continued. An age then names a new time.
+const AFTER_REFUSAL_MS: u64 = 3_600_000;
 const VERSION: u32 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +39,9 @@ pub(crate) struct Journal {
     pub was_missing: bool,
     /// True once the claims have their data, which their pods may have changed since.
     pub has_data: bool,
+    /// The time at which a run last ended with refused objects.
+    #[serde(default)]
+    pub refused_ms: Option<u64>,
 }
 
 impl Journal {
@@ -49,13 +54,18 @@ impl Journal {
             began_ms,
             was_missing,
             has_data: false,
+            refused_ms: None,
         }
     }
 
     /// Reads the annotation `key` of an object, unless it has expired.
     pub(crate) fn of(holder: &Value, key: &str, now_ms: u64) -> Option<Self> {
         let journal: Self = serde_json::from_str(holder["metadata"]["annotations"][key].as_str()?).ok()?;
-        (journal.version == VERSION && now_ms.abs_diff(journal.began_ms) < LIFETIME_MS).then_some(journal)
+        let is_recent = now_ms.abs_diff(journal.began_ms) < LIFETIME_MS
+            && journal
+                .refused_ms
+                .is_none_or(|ms| now_ms.abs_diff(ms) < AFTER_REFUSAL_MS);
+        (journal.version == VERSION && is_recent).then_some(journal)
     }
 
     pub(crate) fn is_for(&self, request: &str) -> bool {
@@ -144,6 +154,14 @@ mod tests {
         assert_eq!(journal.source.time_ms(), 4000);
         assert_eq!(read(&journal.encode(), 6000), Some(journal));
         assert_eq!(read(VERSION_1, 5000 + LIFETIME_MS), None);
+    }
+
+    #[test]
+    fn restore_that_ended_with_refusals_is_continued_for_an_hour() {
+        let mut journal = read(VERSION_1, 6000).unwrap();
+        journal.refused_ms = Some(9000);
+        assert!(read(&journal.encode(), 8999 + AFTER_REFUSAL_MS).is_some());
+        assert_eq!(read(&journal.encode(), 9000 + AFTER_REFUSAL_MS), None);
     }
 
     #[test]
