@@ -1,11 +1,13 @@
 //! The scheduler's binding of claims, over the API.
 
+use std::sync::atomic::Ordering;
+
 use engenho_control::{Controllers, Settings};
 use engenho_scheduler::SELECTED_NODE;
 use revoada_core::Role;
 use serde_json::json;
 
-use crate::it::world::{World, member};
+use crate::it::world::{World, member, until};
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -45,8 +47,10 @@ async fn pod_follows_a_claim_that_is_bound_on_another_node_than_the_selected_one
     world.patch(&path, bound).await;
 
     let path = format!("{PODS}/db");
-    let pod = world
-        .wait_for(&path, "a node", |pod| pod["spec"]["nodeName"].is_string())
-        .await;
-    assert_eq!(pod["spec"]["nodeName"], other);
+    let node = until("a node", || async {
+        // The failed binding is retried after a backoff.
+        world.clock.0.fetch_add(100, Ordering::SeqCst);
+        world.get(&path).await?["spec"]["nodeName"].as_str().map(str::to_owned)
+    });
+    assert_eq!(node.await, other);
 }
