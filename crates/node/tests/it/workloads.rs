@@ -306,6 +306,10 @@ fn new_leader_completes_rollouts_jobs_and_namespace_deletion() {
         cluster.settled(SETTLED).await?;
         let client = cluster.members[0].api()?;
         prepare(&client, "work").await?;
+        // The test counts created pods, and rebalancing would add some.
+        let pinned = json!({"metadata": {"annotations": {"engenho.io/pod-failover": "false"}}});
+        let patched = client.merge_patch("/api/v1/namespaces/work", &pinned).await?;
+        patched.want(200)?;
         prepare(&client, "going").await?;
         for number in 0..DELETED {
             let map = json!({"metadata": {"name": format!("m{number}")}});
