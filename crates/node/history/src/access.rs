@@ -1,4 +1,4 @@
-//! What a user may see of the past: the objects that she may list or get today.
+//! Authorization of the history: a user sees the objects that she may list or get today.
 //!
 //! A right within a namespace reaches back only to that namespace's creation, because an earlier namespace of the same
 //! name may have been someone else's.

@@ -348,7 +348,7 @@ impl Search {
     }
 }
 
-/// Where a key's past value is.
+/// The location of a key's past value.
 enum Source {
     /// In the store, with its revision.
     Current(Bytes, u64),

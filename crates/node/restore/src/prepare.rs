@@ -23,7 +23,7 @@ use crate::wire::{self, KINDS_PATH, Survey};
 
 pub(crate) const CONCURRENT_REQUESTS: usize = 8;
 
-/// What to restore.
+/// The subject of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// A namespace with its objects and data.
@@ -47,7 +47,7 @@ pub enum Subject {
 /// The arguments of a restore.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// What to restore.
+    /// The subject of a restore.
     pub subject: Subject,
     /// The time in Unix milliseconds, and as it was typed.
     pub at: Option<(u64, String)>,

@@ -1,4 +1,4 @@
-//! What a drill must bring back: the workloads that were ready in a recovery point, and its claims and images. No I/O.
+//! The expectations of a drill: the workloads that were ready in a recovery point, and its claims and images. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 

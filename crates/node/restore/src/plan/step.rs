@@ -12,7 +12,7 @@ use super::manifest::{self, changed_fields, clean, keep_present, rebase, set_lis
 use super::{Owners, service};
 use crate::kinds::Kind;
 
-/// What a restore does with an object.
+/// The action of a restore on one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Action {

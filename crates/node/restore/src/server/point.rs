@@ -31,7 +31,7 @@ pub(super) struct Points {
     scratch: Arc<Mutex<PathBuf>>,
 }
 
-/// Where a user may read a resource.
+/// The scope in which a user may read a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reach {
     Nowhere,

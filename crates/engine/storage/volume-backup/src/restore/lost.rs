@@ -22,7 +22,7 @@ pub struct LostClaims {
     pub failed: Vec<(ClaimName, anyhow::Error)>,
 }
 
-/// Whether a claim has data, as one node sees it.
+/// The presence of a claim's data, as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Presence {
     /// It has none, and this node can restore it.
