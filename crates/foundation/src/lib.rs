@@ -20,6 +20,7 @@ pub mod sock_diag;
 pub mod sync;
 pub mod task;
 pub mod text;
+pub mod tree;
 pub mod unix_socket;
 pub mod versioned;
 mod wait;

@@ -2,7 +2,9 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use foundation::tree::{self, Usage};
 
 /// Maximum number of entries counted in one directory tree. A higher count would not change any decision.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -27,15 +29,6 @@ impl FsSpace {
     }
 }
 
-/// Disk usage of a directory tree.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Usage {
-    /// Bytes in allocated blocks.
-    pub bytes: u64,
-    /// Number of files and directories.
-    pub inodes: u64,
-}
-
 /// Returns the capacity of the file system that contains `path`.
 pub(crate) fn space(path: &Path) -> io::Result<FsSpace> {
     let status = rustix::fs::statvfs(path)?;
@@ -57,35 +50,11 @@ pub(crate) fn is_shared(one: &Path, other: &Path) -> bool {
 
 /// Returns the disk usage of a directory tree, without crossing mount points. Files deleted meanwhile are skipped.
 pub(crate) fn usage(path: &Path) -> Usage {
-    let mut usage = Usage::default();
-    let Ok(top) = std::fs::symlink_metadata(path) else {
-        return usage;
-    };
-    let mut left: Vec<PathBuf> = vec![path.to_owned()];
-    usage.add(&top);
-    while let Some(folder) = left.pop() {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-            let Ok(metadata) = entry.metadata() else { continue };
-            if metadata.dev() != top.dev() {
-                continue;
-            }
-            usage.add(&metadata);
-            if metadata.is_dir() {
-                left.push(entry.path());
-            }
-            if usage.inodes as usize >= ENTRIES_MAX {
-                return usage;
-            }
-        }
-    }
-    usage
-}
-
-impl Usage {
-    fn add(&mut self, metadata: &std::fs::Metadata) {
-        self.bytes += metadata.blocks() * 512;
-        self.inodes += 1;
-    }
+    let mut entries = 0;
+    tree::estimate(path, &mut || {
+        entries += 1;
+        entries < ENTRIES_MAX
+    })
 }
 
 #[cfg(test)]

@@ -66,5 +66,5 @@ pub use pod_volumes::{HostVolume, PodVolumes, VolumeStats};
 pub use reclaim::run_reclaimer;
 pub use sub_path::SubPath;
 pub use teardown::reset;
-pub use tree::{Protected, Usage, measure};
+pub use tree::Protected;
 pub use volumes::Volumes;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use engenho_cri::{Runtime, v1};
 use engenho_mounts::{VolumeStats as VolumeUsage, Volumes};
 use foundation::ordered::Order;
+use foundation::tree::Usage;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::blocking;
 use crate::clock;
-use crate::disk::{self, Usage};
+use crate::disk;
 use crate::node_state::NodeState;
 use crate::pod_cache::PodCache;
 use crate::pod_view::PodView;

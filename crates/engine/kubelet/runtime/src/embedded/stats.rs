@@ -1,12 +1,12 @@
 //! CRI container and sandbox stats: CPU, memory, writable layer and network usage.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engenho_cri::{RuntimeError, v1};
+use foundation::tree;
 use parking_lot::Mutex;
 
 use super::state::{self, Container, Sandbox, pod_cgroup};
@@ -59,9 +59,7 @@ impl Samples {
         let mut written = self.written.lock();
         if written.next.is_none_or(|next| next <= Instant::now()) {
             let began = Instant::now();
-            let (mut bytes, mut inodes) = (0, 0);
-            // Files that vanish during the scan are skipped.
-            let _ = count(dir, &mut bytes, &mut inodes);
+            let tree::Usage { bytes, inodes } = tree::estimate(dir, &mut || true);
             let next = Some(Instant::now() + began.elapsed() * COUNT_REST);
             *written = DiskUsage { bytes, inodes, next };
         }
@@ -85,22 +83,6 @@ impl CpuSamples {
             None => CpuSamples { last, rate: None },
         }
     }
-}
-
-fn count(dir: &Path, bytes: &mut u64, inodes: &mut u64) -> io::Result<()> {
-    use std::os::unix::fs::MetadataExt;
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        if let Ok(found) = entry.metadata() {
-            *inodes += 1;
-            // Hard links are counted once per name. They are rare, and tracking inodes costs memory.
-            *bytes += found.blocks() * 512;
-            if found.is_dir() {
-                let _ = count(&entry.path(), bytes, inodes);
-            }
-        }
-    }
-    Ok(())
 }
 
 fn value(value: u64) -> Option<v1::UInt64Value> {

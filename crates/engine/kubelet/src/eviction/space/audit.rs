@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use engenho_mounts::Usage;
 use engenho_mounts::local_path::ClaimDirectory;
 use engenho_podspec::is_critical;
+use foundation::tree::Usage;
 
 use super::baselines::Baselines;
 use super::inodes::Files;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use engenho_mounts::{Usage, measure};
 use foundation::task::Thread;
+use foundation::tree::{Usage, measure};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The most entries of a small directory.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_mounts::Usage;
+use foundation::tree::Usage;
 
 use super::inodes::Inodes;
 use super::ledger::Reading;
