@@ -118,15 +118,15 @@ impl Reconciler for Cofre {
         }
         let mut revisions = BTreeMap::new();
         let rollout = self.roll_out::<Deployment>(namespace, &mut revisions, |workload| {
-            workload.spec.as_ref()?.template.spec.as_ref()
+            workload.spec.template.spec.as_ref()
         });
         results.push(rollout.await);
         let rollout = self.roll_out::<StatefulSet>(namespace, &mut revisions, |workload| {
-            workload.spec.as_ref()?.template.spec.as_ref()
+            workload.spec.template.spec.as_ref()
         });
         results.push(rollout.await);
         let rollout = self.roll_out::<DaemonSet>(namespace, &mut revisions, |workload| {
-            workload.spec.as_ref()?.template.spec.as_ref()
+            workload.spec.template.spec.as_ref()
         });
         results.push(rollout.await);
         results.into_iter().collect::<Result<(), _>>()?;

@@ -31,7 +31,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether a DaemonSet runs a network plugin that enforces policies.
 pub(crate) fn enforces_policies(set: &DaemonSet) -> bool {
-    let mut specs = set.spec.iter().filter_map(|spec| spec.template.spec.as_ref());
+    let mut specs = set.spec.template.spec.iter();
     specs.any(|spec| spec.host_network == Some(true) && spec.containers.iter().any(|it| PLUGINS.contains(&&*it.name)))
 }
 

@@ -45,10 +45,10 @@ pub(super) fn subscribe(scheduler: &Arc<Scheduler>, cache: &Cache) {
         false
     });
     workload::<ReplicaSet>(scheduler, cache, OwnerKind::ReplicaSet, |set| {
-        set.spec.as_ref().map(|spec| spec.selector.clone())
+        Some(set.spec.selector.clone())
     });
     workload::<StatefulSet>(scheduler, cache, OwnerKind::StatefulSet, |set| {
-        set.spec.as_ref().map(|spec| spec.selector.clone())
+        Some(set.spec.selector.clone())
     });
     workload::<ReplicationController>(scheduler, cache, OwnerKind::ReplicationController, |controller| {
         let labels = controller.spec.as_ref()?.selector.clone()?;

@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn hashed_text_is_the_sorted_json_in_every_known_version() {
         for (json, set) in samples::<DaemonSet>() {
-            let text = serde_json::to_string(&set.spec.unwrap().template).unwrap();
+            let text = serde_json::to_string(&set.spec.template).unwrap();
             assert_eq!(text, json["spec"]["template"].to_string());
         }
     }

@@ -147,6 +147,7 @@ impl Tokens {
                     uid: pod.metadata.uid.clone(),
                 }),
                 expiration_seconds: Some(key.seconds),
+                attestations: None,
             }),
             status: None,
         };

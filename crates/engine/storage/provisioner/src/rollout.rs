@@ -108,7 +108,10 @@ impl Rollouts {
         let cluster = &*self.cluster;
         let new: Arc<ReplicaSet> = owner_of(&cluster.cache, pod)?;
         let deployment: Arc<Deployment> = owner_of(&cluster.cache, &*new)?;
-        let spec = deployment.spec.as_ref().filter(|spec| spec.paused != Some(true))?;
+        let spec = &deployment.spec;
+        if spec.paused == Some(true) {
+            return None;
+        }
         let mut holders = Vec::from_iter(volumes.iter().flat_map(|volume| cluster.pods_of(volume)));
         holders.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         holders.dedup_by(|a, b| a.metadata.name == b.metadata.name);

@@ -89,18 +89,14 @@ impl DisruptionController {
                 match controller_of(&set.metadata).filter(|above| above.kind == "Deployment") {
                     Some(above) => {
                         let deployment = self.owner::<Deployment>(namespace, above);
-                        Ok(deployment
-                            .map(|found| (above.uid.clone(), wanted(found.spec.as_ref().and_then(|s| s.replicas)))))
+                        Ok(deployment.map(|found| (above.uid.clone(), wanted(found.spec.replicas))))
                     }
-                    None => Ok(Some((
-                        owner.uid.clone(),
-                        wanted(set.spec.as_ref().and_then(|s| s.replicas)),
-                    ))),
+                    None => Ok(Some((owner.uid.clone(), wanted(set.spec.replicas)))),
                 }
             }
             ("apps", "StatefulSet") => {
                 let set = self.owner::<StatefulSet>(namespace, owner);
-                Ok(set.map(|found| (owner.uid.clone(), wanted(found.spec.as_ref().and_then(|s| s.replicas)))))
+                Ok(set.map(|found| (owner.uid.clone(), wanted(found.spec.replicas))))
             }
             ("", "ReplicationController") => {
                 let controller = self.owner::<ReplicationController>(namespace, owner);

@@ -330,7 +330,7 @@ impl PodFailover {
             return Ok(());
         };
         let set = resolve::<ReplicaSet>(cache, &key.namespace, owner);
-        if set.is_some_and(|set| set.spec.as_ref().is_some_and(|spec| spec.replicas == Some(0))) {
+        if set.is_some_and(|set| set.spec.replicas == Some(0)) {
             pods::delete(&self.objects, &pod, None).await?;
         } else if self.siblings(&owner.uid, &pod, unhealthy, &BTreeSet::new()).healthy > 0 {
             self.evict(&pod, fault).await?;

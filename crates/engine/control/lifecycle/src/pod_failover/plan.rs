@@ -81,7 +81,7 @@ impl Owner {
 
     fn template(&self) -> Option<&PodSpec> {
         match self {
-            Self::ReplicaSet(set, _) => set.spec.as_ref()?.template.as_ref()?.spec.as_ref(),
+            Self::ReplicaSet(set, _) => set.spec.template.as_ref()?.spec.as_ref(),
             Self::ReplicationController(controller) => controller.spec.as_ref()?.template.as_ref()?.spec.as_ref(),
             Self::Job(job) => job.spec.as_ref()?.template.spec.as_ref(),
         }
@@ -91,7 +91,7 @@ impl Owner {
         let Self::ReplicaSet(_, Some(deployment)) = self else {
             return false;
         };
-        let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
+        let strategy = deployment.spec.strategy.as_ref();
         strategy.is_some_and(|strategy| strategy.type_.as_deref() == Some("Recreate"))
     }
 

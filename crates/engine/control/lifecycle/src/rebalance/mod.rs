@@ -126,14 +126,14 @@ impl Rebalancer {
     }
 
     fn of_replica_set(&self, set: &ReplicaSet) -> Option<Workload> {
-        let spec = set.spec.as_ref()?;
+        let spec = &set.spec;
         let mut workload = self.workload(&set.metadata, spec.replicas, spec.template.as_ref()?)?;
         let Some(owner) = controller_of(&set.metadata) else {
             return Some(workload);
         };
         // Another kind of controller, such as a Rollout of Argo, has plans of its own.
         let deployment = pods::resolve::<Deployment>(&self.context.cache, &workload.namespace, owner)?;
-        let wanted = deployment.spec.as_ref()?;
+        let wanted = &deployment.spec;
         if wanted
             .strategy
             .as_ref()
@@ -150,7 +150,7 @@ impl Rebalancer {
     }
 
     fn of_stateful_set(&self, set: &StatefulSet) -> Option<Workload> {
-        let spec = set.spec.as_ref()?;
+        let spec = &set.spec;
         let mut workload = self.workload(&set.metadata, spec.replicas, &spec.template)?;
         // A pod of an older revision would be replaced by one of the newest.
         workload.is_current = set

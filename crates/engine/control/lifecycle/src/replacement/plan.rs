@@ -80,7 +80,7 @@ pub fn workload_of(pod: &Pod) -> Option<&OwnerReference> {
 
 /// Returns whether a Deployment allows a pod more than it asks for, and its ReplicaSet can release one.
 pub fn can_surge(set: &ReplicaSet, deployment: &Deployment) -> bool {
-    let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
+    let strategy = deployment.spec.strategy.as_ref();
     let is_forbidden = match strategy.and_then(|it| it.rolling_update.as_ref()?.max_surge.as_ref()) {
         Some(IntOrString::Int(pods)) => *pods == 0,
         Some(IntOrString::String(percent)) => percent == "0%",
@@ -90,7 +90,7 @@ pub fn can_surge(set: &ReplicaSet, deployment: &Deployment) -> bool {
 }
 
 fn template_hash(set: &ReplicaSet) -> Option<&String> {
-    set.spec.as_ref()?.selector.match_labels.as_ref()?.get(TEMPLATE_HASH)
+    set.spec.selector.match_labels.as_ref()?.get(TEMPLATE_HASH)
 }
 
 /// Returns the time since which a pod is ready, unless it is about to stop.
@@ -137,7 +137,7 @@ impl View<'_> {
 
     /// Returns whether the ReplicaSet has this many available pods that stay, or all that it asks for.
     fn has_available(&self, awaited: usize) -> bool {
-        let Some(spec) = self.set.and_then(|set| set.spec.as_ref()) else {
+        let Some(spec) = self.set.map(|set| &set.spec) else {
             return true;
         };
         let min_ready_ms = u64::try_from(spec.min_ready_seconds.unwrap_or(0)).unwrap_or(0) * 1000;

@@ -205,7 +205,7 @@ impl Devices {
     pub fn set_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
         self.classes.remove(name);
         if let Some(object) = class {
-            let selectors = Expression::list(object.spec.selectors.as_deref());
+            let selectors = Expression::list(object.spec.as_ref().and_then(|spec| spec.selectors.as_deref()));
             self.classes
                 .insert(name.to_owned(), Arc::new(ClassInfo { object, selectors }));
         }
@@ -331,7 +331,14 @@ impl Devices {
             None => self
                 .classes
                 .iter()
-                .filter(|(_, class)| class.object.spec.extended_resource_name.as_deref() == Some(resource))
+                .filter(|(_, class)| {
+                    class
+                        .object
+                        .spec
+                        .as_ref()
+                        .and_then(|spec| spec.extended_resource_name.as_deref())
+                        == Some(resource)
+                })
                 .min_by_key(|(_, class)| Reverse(class.object.metadata.creation_timestamp.as_ref().map(|time| time.0))),
         };
         found.map(|(name, _)| name.as_str())

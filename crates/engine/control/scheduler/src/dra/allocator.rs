@@ -167,7 +167,7 @@ impl Allocator {
             steps_left: Rc::new(Cell::new(timeout_ms.saturating_mul(STEPS_PER_MS))),
         };
         for (index, claim) in claims.iter().enumerate() {
-            let Some(spec) = &claim.spec.devices else {
+            let Some(spec) = claims::devices(claim) else {
                 continue;
             };
             let (key, first) = (claims::key_of(claim), allocator.alternatives.len());

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceRequest, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim,
-    ResourceClaimConsumerReference,
+    AllocationResult, DeviceClaim, DeviceRequest, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration,
+    ResourceClaim, ResourceClaimConsumerReference,
 };
 
 /// Keeps an allocated claim from being deleted while pods use it.
@@ -90,13 +90,14 @@ pub fn is_extended(claim: &ResourceClaim) -> bool {
         .is_some_and(|value| value == "true")
 }
 
+/// Returns `spec.devices`.
+pub(crate) fn devices(claim: &ResourceClaim) -> Option<&DeviceClaim> {
+    claim.spec.as_ref()?.devices.as_ref()
+}
+
 /// Returns `spec.devices.requests`.
 pub(crate) fn requests(claim: &ResourceClaim) -> &[DeviceRequest] {
-    let requests = claim
-        .spec
-        .devices
-        .as_ref()
-        .and_then(|devices| devices.requests.as_deref());
+    let requests = devices(claim).and_then(|devices| devices.requests.as_deref());
     requests.unwrap_or_default()
 }
 

@@ -67,12 +67,12 @@ pub(crate) fn placeholder(pod: &Pod, requests: Vec<DeviceRequest>) -> ResourceCl
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         },
-        spec: ResourceClaimSpec {
+        spec: Some(ResourceClaimSpec {
             devices: Some(DeviceClaim {
                 requests: Some(requests),
                 ..DeviceClaim::default()
             }),
-        },
+        }),
         status: None,
     }
 }

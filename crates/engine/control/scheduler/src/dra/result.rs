@@ -89,6 +89,7 @@ fn device_result(allocator: &Allocator, pick: &Pick<'_>) -> DeviceRequestAllocat
         }),
         binding_conditions: conditions(device.binding_conditions.clone()),
         binding_failure_conditions: conditions(device.binding_failure_conditions.clone()),
+        skip_node_operations: None,
     }
 }
 
@@ -101,14 +102,18 @@ fn config(claim: &ResourceClaim, chosen: &[&Alternative]) -> Vec<DeviceAllocatio
             continue;
         }
         let requests: Vec<String> = chosen.iter().filter(same_class).map(|user| user.name.clone()).collect();
-        let entries = first.class.object.spec.config.iter().flatten();
+        let entries = first.class.object.spec.iter().flat_map(|spec| &spec.config).flatten();
         all.extend(entries.map(|entry| DeviceAllocationConfiguration {
             source: "FromClass".to_owned(),
             requests: Some(requests.clone()),
             opaque: entry.opaque.clone(),
         }));
     }
-    for entry in claim.spec.devices.iter().flat_map(|spec| &spec.config).flatten() {
+    for entry in claims::devices(claim)
+        .into_iter()
+        .flat_map(|spec| &spec.config)
+        .flatten()
+    {
         let requests = entry.requests.clone().and_then(non_empty);
         if requests.is_none()
             || chosen

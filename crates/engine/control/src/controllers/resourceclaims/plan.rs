@@ -85,7 +85,8 @@ pub(super) fn generate(
     if kubernetes >= KubernetesVersion::V1_36 {
         owner.block_owner_deletion = None;
     }
-    let given = template.spec.metadata.clone().unwrap_or_default();
+    let template = template.spec.clone().unwrap_or_default();
+    let given = template.metadata.unwrap_or_default();
     let mut annotations = given.annotations.unwrap_or_default();
     annotations.insert(ENTRY_ANNOTATION.to_owned(), entry.to_owned());
     ResourceClaim {
@@ -97,7 +98,7 @@ pub(super) fn generate(
             labels: given.labels,
             ..ObjectMeta::default()
         },
-        spec: template.spec.spec.clone(),
+        spec: Some(template.spec.unwrap_or_default()),
         status: None,
     }
 }

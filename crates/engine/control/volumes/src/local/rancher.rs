@@ -19,7 +19,7 @@ pub(super) fn installed(cache: &Cache, provisioner: &str) -> Option<Key> {
         _ => return None,
     };
     cache.all::<Deployment>().into_iter().find_map(|deployment| {
-        let pod = &deployment.spec.as_ref()?.template;
+        let pod = &deployment.spec.template;
         let pod = pod
             .spec
             .as_ref()

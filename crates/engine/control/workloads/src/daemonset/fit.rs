@@ -40,7 +40,7 @@ pub(super) struct NodeRequirements<'s> {
 
 impl<'s> NodeRequirements<'s> {
     pub(crate) fn new(set: &'s DaemonSet) -> Self {
-        let spec = set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
+        let spec = set.spec.template.spec.as_ref();
         Self {
             spec,
             nodes: spec.map(|spec| required_nodes!(spec)).unwrap_or_default(),

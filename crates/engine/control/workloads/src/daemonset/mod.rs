@@ -56,7 +56,7 @@ impl DaemonSets {
 }
 
 fn is_selected(set: &DaemonSet, labels: Option<&Labels>) -> bool {
-    set.spec.as_ref().is_some_and(|spec| selects!(&spec.selector, labels))
+    selects!(&set.spec.selector, labels)
 }
 
 fn matches_selector(set: &DaemonSet, pod: &Pod) -> bool {
@@ -107,9 +107,10 @@ impl Reconciler for DaemonSets {
             return Ok(Requeue::OnChange);
         };
         cache.check_children_readable::<Pod>(key)?;
-        let Some(spec) = set.spec.as_ref().filter(|_| set.metadata.deletion_timestamp.is_none()) else {
+        if set.metadata.deletion_timestamp.is_some() {
             return Ok(Requeue::OnChange);
-        };
+        }
+        let spec = &set.spec;
         let mut all = self.revisions(&set).await?;
         let collisions = set
             .status

@@ -105,9 +105,7 @@ struct Planner<'v> {
 
 /// Computes the Pods to create and delete. `hash` is that of the current revision.
 pub(super) fn plan(set: &DaemonSet, rows: &NodeMap, hash: &str, backoff: &mut Backoff, now_unix_ms: u64) -> Plan {
-    let Some(spec) = set.spec.as_ref() else {
-        return Plan::default();
-    };
+    let spec = &set.spec;
     let mut planner = Planner {
         set,
         spec,
@@ -310,13 +308,8 @@ pub(super) fn is_updated(pod: &Pod, hash: &str) -> bool {
 
 /// Builds a Pod pinned to a node. The scheduler binds it.
 pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
-    let template = set.spec.as_ref().map(|spec| &spec.template);
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
-    let mut pod = pods::of_template(
-        template.unwrap_or(&Default::default()),
-        namespace,
-        controller_reference(set),
-    );
+    let mut pod = pods::of_template(&set.spec.template, namespace, controller_reference(set));
     pod.metadata.generate_name = Some(format!("{}-", set.metadata.name.as_deref().unwrap_or_default()));
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(HASH.to_owned(), hash.to_owned());
@@ -332,7 +325,7 @@ pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
 
 /// Computes the DaemonSet's status.
 pub(super) fn status(set: &DaemonSet, rows: &NodeMap, hash: &str, now_unix_ms: u64) -> DaemonSetStatus {
-    let min_ready_s = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
+    let min_ready_s = set.spec.min_ready_seconds.unwrap_or(0);
     let before = set.status.as_ref();
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
     for row in rows.values() {

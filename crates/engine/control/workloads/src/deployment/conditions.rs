@@ -31,7 +31,9 @@ impl Conditions {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&DeploymentCondition> {
-        self.list.iter().find(|condition| condition.type_ == name)
+        self.list
+            .iter()
+            .find(|condition| condition.type_.as_deref() == Some(name))
     }
 
     /// Returns a condition's reason, or "" if there is none.
@@ -42,7 +44,7 @@ impl Conditions {
 
     /// Sets a condition, unless it already has this status and reason.
     pub(crate) fn set(&mut self, name: &str, status: &str, reason: &str, message: String) {
-        if self.get(name).is_some_and(|had| had.status == status) && self.reason(name) == reason {
+        if self.get(name).is_some_and(|had| had.status.as_deref() == Some(status)) && self.reason(name) == reason {
             return;
         }
         self.renew(name, status, reason, message);
@@ -51,11 +53,11 @@ impl Conditions {
     /// Sets a condition and its `lastUpdateTime`, even if nothing else changes.
     pub(crate) fn renew(&mut self, name: &str, status: &str, reason: &str, message: String) {
         let now = times::typed(self.now_unix_ms);
-        let had = self.get(name).filter(|had| had.status == status);
+        let had = self.get(name).filter(|had| had.status.as_deref() == Some(status));
         let since = had.and_then(|had| had.last_transition_time.clone());
         self.replace(DeploymentCondition {
-            type_: name.to_owned(),
-            status: status.to_owned(),
+            type_: Some(name.to_owned()),
+            status: Some(status.to_owned()),
             reason: Some(reason.to_owned()),
             message: Some(message),
             last_transition_time: since.or_else(|| Some(now.clone())),
@@ -74,7 +76,7 @@ impl Conditions {
             return;
         }
         self.replace(DeploymentCondition {
-            type_: REPLICA_FAILURE.to_owned(),
+            type_: Some(REPLICA_FAILURE.to_owned()),
             status: failure.status.clone(),
             reason: failure.reason.clone(),
             message: failure.message.clone(),
@@ -84,11 +86,11 @@ impl Conditions {
     }
 
     pub(crate) fn remove(&mut self, name: &str) {
-        self.list.retain(|condition| condition.type_ != name);
+        self.list.retain(|condition| condition.type_.as_deref() != Some(name));
     }
 
     fn replace(&mut self, condition: DeploymentCondition) {
-        self.remove(&condition.type_);
+        self.list.retain(|had| had.type_ != condition.type_);
         self.list.push(condition);
     }
 

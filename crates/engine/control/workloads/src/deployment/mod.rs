@@ -90,8 +90,7 @@ impl Deployments {
 }
 
 fn matches_selector(deployment: &Deployment, set: &ReplicaSet) -> bool {
-    let selector = deployment.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|selector| selects!(selector, set.metadata.labels.as_ref()))
+    selects!(&deployment.spec.selector, set.metadata.labels.as_ref())
 }
 
 /// Returns the Deployment with the Recreate strategy that may be waiting for this Pod to terminate.

@@ -85,7 +85,7 @@ pub(super) fn plan(view: View<'_>) -> Plan {
 
 /// Returns whether a ReplicaSet has this template, ignoring the `pod-template-hash` label.
 pub(super) fn is_same(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
-    let Some(theirs) = set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else {
+    let Some(theirs) = set.spec.template.as_ref() else {
         return false;
     };
     let plain = |template: &PodTemplateSpec| {
@@ -154,7 +154,7 @@ impl<'v> Rollout<'v> {
         let conditions = status.and_then(|status| status.conditions.clone()).unwrap_or_default();
         Self {
             deployment: view.deployment,
-            spec: view.deployment.spec.clone().unwrap_or_default(),
+            spec: view.deployment.spec.clone(),
             sizes: Sizes::new(view.deployment),
             rows: sets.into_iter().map(row).collect(),
             newest: None,
@@ -212,10 +212,9 @@ impl<'v> Rollout<'v> {
             Arc::make_mut(set).metadata.annotations = Some(annotations);
         }
         let min_ready_s = |seconds: Option<i32>| seconds.unwrap_or(0);
-        let has = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds);
+        let has = set.spec.min_ready_seconds;
         if min_ready_s(has) != min_ready_s(self.spec.min_ready_seconds) {
-            let spec = Arc::make_mut(set).spec.get_or_insert_default();
-            spec.min_ready_seconds = self.spec.min_ready_seconds;
+            Arc::make_mut(set).spec.min_ready_seconds = self.spec.min_ready_seconds;
         }
         self.revision = Some(annotations::revision(set));
         let name = set.metadata.name.clone().unwrap_or_default();
@@ -282,12 +281,12 @@ impl<'v> Rollout<'v> {
                 owner_references: Some(vec![controller_reference(self.deployment)]),
                 ..ObjectMeta::default()
             },
-            spec: Some(ReplicaSetSpec {
+            spec: ReplicaSetSpec {
                 replicas: Some(size),
                 min_ready_seconds: self.spec.min_ready_seconds,
                 selector,
                 template: Some(template),
-            }),
+            },
             status: None,
         }
     }
@@ -303,7 +302,7 @@ impl<'v> Rollout<'v> {
         let is_new = replicas(set) != size;
         if is_new || !annotations::has_sizes(set, self.sizes.wanted, self.sizes.max()) {
             let set = Arc::make_mut(set);
-            set.spec.get_or_insert_default().replicas = Some(size);
+            set.spec.replicas = Some(size);
             annotations::set_sizes(set, self.sizes.wanted, self.sizes.max());
         }
         is_new

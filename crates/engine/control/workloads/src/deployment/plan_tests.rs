@@ -131,7 +131,7 @@ fn new_replica_set_has_a_template_hash() {
     };
     let hash = &set.metadata.labels.as_ref().unwrap()[HASH];
     assert_eq!(set.metadata.name.as_deref(), Some(format!("web-{hash}").as_str()));
-    let spec = set.spec.as_ref().unwrap();
+    let spec = &set.spec;
     assert_eq!(&spec.selector.match_labels.as_ref().unwrap()[HASH], hash);
     let annotations = set.metadata.annotations.as_ref().unwrap();
     let expected = [
@@ -151,7 +151,7 @@ fn new_replica_set_has_a_template_hash() {
         changed.metadata.annotations.as_ref().unwrap()[annotations::REVISION],
         "1"
     );
-    assert!(is_same(set, &changed.spec.unwrap().template));
+    assert!(is_same(set, &changed.spec.template));
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn writes_keep_fields_of_every_known_version() {
     for (json, mut deployment) in samples::<Deployment>() {
         // Either would prevent the rollout.
         deployment.metadata.deletion_timestamp = None;
-        deployment.spec.as_mut().unwrap().paused = None;
+        deployment.spec.paused = None;
         let plan = decide(&deployment, Vec::new(), 0);
         let Write::Create(set) = &plan.writes[0] else {
             panic!("{plan:?}")

@@ -90,7 +90,7 @@ impl World {
             }
             Act::Change => {
                 self.templates += 1;
-                let spec = self.deployment.spec.as_mut().unwrap();
+                let spec = &mut self.deployment.spec;
                 spec.template.spec.as_mut().unwrap().containers[0].name = self.templates.to_string();
                 *self.deployment.metadata.generation.as_mut().unwrap() += 1;
             }
@@ -158,7 +158,7 @@ impl World {
     }
 
     fn available(&self) -> i32 {
-        let min_ready_s = self.deployment.spec.as_ref().unwrap().min_ready_seconds.unwrap_or(0);
+        let min_ready_s = self.deployment.spec.min_ready_seconds.unwrap_or(0);
         let now_ms = self.now_s * 1000;
         let available = self
             .pods
@@ -206,7 +206,7 @@ proptest! {
             prop_assert!(world.available() >= sizes.min_available(), "{} available after {act:?}", world.available());
         }
         world.rest();
-        let newest = world.sets.values().find(|set| is_same(set, &world.deployment.spec.as_ref().unwrap().template));
+        let newest = world.sets.values().find(|set| is_same(set, &world.deployment.spec.template));
         let name = newest.unwrap().metadata.name.as_ref().unwrap();
         prop_assert_eq!(i32::try_from(world.pods[name].len()).unwrap(), wanted);
         prop_assert_eq!((world.there(), world.available()), (wanted, wanted));

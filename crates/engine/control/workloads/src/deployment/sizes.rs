@@ -18,8 +18,7 @@ pub(super) struct Sizes {
 impl Sizes {
     /// Resolves a Deployment's limits. Both are 0 for the Recreate strategy.
     pub(crate) fn new(deployment: &Deployment) -> Self {
-        let spec = deployment.spec.as_ref();
-        let wanted = spec.and_then(|spec| spec.replicas).unwrap_or(1);
+        let wanted = deployment.spec.replicas.unwrap_or(1);
         let none = Self {
             wanted,
             surge: 0,
@@ -28,7 +27,11 @@ impl Sizes {
         if !is_rolling(deployment) {
             return none;
         }
-        let rolling = spec.and_then(|spec| spec.strategy.as_ref()?.rolling_update.as_ref());
+        let rolling = deployment
+            .spec
+            .strategy
+            .as_ref()
+            .and_then(|strategy| strategy.rolling_update.as_ref());
         let surge = int_or_percent::of(
             rolling.and_then(|rolling| rolling.max_surge.as_ref()),
             wanted,
@@ -62,8 +65,9 @@ impl Sizes {
 pub(super) fn is_rolling(deployment: &Deployment) -> bool {
     let strategy = deployment
         .spec
+        .strategy
         .as_ref()
-        .and_then(|spec| spec.strategy.as_ref()?.type_.as_deref());
+        .and_then(|strategy| strategy.type_.as_deref());
     strategy != Some("Recreate")
 }
 

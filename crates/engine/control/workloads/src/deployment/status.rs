@@ -101,7 +101,7 @@ impl Rollout<'_> {
             let failure = order.find_map(|row| {
                 let status = self.rows[row].set.status.as_ref()?;
                 let mut conditions = status.conditions.iter().flatten();
-                conditions.find(|condition| condition.type_ == REPLICA_FAILURE)
+                conditions.find(|condition| condition.type_.as_deref() == Some(REPLICA_FAILURE))
             });
             self.conditions.copy_replica_failure(failure);
         }
@@ -174,7 +174,7 @@ pub(super) fn refused(deployment: &Deployment, set: &str, why: &str, now_unix_ms
     let mut changed = deployment.clone();
     let status = changed.status.get_or_insert_default();
     let mut conditions = Conditions::new(status.conditions.take().unwrap_or_default(), now_unix_ms);
-    let deadline_s = deployment.spec.as_ref().and_then(|spec| spec.progress_deadline_seconds);
+    let deadline_s = deployment.spec.progress_deadline_seconds;
     if deadline_s.is_some_and(|deadline_s| deadline_s != i32::MAX) {
         conditions.set(PROGRESSING, "False", REFUSED, message.clone());
     }

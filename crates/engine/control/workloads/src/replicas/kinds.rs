@@ -46,7 +46,7 @@ impl Replicated for ReplicationController {
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
         Cow::Owned(ReplicaSet {
             metadata: self.metadata.clone(),
-            spec: self.spec.clone().map(set_spec),
+            spec: self.spec.clone().map(set_spec).unwrap_or_default(),
             status: self.status.clone().map(set_status),
         })
     }
@@ -57,8 +57,8 @@ impl Replicated for ReplicationController {
                 last_transition_time: condition.last_transition_time,
                 message: condition.message,
                 reason: condition.reason,
-                status: condition.status,
-                type_: condition.type_,
+                status: condition.status.unwrap_or_default(),
+                type_: condition.type_.unwrap_or_default(),
             };
             conditions.into_iter().map(own).collect()
         });
@@ -95,8 +95,8 @@ fn set_status(status: ReplicationControllerStatus) -> ReplicaSetStatus {
             last_transition_time: condition.last_transition_time,
             message: condition.message,
             reason: condition.reason,
-            status: condition.status,
-            type_: condition.type_,
+            status: Some(condition.status),
+            type_: Some(condition.type_),
         };
         conditions.into_iter().map(of_set).collect()
     });

@@ -66,7 +66,8 @@ impl<T: Replicated> Replicas<T> {
 
     /// Returns the summaries of the active Pods, unless a Pod must be adopted, released or deleted.
     fn summaries(&self, set: &ReplicaSet) -> Option<Vec<Summary>> {
-        let (metadata, selector) = (&set.metadata, &set.spec.as_ref()?.selector);
+        let metadata = &set.metadata;
+        let selector = &set.spec.selector;
         let active = self.summaries.of(metadata.uid.as_deref()?);
         let orphans = self.context.cache.orphans::<Pod>(metadata.namespace.as_deref()?);
         let needs_pods = matches!(plan::step(set, active.len()), plan::Step::Delete(_))
@@ -79,7 +80,7 @@ impl<T: Replicated> Replicas<T> {
 
     /// Counts the terminating Pods, if the status reports them.
     fn count_terminating(&self, set: &ReplicaSet) -> Option<usize> {
-        let selector = &set.spec.as_ref()?.selector;
+        let selector = &set.spec.selector;
         let owned = self.terminating.as_ref()?.of(set.metadata.uid.as_deref()?);
         Some(Summary::count_matching(&owned, |labels| {
             selects!(selector, Some(labels))
@@ -116,8 +117,7 @@ fn is_still_terminating(pod: &Pod) -> bool {
 }
 
 fn matches_selector(set: &ReplicaSet, pod: &Pod) -> bool {
-    let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|selector| selects!(selector, pod.metadata.labels.as_ref()))
+    selects!(&set.spec.selector, pod.metadata.labels.as_ref())
 }
 
 impl<T: Replicated> Reconciler for Replicas<T> {

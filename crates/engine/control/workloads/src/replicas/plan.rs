@@ -35,17 +35,17 @@ pub(crate) fn step(set: &ReplicaSet, active: usize) -> Step {
 
 /// Returns `spec.replicas`, which defaults to 1.
 pub(crate) fn replicas(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 /// `spec.minReadySeconds`
 pub(crate) fn min_ready_s(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0)
+    set.spec.min_ready_seconds.unwrap_or(0)
 }
 
 /// Builds a Pod from the template, with a `generateName`.
 pub(crate) fn new_pod(set: &ReplicaSet, owner: OwnerReference) -> Pod {
-    let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
+    let template = set.spec.template.as_ref();
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let mut pod = pods::of_template(template.unwrap_or(&Default::default()), namespace, owner);
     pod.metadata.generate_name = Some(format!("{}-", set.metadata.name.as_deref().unwrap_or_default()));
@@ -64,8 +64,9 @@ pub(crate) fn status(
 ) -> ReplicaSetStatus {
     let template = set
         .spec
+        .template
         .as_ref()
-        .and_then(|spec| spec.template.as_ref()?.metadata.as_ref());
+        .and_then(|template| template.metadata.as_ref());
     let wanted = template.and_then(|metadata| metadata.labels.as_ref());
     let labeled = Summary::count_matching(active, |labels| {
         let mut wanted = wanted.into_iter().flatten();
@@ -78,12 +79,13 @@ pub(crate) fn status(
     let min_ready_s = min_ready_s(set);
     let before = set.status.as_ref().and_then(|status| status.conditions.clone());
     let mut conditions = before.unwrap_or_default();
+    let is_failure = |condition: &ReplicaSetCondition| condition.type_.as_deref() == Some(FAILURE);
     match failure {
-        None => conditions.retain(|condition| condition.type_ != FAILURE),
-        Some((reason, message)) if !conditions.iter().any(|condition| condition.type_ == FAILURE) => {
+        None => conditions.retain(|condition| !is_failure(condition)),
+        Some((reason, message)) if !conditions.iter().any(is_failure) => {
             conditions.push(ReplicaSetCondition {
-                type_: FAILURE.to_owned(),
-                status: "True".to_owned(),
+                type_: Some(FAILURE.to_owned()),
+                status: Some("True".to_owned()),
                 reason: Some(reason.to_owned()),
                 message: Some(message),
                 last_transition_time: Some(times::typed(now_unix_ms)),
@@ -130,7 +132,7 @@ mod tests {
     #[test]
     fn status_counts_pods_and_keeps_a_failure_until_recovery() {
         let mut set = set("a", 3);
-        set.spec.as_mut().unwrap().min_ready_seconds = Some(10);
+        set.spec.min_ready_seconds = Some(10);
         let pods = [
             pod("a", "n", "Running", Some(1)),
             pod("b", "n", "Running", Some(99)),

@@ -31,7 +31,7 @@ pub(crate) async fn present<O: Kind>(
         Choice::Keep(index) => Ok(RevisionLookup::Present(revisions[index].clone())),
         Choice::Renumber(index, number) => {
             let mut revision = ControllerRevision::clone(&revisions[index]);
-            revision.revision = number;
+            revision.revision = Some(number);
             let renumbered = Arc::new(control.objects.replace(&revision).await?);
             revisions[index] = renumbered.clone();
             Ok(RevisionLookup::Present(renumbered))

@@ -49,8 +49,8 @@ impl Owner<'_> {
                 owner_references: Some(vec![owner]),
                 ..ObjectMeta::default()
             },
-            data: Some(RawExtension(patch(self.template))),
-            revision: number,
+            data: RawExtension(patch(self.template)),
+            revision: Some(number),
         }
     }
 }
@@ -64,7 +64,7 @@ fn patch(template: &PodTemplateSpec) -> Value {
 
 /// Decodes the template of a revision, or returns `None` if it has no valid one.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let mut template = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
+    let mut template = revision.data.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
     engenho_client::typed::from_value(template, "io.k8s.api.core.v1.PodTemplateSpec").ok()
 }
@@ -85,10 +85,11 @@ pub(crate) fn choose(revisions: &[Arc<ControllerRevision>], present: &PodTemplat
     let is_present = |revision: &ControllerRevision| template(revision).as_ref() == Some(present);
     let (mut same, mut newest_other) = (None, 0);
     for (index, revision) in revisions.iter().enumerate() {
+        let own = revision.revision.unwrap_or(0);
         if !is_present(revision) {
-            newest_other = newest_other.max(revision.revision);
-        } else if same.is_none_or(|(_, number)| number <= revision.revision) {
-            same = Some((index, revision.revision));
+            newest_other = newest_other.max(own);
+        } else if same.is_none_or(|(_, number)| number <= own) {
+            same = Some((index, own));
         }
     }
     match same {
@@ -162,10 +163,7 @@ mod tests {
     #[test]
     fn a_revision_holds_a_patch_that_replaces_the_template() {
         let revision = &revisions("a")[0];
-        assert_eq!(
-            revision.data.as_ref().unwrap().0["spec"]["template"]["$patch"],
-            "replace"
-        );
+        assert_eq!(revision.data.0["spec"]["template"]["$patch"], "replace");
         assert_eq!(template(revision), Some(of("a")));
         let labels = revision.metadata.labels.as_ref().unwrap();
         assert_eq!(
@@ -178,11 +176,11 @@ mod tests {
     #[test]
     fn oldest_unused_revisions_are_pruned() {
         let all = revisions("a b c d e");
-        let is_live = |revision: &ControllerRevision| revision.revision == 1 || revision.revision == 5;
+        let is_live = |revision: &ControllerRevision| matches!(revision.revision, Some(1 | 5));
         let gone = |limit| -> Vec<i64> {
             surplus(&all, is_live, limit)
                 .iter()
-                .map(|revision| revision.revision)
+                .map(|revision| revision.revision.unwrap())
                 .collect()
         };
         assert_eq!(gone(Some(1)), [2, 3]);
@@ -194,13 +192,13 @@ mod tests {
     #[test]
     fn revisions_keep_fields_of_every_known_version() {
         for (json, set) in samples::<DaemonSet>() {
-            let present = set.spec.unwrap().template;
+            let present = set.spec.template;
             let mut data = json!({"spec": {"template": json["spec"]["template"]}});
             data["spec"]["template"]["$patch"] = "replace".into();
             assert_eq!(patch(&present), data);
             let stored = ControllerRevision {
-                data: Some(RawExtension(data)),
-                revision: 1,
+                data: RawExtension(data),
+                revision: Some(1),
                 ..ControllerRevision::default()
             };
             assert_eq!(choose(&[Arc::new(stored)], &present), Choice::Keep(0));

@@ -46,7 +46,7 @@ pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &
     let mut pod = pods::of_template(template, namespace, controller_reference(set));
     let pod_name = format!("{}-{ordinal}", name(set));
     pod.metadata.name = Some(pod_name.clone());
-    let service = set.spec.as_ref().and_then(|spec| spec.service_name.clone());
+    let service = set.spec.service_name.clone();
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(pod_name);
     spec.subdomain = service.filter(|service| !service.is_empty());
@@ -68,11 +68,7 @@ fn label(pod: &mut Pod, ordinal: i32) {
 
 /// Adds a volume for each claim template, replacing a template volume of the same name.
 fn mount(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
-    let templates = set
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.volume_claim_templates.as_deref());
-    let templates = templates.unwrap_or_default();
+    let templates = set.spec.volume_claim_templates.as_deref().unwrap_or_default();
     if templates.is_empty() {
         return;
     }

@@ -12,7 +12,6 @@ use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconcile
 use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::pod_control::{PodControl, event_message, slow_start};
 use crate::revisions::{self, Choice, Owner, RevisionLookup};
@@ -43,7 +42,7 @@ impl StatefulSets {
     async fn revisions(&self, set: &StatefulSet) -> Result<Vec<Arc<ControllerRevision>>, ControlError> {
         let cache = &self.context.cache;
         let matches_selector =
-            |revision: &ControllerRevision| selects!(selector(set), revision.metadata.labels.as_ref());
+            |revision: &ControllerRevision| selects!(&set.spec.selector, revision.metadata.labels.as_ref());
         adoption::of(cache, set, |_| true, matches_selector)
             .settle(&self.control.objects, set)
             .await
@@ -145,17 +144,8 @@ impl StatefulSets {
     }
 }
 
-static EVERYTHING: LabelSelector = LabelSelector {
-    match_expressions: None,
-    match_labels: None,
-};
-
-fn selector(set: &StatefulSet) -> &LabelSelector {
-    set.spec.as_ref().map_or(&EVERYTHING, |spec| &spec.selector)
-}
-
 fn matches_selector(set: &StatefulSet, pod: &Pod) -> bool {
-    identity::ordinal(set, pod).is_some() && selects!(selector(set), pod.metadata.labels.as_ref())
+    identity::ordinal(set, pod).is_some() && selects!(&set.spec.selector, pod.metadata.labels.as_ref())
 }
 
 impl Reconciler for StatefulSets {
@@ -163,7 +153,7 @@ impl Reconciler for StatefulSets {
 
     fn watch(self: Arc<Self>, on: &Watches) {
         on.for_kind::<StatefulSet>();
-        debounce::pods_of::<StatefulSet>(on, |set| set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1));
+        debounce::pods_of::<StatefulSet>(on, |set| set.spec.replicas.unwrap_or(1));
         on.reads::<PersistentVolumeClaim>().reads::<ControllerRevision>();
         on.watches::<Pod>(|change, cache| adoption::adopters::<Pod, StatefulSet>(change, cache, matches_selector));
         // A Pod may be waiting for a leftover claim to be deleted.
@@ -173,7 +163,7 @@ impl Reconciler for StatefulSets {
             };
             let sets = cache.in_namespace::<StatefulSet>(&change.key.namespace);
             let labels = claim.metadata.labels.as_ref();
-            let mine = sets.iter().filter(|set| selects!(selector(set), labels));
+            let mine = sets.iter().filter(|set| selects!(&set.spec.selector, labels));
             mine.map(|set| Key::of(&**set)).collect()
         });
     }
@@ -183,9 +173,7 @@ impl Reconciler for StatefulSets {
         let Some(set) = cache.get::<StatefulSet>(key) else {
             return Ok(Requeue::OnChange);
         };
-        let Some(spec) = set.spec.as_ref() else {
-            return Ok(Requeue::OnChange);
-        };
+        let spec = &set.spec;
         storage::check_size(spec).map_err(|what| ControlError::Other { what })?;
         let mut all = self.revisions(&set).await?;
         let pods = self.pods(&set).await?;

@@ -77,13 +77,7 @@ struct Wait;
 /// Computes the next steps and the status of a StatefulSet.
 pub(super) fn plan(view: View<'_>) -> Plan {
     let mut status = status(&view);
-    let Some(spec) = view.set.spec.as_ref() else {
-        return Plan {
-            is_ordered: true,
-            steps: Vec::new(),
-            status,
-        };
-    };
+    let spec = &view.set.spec;
     let is_terminating = view.set.metadata.deletion_timestamp.is_some();
     let mut planner = Planner {
         view,
@@ -286,12 +280,7 @@ fn is_rolling(spec: &StatefulSetSpec) -> bool {
 
 fn status(view: &View<'_>) -> StatefulSetStatus {
     let before = view.set.status.as_ref();
-    let min_ready_s = view
-        .set
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.min_ready_seconds)
-        .unwrap_or(0);
+    let min_ready_s = view.set.spec.min_ready_seconds.unwrap_or(0);
     let count = |counts: &dyn Fn(&Pod) -> bool| {
         let count = view.pods.iter().filter(|pod| counts(pod)).count();
         i32::try_from(count).ok().filter(|count| *count != 0)

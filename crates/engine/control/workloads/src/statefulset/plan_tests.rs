@@ -213,7 +213,7 @@ fn claims_cannot_multiply_a_large_selector() {
     let labels: serde_json::Map<_, _> = (0..1000).map(|at| (format!("k{at}"), json!("v"))).collect();
     for (claims, is_ok) in [(1, true), (1000, false)] {
         let more = json!({"selector": {"matchLabels": labels}, "volumeClaimTemplates": vec![json!({}); claims]});
-        let spec = set(1, "Parallel", &more).spec.unwrap();
+        let spec = set(1, "Parallel", &more).spec;
         assert_eq!(crate::statefulset::storage::check_size(&spec).is_ok(), is_ok);
     }
 }
@@ -221,7 +221,7 @@ fn claims_cannot_multiply_a_large_selector() {
 #[test]
 fn writes_keep_fields_of_every_known_version() {
     for (json, mut set) in samples::<StatefulSet>() {
-        let spec = set.spec.clone().unwrap();
+        let spec = set.spec.clone();
         let pod = sent(&new_pod(&set, &spec.template, "r", 0));
         assert_kept(
             &json["spec"]["template"]["spec"],

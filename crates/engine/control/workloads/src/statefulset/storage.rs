@@ -195,7 +195,7 @@ mod tests {
         ];
         for (when_deleted, when_scaled, ordinal, expected) in table {
             let set = set(when_deleted, when_scaled);
-            let spec = set.spec.as_ref().unwrap();
+            let spec = &set.spec;
             let found = owned(&set, spec, &pod(ordinal), ordinal, &claim(json!([])));
             let owners = found
                 .as_ref()
@@ -208,7 +208,7 @@ mod tests {
         }
         let released = owned(
             &set("Retain", "Retain"),
-            set("Retain", "Retain").spec.as_ref().unwrap(),
+            &set("Retain", "Retain").spec,
             &pod(0),
             0,
             &claim(json!([owner("apps/v1", "StatefulSet", "db", "set")])),
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn foreign_and_stale_claims_are_not_taken_over() {
         let set = set("Delete", "Delete");
-        let spec = set.spec.as_ref().unwrap();
+        let spec = &set.spec;
         let stale = claim(json!([owner("v1", "Pod", "db-0", "earlier")]));
         assert_eq!(owned(&set, spec, &pod(0), 0, &stale), None);
         assert!(is_left_over(spec, &stale, &pod(0)));
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn new_claims_are_labeled_as_selected() {
         let set = set("Delete", "Retain");
-        let claims = claims(&set, set.spec.as_ref().unwrap(), 4);
+        let claims = claims(&set, &set.spec, 4);
         let metadata = &claims[0].metadata;
         assert_eq!(metadata.name.as_deref(), Some("data-db-4"));
         assert_eq!(metadata.labels.as_ref().unwrap()["app"], "db");

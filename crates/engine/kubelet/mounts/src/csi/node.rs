@@ -153,6 +153,7 @@ fn csi_node(node: &Node) -> CSINode {
             }]),
             ..ObjectMeta::default()
         },
+        status: None,
         spec: CSINodeSpec::default(),
     }
 }
