@@ -66,6 +66,18 @@ enum Benchmark {
     Volumes(VolumesArgs),
     /// Measure volume backups and restores, with a directory and a distant S3 server; compare with restic
     Backups(BackupsArgs),
+    /// Measure the time from an empty machine to a wiki with 1 GiB in PostgreSQL, restored from a distant S3 server
+    Recovery(RecoveryArgs),
+}
+
+/// Arguments of `bench recovery`.
+#[derive(clap::Args)]
+pub(crate) struct RecoveryArgs {
+    /// rclone binary, which is the S3 server
+    #[arg(long, value_name = "FILE")]
+    rclone: PathBuf,
+    #[command(flatten)]
+    programs: crate::host_programs::HostPrograms,
 }
 
 /// Arguments of `bench backups`.
@@ -205,6 +217,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Benchmark::Store(args) => runtime.block_on(store::measure(&binary, &args)),
         Benchmark::Volumes(args) => node::measure_volumes(&binary, &args),
         Benchmark::Backups(args) => node::measure_backups(&binary, &args),
+        Benchmark::Recovery(args) => node::measure_recovery(&binary, &args),
     }?;
     match args.output {
         Output::Table => print!("{report}"),

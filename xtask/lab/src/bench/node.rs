@@ -9,6 +9,8 @@ mod dev;
 mod encryption;
 mod failures;
 mod pods;
+mod recovery;
+mod s3;
 mod services;
 mod slow_link;
 mod small;
@@ -26,7 +28,7 @@ use engenho_harness::{
 use self::containerd::Containerd;
 use super::api::progress;
 use super::report::{Report, Row};
-use super::{BackupsArgs, NodeArgs, SmallArgs, VolumesArgs};
+use super::{BackupsArgs, NodeArgs, RecoveryArgs, SmallArgs, VolumesArgs};
 
 const NAMESPACE: &str = "bench";
 const MIB: f64 = 1024.0 * 1024.0;
@@ -106,6 +108,21 @@ pub(crate) fn measure_backups(binary: &Path, args: &BackupsArgs) -> anyhow::Resu
         let bench = claims::Bench::new(testbed, &programs).await?;
         Box::pin(backups::measure(&bench, args, rows)).await
     })?;
+    Ok(Report::new(rows))
+}
+
+/// Measures the recovery of a wiki on an empty host, once for each class of its claim.
+pub(crate) fn measure_recovery(binary: &Path, args: &RecoveryArgs) -> anyhow::Result<Report> {
+    require_volumes()?;
+    let programs = args.programs.find()?;
+    let mut rows = Vec::new();
+    for class in [claims::PLAIN, "sized"] {
+        Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
+            let mut bench = claims::Bench::new(testbed, &programs).await?;
+            rows.push(Box::pin(recovery::measure(&mut bench, &args.rclone, class)).await?);
+            Ok(())
+        })?;
+    }
     Ok(Report::new(rows))
 }
 

@@ -16,7 +16,7 @@ mod marker;
 mod membership;
 mod operator;
 mod plan;
-mod postgres;
+pub(crate) mod postgres;
 mod prediction;
 mod reboots;
 mod resources;

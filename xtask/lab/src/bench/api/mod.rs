@@ -3,6 +3,7 @@
 //! Client and server share the machine, so wall-clock rates reflect both. Per-core targets use the server's CPU time
 //! only.
 
+mod history;
 mod lists;
 pub(crate) mod versus;
 mod watches;
@@ -35,6 +36,8 @@ pub(crate) enum Part {
     Watches,
     /// Creates and updates on one and three members
     Writes,
+    /// Writes with and without the history of changes
+    History,
     /// 5,000 Secrets at 200 requests per second
     Secrets,
 }
@@ -56,6 +59,9 @@ pub(crate) async fn measure(binary: &Path, args: &ApiArgs) -> anyhow::Result<Rep
         for members in [1, 3] {
             rows.extend(writes::throughput(binary, members, args.seconds).await?);
         }
+    }
+    if wanted(Part::History) {
+        rows.extend(history::measure(binary, args.seconds).await?);
     }
     if wanted(Part::Secrets) {
         rows.extend(writes::secrets(binary).await?);

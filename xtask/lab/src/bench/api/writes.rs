@@ -37,7 +37,8 @@ pub(crate) async fn throughput(binary: &Path, members: usize, seconds: u64) -> a
     Ok(rows)
 }
 
-async fn load(links: &[Connection], clients: u32, update: bool, seconds: u64) -> anyhow::Result<Samples> {
+/// Runs closed-loop clients that create or update ConfigMaps, and returns the latencies.
+pub(super) async fn load(links: &[Connection], clients: u32, update: bool, seconds: u64) -> anyhow::Result<Samples> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
     let mut tasks = JoinSet::new();
     let end = Instant::now() + Duration::from_secs(seconds);

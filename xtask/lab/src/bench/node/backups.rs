@@ -3,27 +3,23 @@
 //! restic creates each repository, so both programs derive their keys at the same cost. Every restore is verified.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use engenho_harness::volumes::claim;
-use engenho_harness::{Samples, free_port, run};
-use tokio::net::{TcpListener, TcpStream};
+use engenho_harness::{Samples, run};
 use tokio::process::Command;
 use xtask::binary::existing;
 
 use super::super::BackupsArgs;
 use super::super::api::progress;
 use super::super::report::Row;
+use super::NAMESPACE;
 use super::claims::{Bench, DEADLINE, PLAIN, until};
-use super::{NAMESPACE, slow_link};
+use super::s3::{BUCKET, CREDENTIALS, DistantS3};
 
-const ROUND_TRIP: Duration = Duration::from_millis(100);
-const BUCKET: &str = "bucket";
-const CREDENTIALS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 /// Each has a claim of its name. The first one's directory is what restic backs up.
 const CLASSES: [&str; 2] = [PLAIN, "sized"];
 /// Writes 256 MiB of random data, about as much text, and 4,096 random files of 16 KiB.
@@ -65,27 +61,8 @@ async fn timed(command: Command) -> anyhow::Result<Duration> {
 pub(super) async fn measure(bench: &Bench<'_>, args: &BackupsArgs, rows: &mut Vec<Row>) -> anyhow::Result<()> {
     let restic = existing(&args.restic)?;
     let scratch = tempfile::tempdir_in(bench.testbed.cluster.root())?;
-    std::fs::create_dir_all(scratch.path().join("s3").join(BUCKET))?;
     std::fs::write(scratch.path().join("passphrase"), "passphrase")?;
-    let server = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port(Ipv4Addr::LOCALHOST.into())));
-    let _rclone = Command::new(existing(&args.rclone)?)
-        .args([
-            "serve",
-            "s3",
-            "--auth-key",
-            "key,secret",
-            "--config",
-            "",
-            "--etag-hash",
-            "",
-        ])
-        .args(["--addr", &server.to_string()])
-        .arg(scratch.path().join("s3"))
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()?;
-    until("rclone listens", async || Ok(TcpStream::connect(server).await?)).await?;
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let s3 = DistantS3::start(&args.rclone, &scratch.path().join("s3"), Ipv4Addr::LOCALHOST).await?;
 
     progress("filling the claims");
     for class in CLASSES {
@@ -96,13 +73,10 @@ pub(super) async fn measure(bench: &Bench<'_>, args: &BackupsArgs, rows: &mut Ve
         bench,
         restic,
         scratch: scratch.path(),
-        endpoint: format!("http://{}", listener.local_addr()?),
+        endpoint: s3.endpoint.clone(),
         files: plain_directory(bench).await?,
     };
-    tokio::select! {
-        ended = slow_link::serve(listener, server, ROUND_TRIP) => ended.context("the slow link failed"),
-        compared = Box::pin(comparison.compare(args.rounds, rows)) => compared,
-    }?;
+    Box::pin(comparison.compare(args.rounds, rows)).await?;
     bench.clean_up().await
 }
 
