@@ -8,8 +8,8 @@ use engenho_apimachinery::storage_key::{self, Segments};
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::{Identity, Status, object};
 use engenho_catalog::Catalog;
+use foundation::sync::Slot;
 use serde_json::Value;
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::Access;
 use crate::api::{EntriesQuery, Entry, EventSummary, LIMIT_DEFAULT, ObjectRef, Page, Verb};
@@ -62,7 +62,7 @@ pub(crate) async fn page(
     user: &Identity,
     view: View,
     query: EntriesQuery,
-    permit: &Arc<OwnedSemaphorePermit>,
+    permit: &Arc<Slot>,
 ) -> Result<Page, Status> {
     let catalog = server.catalog();
     let selection = Selection::new(&query.selector, &catalog);

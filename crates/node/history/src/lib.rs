@@ -38,11 +38,12 @@ use engenho_apiserver::{Body, Identity, Status, body};
 use engenho_member::api::{Recorders, encryption};
 use engenho_member::keys::KeyStore;
 use foundation::finding::Findings;
+use foundation::sync::FairSlots;
 use http::{HeaderValue, Request, Response, header};
 use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::format::has_custody;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 pub use self::access::refuse_node;
 use self::api::{ENTRIES_PATH, OBJECTS_PATH, Page, Past, Unavailable};
@@ -53,7 +54,7 @@ pub use self::upkeep::register_calls;
 
 /// The history's directory within that of the replica.
 const DIRECTORY: &str = "changes";
-/// Maximum number of requests that read the history at once.
+/// Maximum number of requests that read the history at once. Administrators and tenants each have as many.
 const READERS_MAX: usize = 4;
 
 /// The history of one member, across the openings of its replica.
@@ -63,7 +64,7 @@ pub struct History {
     recorders: watch::Sender<Option<Arc<Recorder>>>,
     /// The directory of the replica that was opened last.
     replica_dir: Mutex<Option<PathBuf>>,
-    readers: Arc<Semaphore>,
+    readers: FairSlots,
 }
 
 /// Statistics for metrics. The counters start with the process.
@@ -87,7 +88,7 @@ impl History {
             shared: Arc::default(),
             recorders: watch::Sender::new(None),
             replica_dir: Mutex::default(),
-            readers: Arc::new(Semaphore::new(READERS_MAX)),
+            readers: FairSlots::new(READERS_MAX),
         })
     }
 
@@ -157,12 +158,7 @@ impl History {
             .linearize_patiently()
             .await
             .map_err(|error| storage.read_status(&error))?;
-        let permit = Arc::new(
-            Arc::clone(&self.readers)
-                .acquire_owned()
-                .await
-                .map_err(Status::internal)?,
-        );
+        let permit = Arc::new(self.readers.acquire(server.tenant_of(user).await).await);
         let recorder = self
             .recorder()
             .ok_or_else(|| Status::unavailable("this member's replica is not open"))?;

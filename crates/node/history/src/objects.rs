@@ -11,7 +11,7 @@ use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::storage::{Storage, parse_stored};
 use engenho_apiserver::{Identity, Status};
 use engenho_store::{KeyRange, RangeRequest};
-use tokio::sync::OwnedSemaphorePermit;
+use foundation::sync::Slot;
 
 use crate::access::Access;
 use crate::api::{At, ObjectsQuery, Past, PastObject, PastObjects, Unavailable, Verb};
@@ -39,7 +39,7 @@ pub(crate) async fn page(
     user: &Identity,
     recorder: &Recorder,
     query: ObjectsQuery,
-    permit: &Arc<OwnedSemaphorePermit>,
+    permit: &Arc<Slot>,
 ) -> Result<Past, Status> {
     let selection = Selection::new(&query.selector, &server.catalog());
     let target = target(server, &selection, query.at)?;

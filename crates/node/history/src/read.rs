@@ -99,7 +99,7 @@ impl Loader {
 
 /// Runs work that reads the disk.
 pub(crate) async fn blocking<T: Send + 'static>(
-    permit: &Arc<tokio::sync::OwnedSemaphorePermit>,
+    permit: &Arc<foundation::sync::Slot>,
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
     // The work outlives a request that times out, and keeps its permit meanwhile.

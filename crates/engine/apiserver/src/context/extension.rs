@@ -188,6 +188,11 @@ impl Loopback {
         self.0.deps.authorizer.authorize(attributes).await.allowed()
     }
 
+    /// Returns the tenant that a user counts as in [`foundation::sync::FairSlots`], or `None` for an administrator.
+    pub async fn tenant_of<'a>(&self, user: &'a Identity) -> Option<&'a str> {
+        (!self.is_administrator(user).await).then(|| crate::flowcontrol::shares::client_of(user))
+    }
+
     /// Returns whether a user may use every verb on every resource in the cluster.
     pub async fn is_administrator(&self, user: &Identity) -> bool {
         let everything = Attributes {

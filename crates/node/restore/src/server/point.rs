@@ -11,11 +11,11 @@ use engenho_apimachinery::storage_key::{self, Segments};
 use engenho_apiserver::extension::RequestInfo;
 use engenho_apiserver::{Body, BoxError, Status};
 use engenho_points::{Destination, Kit};
+use foundation::sync::FairSlots;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tokio::sync::Mutex;
 
 use super::{Asker, KitSource};
 use crate::kinds::{CRDS, NAMESPACES, qualified};
@@ -27,8 +27,10 @@ type Reply = PointReply<Box<RawValue>>;
 
 pub(super) struct Points {
     kit: KitSource,
-    /// The directory for the snapshot. Its lock lets one request at a time read a point.
-    scratch: Arc<Mutex<PathBuf>>,
+    /// The directory for the snapshots. It has one subdirectory for each slot.
+    scratch: PathBuf,
+    /// One administrator and one tenant at a time read a point.
+    slots: Arc<FairSlots>,
 }
 
 /// The scope in which a user may read a resource.
@@ -93,8 +95,8 @@ impl Points {
     pub(super) fn new(kit: KitSource, scratch: PathBuf) -> Self {
         // A crash may have left a snapshot.
         let _ = std::fs::remove_dir_all(&scratch);
-        let scratch = Arc::new(Mutex::new(scratch));
-        Self { kit, scratch }
+        let slots = Arc::new(FairSlots::new(1));
+        Self { kit, scratch, slots }
     }
 
     /// Returns the body at once, because the download may take longer than the timeout of a request.
@@ -103,9 +105,14 @@ impl Points {
         let at_ms = query.find("atMs").map(str::parse::<u64>).transpose();
         let at_ms = at_ms.map_err(|_| Status::bad_request("atMs must be a time in Unix milliseconds"))?;
         let filter = filter(asker, query.get("resource")).await?;
-        let (kit, scratch) = (Arc::clone(&self.kit), Arc::clone(&self.scratch));
+        let tenant = asker.server.tenant_of(asker.user).await.map(str::to_owned);
+        let scratch = self
+            .scratch
+            .join(if tenant.is_some() { "tenant" } else { "administrator" });
+        let kit = Arc::clone(&self.kit);
+        let slots = Arc::clone(&self.slots);
         let reply = async move {
-            let scratch = scratch.lock_owned().await;
+            let slot = slots.acquire(tenant.as_deref()).await;
             let kit = kit().await;
             let reading = tokio::task::spawn_blocking(move || {
                 let reply = kit.and_then(|kit| read(kit, &scratch, &filter, at_ms));
@@ -118,7 +125,9 @@ impl Points {
                         }
                     })
                 });
-                let _ = std::fs::remove_dir_all(&*scratch);
+                let _ = std::fs::remove_dir_all(&scratch);
+                // The work outlives a request that is cancelled, and keeps its slot meanwhile.
+                drop(slot);
                 serde_json::to_vec(&reply)
             });
             Ok::<_, BoxError>(Frame::data(Bytes::from(reading.await??)))

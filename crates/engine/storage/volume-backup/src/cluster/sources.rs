@@ -16,6 +16,7 @@ use engenho_apiserver::status::GroupResource;
 use engenho_apiserver::{Attributes, Body, Identity, Status, body};
 use engenho_client::Kind as _;
 use engenho_volume_api::DeletedClaim;
+use foundation::sync::FairSlots;
 use foundation::task;
 use futures_util::future::join_all;
 use http::{Request, Response, header};
@@ -24,7 +25,7 @@ use kube::ResourceExt;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::objects::{REPOSITORIES, RESTORES, Repository, unix_ms};
@@ -67,7 +68,7 @@ pub fn install_sources(
         cluster,
         is_enabled: Box::new(is_enabled),
         runner: Arc::default(),
-        slots: [(); 2].map(|()| Arc::new(Semaphore::new(QUERIES_MAX))),
+        slots: FairSlots::new(QUERIES_MAX),
     }));
 }
 
@@ -76,7 +77,7 @@ struct Queries {
     cluster: String,
     is_enabled: Box<dyn Fn() -> bool + Send + Sync>,
     runner: Arc<Runner>,
-    slots: [Arc<Semaphore>; 2],
+    slots: FairSlots,
 }
 
 /// The namespace of a query.
@@ -113,9 +114,9 @@ impl Handler for Queries {
         }
         let storage = server.storage();
         storage.linearize().await.map_err(|error| storage.read_status(&error))?;
-        let subject = subject(server, &info.namespace, server.is_administrator(user).await)?;
-        let slots = Arc::clone(&self.slots[usize::from(subject.incarnation.is_none())]);
-        let slot = timeout(SLOT_DEADLINE, slots.acquire_owned()).await;
+        let tenant = server.tenant_of(user).await;
+        let subject = subject(server, &info.namespace, tenant.is_none())?;
+        let slot = timeout(SLOT_DEADLINE, self.slots.acquire(tenant)).await;
         let slot = slot.map_err(|_| Status::unavailable("this member is busy with other restores: try again"))?;
         let readings = self.readings(server, &subject)?;
         let (content_type, body) = if &*info.name == SOURCES {
