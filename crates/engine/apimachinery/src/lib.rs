@@ -4,6 +4,7 @@
 //! The crate is pure: it has no clock, runtime or I/O. It does not depend on `k8s-openapi`, so that the API server's
 //! crates compile without waiting for it. Macros such as [`label_selector!`] read that crate's structs instead.
 
+pub mod claims;
 pub mod cron;
 pub mod duration;
 pub mod events;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::Method;
 use k8s_openapi::Resource;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -17,6 +17,17 @@ use crate::typed::{Kind, ObjectMeta};
 pub(crate) type Decode<T> = fn(&[u8]) -> serde_json::Result<T>;
 
 const STATUS: Option<&str> = Some("status");
+
+/// Returns the options that delete only the object with this UID, and never a later one of its name.
+pub fn only_uid(uid: Option<String>) -> DeleteOptions {
+    DeleteOptions {
+        preconditions: Some(Preconditions {
+            uid,
+            resource_version: None,
+        }),
+        ..DeleteOptions::default()
+    }
+}
 
 /// A change to an object.
 #[derive(Debug, Clone, Copy)]

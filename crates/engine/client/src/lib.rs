@@ -26,12 +26,12 @@ mod kubeconfig;
 mod tests;
 pub mod typed;
 
-pub use api::{Api, Patch};
+pub use api::{Api, Patch, only_uid};
 pub use client::{Body, BoxError, Client, Payload, WatchGroup, read_body};
 pub use collection::Selector;
 pub use error::{Error, Result, Status};
 pub use informer::{Listed, Subscription, Watch, WatchEvent, skip_on_panic};
-pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
+pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions;
 #[cfg(feature = "kube")]
 pub use kubeconfig::KubeContext;
 pub use typed::{Key, Kind};

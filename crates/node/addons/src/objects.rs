@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use anyhow::{Context, Result, anyhow};
 use engenho_apimachinery::json::{items, text};
-use engenho_client::{Api, Client, DeleteOptions, Error, Payload, Preconditions};
+use engenho_client::{Api, Client, DeleteOptions, Error, Payload, only_uid};
 use http::Method;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceList;
@@ -108,11 +108,7 @@ pub(crate) fn has_finalizers(object: &Value) -> bool {
 pub(crate) async fn delete(client: &Client, entry: &Entry) -> Result<bool> {
     let options = DeleteOptions {
         propagation_policy: Some("Background".to_owned()),
-        preconditions: Some(Preconditions {
-            uid: Some(entry.uid.clone()),
-            resource_version: None,
-        }),
-        ..DeleteOptions::default()
+        ..only_uid(Some(entry.uid.clone()))
     };
     match collection(client, entry).delete(&entry.name, &options).await {
         Ok(()) => Ok(true),

@@ -63,17 +63,26 @@ pub struct ObjectsQuery {
     pub next: Option<String>,
 }
 
-fn url(path: &str, selector: &Selector, more: &[(&str, Option<String>)]) -> String {
-    let selected = [
-        ("namespace", selector.namespace.clone()),
-        ("resource", selector.resource.clone()),
-        ("name", selector.name.clone()),
-    ];
-    let pairs = selected.iter().chain(more);
+/// Returns a path with a query of the parameters that are not empty.
+pub fn url(path: &str, parameters: &[(&str, impl AsRef<str>)]) -> String {
+    let given = parameters.iter().filter(|(_, value)| !value.as_ref().is_empty());
     let query = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(pairs.filter_map(|(name, value)| Some((name, value.as_ref()?))))
+        .extend_pairs(given)
         .finish();
     format!("{path}?{query}")
+}
+
+impl Selector {
+    fn url(&self, path: &str, more: &[(&str, Option<String>)]) -> String {
+        let selected = [
+            ("namespace", self.namespace.clone()),
+            ("resource", self.resource.clone()),
+            ("name", self.name.clone()),
+        ];
+        let pairs = selected.iter().chain(more);
+        let pairs = pairs.map(|(name, value)| (*name, value.as_deref().unwrap_or_default()));
+        url(path, &Vec::from_iter(pairs))
+    }
 }
 
 impl EntriesQuery {
@@ -85,7 +94,7 @@ impl EntriesQuery {
             ("limit", self.limit.map(|limit| limit.to_string())),
             ("next", self.next.clone()),
         ];
-        url(ENTRIES_PATH, &self.selector, &more)
+        self.selector.url(ENTRIES_PATH, &more)
     }
 }
 
@@ -97,7 +106,7 @@ impl ObjectsQuery {
             At::BeforeDeletion => ("beforeDeletion", Some("true".to_owned())),
             At::Revision(revision) => ("revision", Some(revision.to_string())),
         };
-        url(OBJECTS_PATH, &self.selector, &[at, ("next", self.next.clone())])
+        self.selector.url(OBJECTS_PATH, &[at, ("next", self.next.clone())])
     }
 }
 

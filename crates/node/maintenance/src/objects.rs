@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_apimachinery::maintenance::{DRAINED, has};
-use engenho_client::{Client, DeleteOptions, Kind, Patch, Preconditions, Selector};
+use engenho_client::{Client, DeleteOptions, Kind, Patch, Selector, only_uid};
 use engenho_lifecycle::replacement::REPLACE;
 use engenho_member::settings::ClusterSettings;
 use engenho_volume_api::Volume;
@@ -129,11 +129,7 @@ impl Objects {
         let metadata = &pod.metadata;
         let options = DeleteOptions {
             grace_period_seconds: Some(FORCED_GRACE_S),
-            preconditions: Some(Preconditions {
-                uid: metadata.uid.clone(),
-                resource_version: None,
-            }),
-            ..DeleteOptions::default()
+            ..only_uid(metadata.uid.clone())
         };
         let pods = self
             .client

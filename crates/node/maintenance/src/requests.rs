@@ -100,7 +100,7 @@ impl Maintenance {
         let mut members = Vec::from_iter(self.member.membership_view().members());
         members.retain(|id| {
             let levels = states.get(id).map(|state| state.heartbeat.levels);
-            levels.is_some_and(|levels| levels != Default::default() && !format::has_custody(levels.max))
+            levels.is_some_and(format::Levels::predates_custody)
         });
         members
     }

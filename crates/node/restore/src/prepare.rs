@@ -155,7 +155,7 @@ impl<'a> Planner<'a> {
                  restore KIND/NAME -n kube-system` for your objects in it",
             ));
         }
-        let url = wire::url(KINDS_PATH, &[("namespace", target), ("kind", word), ("name", name)]);
+        let url = engenho_history::api::url(KINDS_PATH, &[("namespace", target), ("kind", word), ("name", name)]);
         let survey = cluster.read(&url).await.map_err(|error| match error.code() {
             Some(400) => usage(api::message(&error)),
             Some(404) => refused("this member runs an older release, or is not engenho: run `engenho upgrade` first"),

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::api::{Cluster, failure};
 use crate::journal::RESTORED_FROM;
 use crate::kinds::{CRDS, NAMESPACES};
-use crate::wire::{self, Item, OBJECT_BYTES_MAX, POINT_PATH, PointReply};
+use crate::wire::{Item, OBJECT_BYTES_MAX, POINT_PATH, PointReply};
 
 /// Time in which a member must download and read a recovery point.
 const POINT_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -178,7 +178,7 @@ async fn point(cluster: &Cluster, selector: &Selector, at_ms: Option<u64>) -> Re
         ("atMs", &at_ms),
     ];
     let parameters = parameters.map(|(name, value)| (name, value.as_deref().unwrap_or_default()));
-    let url = wire::url(POINT_PATH, &parameters);
+    let url = engenho_history::api::url(POINT_PATH, &parameters);
     match cluster.read_within(&url, POINT_TIMEOUT).await {
         Ok(PointReply::Found { time_ms, items }) => Ok(Ok(Earlier {
             source: Source::RecoveryPoint { time_ms },

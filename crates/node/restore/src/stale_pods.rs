@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use engenho_apimachinery::json::{at, int, items, text, uid};
+use engenho_apimachinery::claims::named_in;
+use engenho_apimachinery::json::{at, int, uid};
 use engenho_client::Error;
 use foundation::Wait;
 use serde_json::{Value, json};
@@ -18,11 +19,6 @@ use crate::writer::Writer;
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(30);
-
-fn uses(pod_spec: &Value, claims: &[&str]) -> bool {
-    let mut volumes = items(&pod_spec["volumes"]).iter();
-    volumes.any(|volume| claims.contains(&text(&volume["persistentVolumeClaim"]["claimName"])))
-}
 
 fn is_owned(object: &Value, uids: &[String]) -> bool {
     owners(object)
@@ -37,6 +33,7 @@ pub(crate) async fn retire(writer: &Writer<'_>, kinds: &[Kind], steps: &[Step], 
         return Ok(());
     };
     let all_sets = cluster.list(sets, namespace).await?;
+    let has_claim = |pod_spec: &Value| named_in(pod_spec).any(|claim| claims.contains(&claim));
     let mut stale = Vec::new();
     // An interrupted restore may have replaced the workload, so those that are kept count too.
     for step in steps
@@ -63,7 +60,7 @@ pub(crate) async fn retire(writer: &Writer<'_>, kinds: &[Kind], steps: &[Step], 
             let path = sets.path(namespace, name(set));
             let Some(set) = cluster.get(&path).await? else { continue };
             let is_current = set["metadata"]["annotations"][REVISION] == workload["metadata"]["annotations"][REVISION];
-            if !is_current && uses(at(&set, "spec.template.spec"), claims) {
+            if !is_current && has_claim(at(&set, "spec.template.spec")) {
                 if int(at(&set, "spec.replicas")) > 0 {
                     cluster.patch(&path, &json!({"spec": {"replicas": 0}})).await?;
                 }
@@ -73,7 +70,7 @@ pub(crate) async fn retire(writer: &Writer<'_>, kinds: &[Kind], steps: &[Step], 
         stale.extend(own);
     }
     for pod in cluster.list(pods, namespace).await? {
-        if is_owned(&pod, &stale) && uses(&pod["spec"], claims) {
+        if is_owned(&pod, &stale) && has_claim(&pod["spec"]) {
             cluster.delete(&pods.path(namespace, name(&pod)), uid(&pod)).await?;
         }
     }

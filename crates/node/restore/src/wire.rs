@@ -44,12 +44,3 @@ pub(crate) struct Item<T> {
     pub resource: String,
     pub object: T,
 }
-
-/// Returns a path with the parameters that are not empty.
-pub(crate) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
-    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let query = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(given)
-        .finish();
-    format!("{path}?{query}")
-}

@@ -2,21 +2,13 @@
 //!
 //! Every authenticated user may read both, through any member. The server filters by the user's current rights.
 
-use engenho_history::api::{EventSummary, FieldChange, ObjectRef};
+use engenho_history::api::{EventSummary, FieldChange, ObjectRef, url};
 use serde::{Deserialize, Serialize};
 
 /// Path of the timeline. It responds with a [`Timeline`].
 pub const TIMELINE_PATH: &str = "/apis/status.engenho.io/timeline";
 /// Path of the last logs. It responds with [`LastLogs`].
 pub const LAST_LOGS_PATH: &str = "/apis/status.engenho.io/lastlogs";
-
-pub(crate) fn url(path: &str, parameters: &[(&str, Option<&str>)]) -> String {
-    let set = parameters.iter().filter_map(|(name, value)| Some((name, (*value)?)));
-    let query = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(set)
-        .finish();
-    format!("{path}?{query}")
-}
 
 /// A request for a page of the timeline.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,7 +42,10 @@ impl TimelineQuery {
             ("all", self.all.then_some("true")),
             ("next", self.next.as_deref()),
         ];
-        url(TIMELINE_PATH, &parameters)
+        url(
+            TIMELINE_PATH,
+            &parameters.map(|(name, value)| (name, value.unwrap_or_default())),
+        )
     }
 
     pub(crate) fn parse(parameter: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
@@ -150,7 +145,10 @@ pub struct Item {
 
 /// Returns the path and query of the kept logs of a namespace, or of the newest one of a pod's name.
 pub fn last_logs_url(namespace: &str, pod: Option<&str>) -> String {
-    url(LAST_LOGS_PATH, &[("namespace", Some(namespace)), ("pod", pod)])
+    url(
+        LAST_LOGS_PATH,
+        &[("namespace", namespace), ("pod", pod.unwrap_or_default())],
+    )
 }
 
 /// The failed and deleted pods whose last log is kept.

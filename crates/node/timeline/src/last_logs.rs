@@ -8,6 +8,7 @@ use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::status::GroupResource;
 use engenho_apiserver::{Attributes, Identity, Status, object};
+use engenho_history::api::url;
 use foundation::ordered::Order;
 use futures_util::{StreamExt, stream};
 use http::Method;
@@ -15,7 +16,7 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use crate::SYSTEM;
-use crate::api::{LastLog, LastLogs, url};
+use crate::api::{LastLog, LastLogs};
 
 const NODES_AT_ONCE: usize = 32;
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +36,7 @@ pub(crate) async fn find(
     }
     let namespace_uid = authorize(server, user, namespace, pod.unwrap_or_default()).await?;
     let parameters = [("pod", pod), ("namespaceUID", namespace_uid.as_deref())];
+    let parameters = parameters.map(|(name, value)| (name, value.unwrap_or_default()));
     let path = url(&format!("lastLogs/{namespace}"), &parameters);
     let mut found = LastLogs::default();
     let mut nodes = Vec::new();

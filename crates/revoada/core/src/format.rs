@@ -102,6 +102,11 @@ impl Levels {
     pub const fn contains(self, level: u32) -> bool {
         self.min <= level && level <= self.max
     }
+
+    /// Returns whether a member has announced a release without [`CUSTODY`]. False until it has announced any.
+    pub fn predates_custody(self) -> bool {
+        self != Self::default() && !has_custody(self.max)
+    }
 }
 
 impl fmt::Display for Levels {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use engenho_client::{Api, Client, DeleteOptions, Patch, Payload, Preconditions, Selector};
+use engenho_client::{Api, Client, Patch, Payload, Selector, only_uid};
 use engenho_volume_api::{ClaimRef, SavedBinding, SwitchCommit, SwitchPhase, SwitchSpec, VolumeSwitch};
 use http::Method;
 use k8s_openapi::Resource;
@@ -220,13 +220,7 @@ impl Switch {
 
     /// Deletes the object. After a failure, the leader does so when the lease ends.
     async fn remove(&self) {
-        let only = DeleteOptions {
-            preconditions: Some(Preconditions {
-                uid: self.object.metadata.uid.clone(),
-                resource_version: None,
-            }),
-            ..DeleteOptions::default()
-        };
+        let only = only_uid(self.object.metadata.uid.clone());
         let _ = with_timeout(self.api.delete(self.object.name(), &only)).await;
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_client::{Client, DeleteOptions, Error, Patch, Preconditions};
+use engenho_client::{Client, DeleteOptions, Error, Patch, only_uid};
 use foundation::Backoff;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -246,11 +246,7 @@ impl StatusManager {
 pub(crate) fn immediately(uid: String) -> DeleteOptions {
     DeleteOptions {
         grace_period_seconds: Some(0),
-        preconditions: Some(Preconditions {
-            uid: Some(uid),
-            resource_version: None,
-        }),
-        ..DeleteOptions::default()
+        ..only_uid(Some(uid))
     }
 }
 

@@ -118,7 +118,8 @@ pub(crate) fn is_annotation(key: &str) -> bool {
         .is_some_and(|(prefix, _)| PRE.contains(&prefix) || POST.contains(&prefix))
 }
 
-pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
+/// Returns whether a pod has a claim of its namespace as a volume, also as an ephemeral one.
+pub fn uses(pod: &Pod, claim: &str) -> bool {
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.any(|volume| claim_of(pod, volume).as_deref() == Some(claim))
 }

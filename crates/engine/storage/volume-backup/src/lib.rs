@@ -41,6 +41,7 @@ use foundation::clock::now_ms;
 pub use claim::ClaimName;
 pub use config::{BackupConfig, Keep, RepositoryConfig, Schedule, require_mounted};
 pub use holder::{Epoch, Writer, site};
+pub use hooks::uses as uses_claim;
 pub use notice::Verification;
 pub use service::{BackupSetup, Host, VolumeBackups, saved_records, saved_verifications};
 

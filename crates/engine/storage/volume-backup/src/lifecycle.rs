@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_client::KubeContext;
-use engenho_client::{Api, Client, DeleteOptions, Patch, Preconditions, Selector};
+use engenho_client::{Api, Client, DeleteOptions, Patch, Selector, only_uid};
 pub use engenho_volume_api::DeletedClaim;
 use engenho_volume_api::{Undeletion, Volume, VolumeRevert, handle_of};
 use foundation::failure::refused;
@@ -199,13 +199,7 @@ impl Claims {
 
     /// Erases kept data, and waits until its nodes have confirmed that. Returns the number of its snapshots that stay.
     pub async fn erase(&self, deleted: &DeletedClaim, progress: &dyn Fn(&str)) -> Result<usize> {
-        let options = DeleteOptions {
-            preconditions: Some(Preconditions {
-                uid: deleted.metadata.uid.clone(),
-                resource_version: None,
-            }),
-            ..DeleteOptions::default()
-        };
+        let options = only_uid(deleted.metadata.uid.clone());
         api::call("ask for the erasure", self.api().delete(deleted.name(), &options)).await?;
         let mut waiter = Waiter::new(DEADLINE, progress);
         while self.current(deleted).await?.is_some() {

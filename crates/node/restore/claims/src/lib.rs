@@ -81,7 +81,3 @@ async fn sources(client: &Client, namespace: &str) -> Result<Sources> {
     let reply = call("look for backups and kept data", query).await?;
     serde_json::from_slice(&reply).context("failed to decode the list of backups: use the cluster's release")
 }
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}

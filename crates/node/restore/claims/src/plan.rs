@@ -1,21 +1,17 @@
 //! The decision on each claim, and the objects that carry it out. It does no I/O.
 
 use anyhow::{Result, bail, ensure};
+use engenho_apimachinery::claims::{is_binding_annotation, named_in};
+use engenho_apimachinery::json::text;
 use engenho_volume_backup::restore::request::{BEGAN, Pause, Phase, RestoreSpec, SOURCE, Sources, TEMPORARY};
 use foundation::human::{bytes, rfc3339};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{Origin, Request, Source, choice, text};
+use crate::{Origin, Request, Source, choice};
 
 const GROUP: &str = engenho_volume_backup::cluster::GROUP;
 const NAME_BYTES_MAX: usize = 253;
-/// Prefixes of the annotations that record the binding of a claim.
-const BINDING_PREFIXES: [&str; 3] = [
-    "pv.kubernetes.io/",
-    "volume.kubernetes.io/",
-    "volume.beta.kubernetes.io/storage-p",
-];
 
 /// The objects of the target namespace.
 #[derive(Default)]
@@ -145,11 +141,6 @@ fn restore_name(claim: &str) -> String {
 
 fn named<'a>(objects: &'a [Value], name: &str) -> Option<&'a Value> {
     objects.iter().find(|object| object["metadata"]["name"] == name)
-}
-
-pub(crate) fn uses(pod: &Value, claim: &str) -> bool {
-    let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
-    volumes.any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
 }
 
 /// The state of a Restore.
@@ -309,7 +300,9 @@ fn decide_claim(request: &Request, sources: &Sources, present: &Present, old: &V
     if claim.is_none() {
         plan.steps.claim = Some(new_claim(request, old, Some(source)));
     }
-    let is_stopped = |pod: &&Value| replaces.is_some() && uses(pod, name) && !pod["spec"]["nodeName"].is_null();
+    let is_stopped = |pod: &&Value| {
+        replaces.is_some() && named_in(&pod["spec"]).any(|used| used == name) && !pod["spec"]["nodeName"].is_null()
+    };
     for pod in present.pods.iter().filter(is_stopped) {
         let pod_name = text(&pod["metadata"]["name"]).to_owned();
         let mut owners = pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
@@ -399,7 +392,7 @@ fn new_restore(request: &Request, sources: &Sources, source: &Source, replaces: 
 fn new_claim(request: &Request, old: &Value, source: Option<&Source>) -> Value {
     let own = &old["metadata"];
     let mut annotations = own["annotations"].as_object().cloned().unwrap_or_default();
-    annotations.retain(|key, _| !BINDING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
+    annotations.retain(|key, _| !is_binding_annotation(key));
     let mut spec = old["spec"].as_object().cloned().unwrap_or_default();
     // A claim without a class has its volume from an administrator.
     let is_static =

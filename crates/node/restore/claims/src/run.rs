@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_client::{Api, Client, DeleteOptions, Patch, Preconditions};
+use engenho_apimachinery::claims::named_in;
+use engenho_client::{Api, Client, Patch, only_uid};
 use engenho_volume_backup::restore::request::{self, Pause, Phase};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::plan::{Progress, uses};
+use crate::plan::Progress;
 use crate::{Action, ClaimPlan, Plan, call, core_path, list};
 
 const POLL: Duration = Duration::from_millis(250);
@@ -92,13 +93,7 @@ impl Run<'_> {
     }
 
     async fn delete(&self, claim: &ClaimPlan, uid: Option<String>) -> Result<()> {
-        let options = DeleteOptions {
-            preconditions: Some(Preconditions {
-                uid,
-                resource_version: None,
-            }),
-            ..DeleteOptions::default()
-        };
+        let options = only_uid(uid);
         let deletion = async {
             match self.restores().delete(&claim.restore_name(), &options).await {
                 Err(error) if error.code() == Some(404) => Ok(()),
@@ -202,7 +197,10 @@ impl Run<'_> {
             return Ok(());
         }
         let pods = list(self.client, &core_path(self.namespace, "pods")).await?;
-        if waited < SCHEDULING_DELAY && pods.iter().any(|pod| uses(pod, &claim.name)) {
+        let is_used = pods
+            .iter()
+            .any(|pod| named_in(&pod["spec"]).any(|used| used == claim.name));
+        if waited < SCHEDULING_DELAY && is_used {
             return Ok(());
         }
         let node = claim.source.as_ref().map_or("", |source| &source.node);

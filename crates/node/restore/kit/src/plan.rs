@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::claims::named_in;
 use engenho_apimachinery::json::{flag, int, items, items_mut, text};
 use engenho_apimachinery::required_nodes;
 use engenho_import_plan::SUSPENDED_BY_RESTORE;
@@ -139,9 +140,7 @@ pub(crate) fn adapt_pod(pod: &mut Value, node: &str, claims: &BTreeSet<String>) 
 }
 
 fn claims_of(pod: &Value) -> impl Iterator<Item = String> {
-    let volumes = items(&pod["spec"]["volumes"]).iter();
-    let names = volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
-    names.map(|name| format!("{}/{name}", text(&pod["metadata"]["namespace"])))
+    named_in(&pod["spec"]).map(|name| format!("{}/{name}", text(&pod["metadata"]["namespace"])))
 }
 
 /// Raises the generation of a pod that waits on its node for a claim. That ends its kubelet's backoff.
@@ -151,14 +150,6 @@ pub(crate) fn wake_pod(pod: &mut Value, claim: &str) -> Change {
         pod["metadata"]["generation"] = json!(int(&pod["metadata"]["generation"]).saturating_add(1));
     }
     Change::update_if(is_waiting)
-}
-
-/// Returns whether a pod has a claim as a volume, and has not ended.
-pub(crate) fn uses(pod: &Pod, claim: &str) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let mut claims = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
-    !matches!(phase, Some("Succeeded" | "Failed")) && claims.any(|source| source.claim_name == claim)
 }
 
 /// Returns whether a pod's node name, node selector and node affinity let it run on a node.

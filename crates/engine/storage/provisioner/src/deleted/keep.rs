@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::claims::is_binding_annotation;
 use engenho_controller_runtime::{ControlError, Kind, controller_of, times};
 use engenho_volume_api::local_path::shared_node;
 use engenho_volume_api::{ClaimRef, DeletedClaim, REPLACED_DATA, TOPOLOGY_KEY, handle_of};
@@ -27,12 +28,6 @@ pub(crate) const PROTECT: &str = DeletedClaim::REPLACED_ANNOTATION;
 const LOCAL_PATH: &str = "engenho.io/local-path";
 /// Maximum number of deleted claims that are remembered.
 const RECENT_MAX: usize = 512;
-/// Prefixes of the annotations that record the binding of a claim.
-const BINDING_PREFIXES: [&str; 3] = [
-    "pv.kubernetes.io/",
-    "volume.kubernetes.io/",
-    "volume.beta.kubernetes.io/storage-p",
-];
 
 /// The claims that were deleted last. A claim is gone before its volume is released.
 #[derive(Default)]
@@ -199,7 +194,7 @@ fn template(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) ->
         }});
     };
     let mut annotations = claim.metadata.annotations.clone().unwrap_or_default();
-    annotations.retain(|key, _| !BINDING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
+    annotations.retain(|key, _| !is_binding_annotation(key));
     let labels = claim.metadata.labels.clone().unwrap_or_default();
     json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": claim.spec})
 }

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use engenho_client::only_uid;
 use engenho_mounts::local_path::{LocalVolume, MOVED_TO, VolumeState, directory_of, is_on};
 use engenho_replica_store::{Entry, Error as StoreError};
 use engenho_volume_api::local_path::is_shared;
@@ -18,7 +19,7 @@ use kube::ResourceExt;
 
 use super::image::{new_spec, successor};
 use super::import::{ImportLock, Plan, Replaced};
-use super::rebind::{directory_volume, only, wait_for};
+use super::rebind::{directory_volume, wait_for};
 use super::{
     Binding, Kind, LocalNode, Rebound, blocking, foreign, has_ended, in_use, is_retained, new_claim, new_volume_name,
     refusal, volume_mode,
@@ -115,7 +116,11 @@ impl LocalNode {
         let volumes = self.client.all::<PersistentVolume>();
         for volume in former {
             let name = volume.name_any();
-            api::call("delete a PersistentVolume", volumes.delete(&name, &only(volume.uid()))).await?;
+            api::call(
+                "delete a PersistentVolume",
+                volumes.delete(&name, &only_uid(volume.uid())),
+            )
+            .await?;
             let gone = wait_for(format!("the deletion of PersistentVolume {name}")).until(async || {
                 ensure!(
                     self.get::<PersistentVolume>(&name).await?.is_none(),

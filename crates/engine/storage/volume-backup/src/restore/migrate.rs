@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use engenho_apimachinery::claims::is_binding_annotation;
 use engenho_client::{Patch, Selector};
 use engenho_mounts::local_path::{VolumeLock, directory_of, is_on};
 use engenho_mounts::switch::{self, Switch};
@@ -39,12 +40,8 @@ use crate::protocol::Data;
 use crate::{ClaimName, api, fstab, tree};
 
 const EXPORT_DEADLINE: Duration = Duration::from_secs(24 * 3600);
-/// Prefixes of the annotations that describe a claim's binding.
-const BINDING_ANNOTATIONS: [&str; 3] = [
-    "pv.kubernetes.io/",
-    "volume.kubernetes.io/",
-    "volume.beta.kubernetes.io/",
-];
+/// The legacy annotation that overrides a claim's `storageClassName`.
+const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The settings that a claim is to get. Those that are `None` stay, or follow from the class.
 #[derive(Debug, Clone, Default)]
@@ -589,7 +586,7 @@ pub(super) fn staging(root: &Path, old: &PersistentVolume) -> PathBuf {
 fn unbound(old: &PersistentVolumeClaim) -> PersistentVolumeClaim {
     let mut claim = old.clone();
     let annotations = claim.annotations_mut();
-    annotations.retain(|key, _| !BINDING_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix)));
+    annotations.retain(|key, _| !is_binding_annotation(key) && key != BETA_CLASS);
     claim.metadata.uid = None;
     let spec = claim.spec.get_or_insert_default();
     spec.volume_name = None;

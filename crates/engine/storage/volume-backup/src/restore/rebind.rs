@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_client::{DeleteOptions, Kind as _, Patch, Preconditions};
+use engenho_client::{Kind as _, Patch};
 use engenho_mounts::local_path::{ADOPTED, PROVISIONERS, directory_of, recreate_volume, saved_volume};
 use engenho_volume_api::local_path::{SHARED, SHARED_NODE};
 use engenho_volume_api::{TOPOLOGY_KEY, handle_of};
@@ -24,17 +24,6 @@ const CONTROLLER_DEADLINE: Duration = Duration::from_secs(60);
 
 pub(super) fn wait_for(what: String) -> Wait {
     Wait::new(what, CONTROLLER_DEADLINE).every(Duration::from_millis(200))
-}
-
-/// Returns the options that delete only the object with this UID.
-pub(super) fn only(uid: Option<String>) -> DeleteOptions {
-    DeleteOptions {
-        preconditions: Some(Preconditions {
-            uid,
-            resource_version: None,
-        }),
-        ..DeleteOptions::default()
-    }
 }
 
 impl LocalNode {

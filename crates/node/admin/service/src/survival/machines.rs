@@ -8,7 +8,7 @@ use engenho_member::api::member_name;
 use engenho_survival::{Machine, Presence, SoleRelay, Traffic};
 use revoada::Member;
 use revoada::member::MemberStatus;
-use revoada_core::{Class, MemberId, format};
+use revoada_core::{Class, MemberId};
 
 use super::Members;
 
@@ -68,8 +68,7 @@ pub(super) fn has_unreported_images(member: &Member) -> bool {
     let view = member.membership_view();
     let peers = member.watch_peer_states().borrow().clone();
     peers.iter().any(|(id, peer)| {
-        let levels = peer.heartbeat.levels;
-        let is_older = levels != Default::default() && !format::has_custody(levels.max);
+        let is_older = peer.heartbeat.levels.predates_custody();
         is_older && peer.liveness.is_alive() && view.chain().class(id).is_some_and(|class| class != Class::Witness)
     })
 }

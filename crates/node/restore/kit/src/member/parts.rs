@@ -12,9 +12,9 @@ use engenho_client::Selector;
 use engenho_content::Platform;
 use engenho_points::{Destination, ImagePart};
 use engenho_store::Op;
-use engenho_volume_backup::ClaimName;
 use engenho_volume_backup::lineage::Catalog;
 use engenho_volume_backup::restore::{LocalNode, Presence, Recovery};
+use engenho_volume_backup::{ClaimName, uses_claim};
 use foundation::Backoff;
 use foundation::task::Thread;
 use futures_util::StreamExt;
@@ -203,8 +203,9 @@ impl<'a> Pass<'a> {
 
     async fn pods_of(&self, claim: &ClaimName) -> Result<Vec<Pod>> {
         let pods = self.restorer.client.namespaced::<Pod>(claim.namespace());
-        let mut pods = pods.list(&Selector::all()).await?;
-        pods.retain(|pod| plan::uses(pod, claim.name()));
+        let unfinished = Selector::fields("status.phase!=Succeeded,status.phase!=Failed");
+        let mut pods = pods.list(&unfinished).await?;
+        pods.retain(|pod| uses_claim(pod, claim.name()));
         Ok(pods)
     }
 
