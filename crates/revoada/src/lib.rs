@@ -27,6 +27,7 @@ pub use member::{
     Start, StartError, Status, calls, join, mark_copied,
 };
 pub use membership::{MembershipView, Version};
+pub use raft::counters::{PeerCounters, RaftCounters};
 pub use raft::inspect;
 pub use raft::replica::ReplicaError;
 pub use raft::state_snapshot::StateHash;

@@ -47,4 +47,4 @@ pub use snapshot::{
     CHUNK_BYTES, Chunk, Chunks, Hash, META_BYTES_MAX, ReceiveError, SnapshotReader, SnapshotReceiver, SnapshotRef,
     SnapshotStore, SnapshotWriter, chunk_hash,
 };
-pub use stats::{BATCH_BUCKETS, LogStats};
+pub use stats::{BATCH_BUCKETS, FSYNC_BUCKETS, LogStats};

@@ -204,10 +204,8 @@ impl Writer {
         let stats = &mut memory.stats;
         stats.entries_appended += placed.len() as u64;
         stats.frames += 1;
-        stats.fsyncs += 1;
         stats.bytes_written += self.buffer.len() as u64;
-        stats.fsync_total += took;
-        stats.fsync_max = stats.fsync_max.max(took);
+        stats.count_fsync(took);
         if !batch.is_empty() {
             stats.count_batch(batch.len());
         }

@@ -3,6 +3,7 @@
 //! Every proposal has a request id, so retries are safe: it is applied once, whichever leader received it first.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -124,6 +125,18 @@ impl Shared {
 
     /// Commits an encoded command, retrying with the same id until there is a response or the deadline passes.
     pub(crate) async fn propose_encoded(
+        &self,
+        command: Bytes,
+        epoch: u64,
+        deadline: Duration,
+    ) -> Result<(u64, Bytes), ProposeError> {
+        let result = self.propose_with_retries(command, epoch, deadline).await;
+        let failed = &self.requests.failed_proposals;
+        failed.fetch_add(result.is_err().into(), Ordering::Relaxed);
+        result
+    }
+
+    async fn propose_with_retries(
         &self,
         command: Bytes,
         epoch: u64,

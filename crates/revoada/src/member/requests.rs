@@ -18,6 +18,8 @@ pub(crate) struct Requests {
     sequence: AtomicU64,
     /// One permit for each proposal in flight.
     pub(super) proposals: Semaphore,
+    /// Number of proposals that ended without a commit.
+    pub(super) failed_proposals: AtomicU64,
     pub(super) retries: RetryPacer,
     pub(super) reads: ReadBatcher,
     pub(super) limits: RateLimiter,
@@ -30,6 +32,7 @@ impl Requests {
             boot: AtomicU64::new(boot),
             sequence: AtomicU64::new(1),
             proposals: Semaphore::new(IN_FLIGHT_MAX),
+            failed_proposals: AtomicU64::new(0),
             retries: RetryPacer::default(),
             reads: ReadBatcher::default(),
             limits: RateLimiter::default(),

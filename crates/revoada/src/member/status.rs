@@ -135,6 +135,12 @@ pub struct RaftStats {
     pub applied_index: u64,
     /// WAL statistics.
     pub log: revoada_log::LogStats,
+    /// Elections, and replication with the current replicas.
+    pub counters: crate::RaftCounters,
+    /// Number of this member's proposals that wait for their commit.
+    pub proposals_pending: usize,
+    /// Number of this member's proposals that have failed or timed out.
+    pub proposals_failed: u64,
 }
 
 /// Current Raft state of this member's replica.
@@ -173,7 +179,14 @@ impl Member {
     pub fn raft_stats(&self) -> Option<RaftStats> {
         let replica = self.shared.running()?;
         let status = replica.status();
+        let replicas = self.membership_view().replicas();
+        let mut counters = replica.counters().clone();
+        counters.peers.retain(|peer, _| replicas.contains(peer));
+        let requests = &self.shared.requests;
         Some(RaftStats {
+            counters,
+            proposals_pending: super::propose::IN_FLIGHT_MAX - requests.proposals.available_permits(),
+            proposals_failed: requests.failed_proposals.load(std::sync::atomic::Ordering::Relaxed),
             last_log_index: status.last_log_index.unwrap_or(0),
             applied_index: status.applied_index(),
             log: replica.log_stats(),

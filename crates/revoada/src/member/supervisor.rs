@@ -573,6 +573,9 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
         }
         replica.enable_elections(shared.may_campaign(&replica));
         let status = replica.status();
+        if status.leader.is_some() {
+            replica.counters().see_leader(status.term);
+        }
         replica.machine.snapshots().keep_previous(!shared.has_rebuild_source());
         if let Some(fatal) = &status.failure
             && shared.is_current(&replica)

@@ -5,6 +5,7 @@
 
 pub(crate) mod codec;
 pub(crate) mod control;
+pub(crate) mod counters;
 pub(crate) mod erase;
 mod error_text;
 mod gate;

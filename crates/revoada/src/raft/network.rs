@@ -24,6 +24,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec;
+use super::counters::RaftCounters;
 use super::gate::{Closing, Gate};
 use super::heartbeat::{Heartbeats, REUSABLE_KEY};
 use super::read_index::ReadLease;
@@ -74,6 +75,7 @@ pub(crate) struct Network {
     pub(super) lease: Arc<ReadLease>,
     pub(super) deadlines: Deadlines,
     pub(super) gate: Gate,
+    pub(super) counters: Arc<Mutex<RaftCounters>>,
 }
 
 impl Network {
@@ -97,6 +99,7 @@ impl Network {
             lease: Arc::new(ReadLease::new(timing)),
             deadlines,
             gate: Gate::default(),
+            counters: Arc::default(),
         }
     }
 
@@ -146,7 +149,12 @@ impl Network {
         if !self.is_trusted(&peer) {
             envelope.signatures = self.sign(request);
         }
+        self.counters.lock().peer(peer).sent_bytes += envelope.body.len() as u64;
         envelope
+    }
+
+    fn count_failure(&self, peer: MemberId) {
+        self.counters.lock().peer(peer).send_failures += 1;
     }
 
     /// Returns a control member's response unchanged, and validates a witness's response with `check`.
@@ -256,10 +264,12 @@ impl PeerNetwork {
                 (response.metadata().contains_key(REUSABLE_KEY), response.into_inner())
             }
             Ok(Err(status)) => {
+                self.network.count_failure(peer);
                 self.pause().await;
                 return Err(rpc_error(from_status(peer, &status)));
             }
             Err(_) => {
+                self.network.count_failure(peer);
                 return Err(rpc_error(RpcError::Timeout {
                     peer: peer.short(),
                     waited_ms: open_deadline.as_millis() as u64,
@@ -280,6 +290,9 @@ impl PeerNetwork {
                     })
                 });
                 let failed = next.is_err();
+                if failed {
+                    network.count_failure(peer);
+                }
                 Some((next, (replies, unanswered, network, failed)))
             },
         );

@@ -307,6 +307,11 @@ impl Replica {
         self.raft.metrics().borrow_watched().clone()
     }
 
+    /// Locks the counters of elections and replication.
+    pub(crate) fn counters(&self) -> parking_lot::MutexGuard<'_, super::counters::RaftCounters> {
+        self.network.counters.lock()
+    }
+
     /// Returns the WAL statistics.
     pub(crate) fn log_stats(&self) -> revoada_log::LogStats {
         self.store.log().stats()

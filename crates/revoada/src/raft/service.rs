@@ -166,6 +166,7 @@ fn open_append(
     if !replica.network.lease.renew() {
         return Err(Status::unavailable("this replica is preparing for an election"));
     }
+    replica.counters().peer(sender).received_bytes += message.body.len() as u64;
     replica.store.add_signatures(&rpc.entries, message.signatures);
     Ok(rpc)
 }
