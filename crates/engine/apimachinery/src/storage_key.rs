@@ -49,6 +49,10 @@ resources! {
         CRON_JOBS = "cronjobs",
         JOBS = "jobs",
     }
+    "certificates.k8s.io" {
+        CLUSTER_TRUST_BUNDLES = "clustertrustbundles",
+        POD_CERTIFICATE_REQUESTS = "podcertificaterequests",
+    }
     "coordination.k8s.io" { LEASES = "leases", }
     "discovery.k8s.io" { ENDPOINT_SLICES = "endpointslices", }
     "networking.k8s.io" { NETWORK_POLICIES = "networkpolicies", }

@@ -8,7 +8,7 @@ use k8s_openapi::api::authentication::v1::{TokenRequest, TokenReview};
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, ClusterTrustBundle, PodCertificateRequest};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Endpoints, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController,
@@ -89,6 +89,7 @@ kinds!(
     CertificateSigningRequest,
     ClusterRole,
     ClusterRoleBinding,
+    ClusterTrustBundle,
     ConfigMap,
     ControllerRevision,
     CronJob,
@@ -106,6 +107,7 @@ kinds!(
     Node,
     PersistentVolume,
     PersistentVolumeClaim,
+    PodCertificateRequest,
     PodDisruptionBudget,
     ReplicaSet,
     ReplicationController,
