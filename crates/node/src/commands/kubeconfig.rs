@@ -263,7 +263,7 @@ mod tests {
         chown(dir.path().join("ana"), Some(1234), None).unwrap();
         let at = |home: &str| dir.path().join(home).join(".kube/config");
         let user = SudoUser { uid: 1234, gid: 1234 };
-        // Plain sudo, `sudo -E`, and an account without a home directory.
+        // Plain sudo, sudo that keeps `HOME`, and an account without a home directory.
         for (callers, users, reported) in [("root", "ana", "ana"), ("ana", "ana", "ana"), ("root", "none", "root")] {
             assert_eq!(
                 merge_all(&contexts, at(callers), Some((user, at(users)))),
