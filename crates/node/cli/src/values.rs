@@ -1,6 +1,7 @@
 //! Parsers for flag values: addresses, labels, taints, CIDRs and durations.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -56,9 +57,17 @@ pub fn node_ip(text: &str) -> Result<IpAddr, String> {
     ip.ok_or_else(|| "expected an IP address of this machine, without a port or prefix length".to_owned())
 }
 
-/// Parses a member name: a lowercase DNS label (RFC 1123).
+/// Parses a member name: a lowercase DNS name (RFC 1123) that fits a label's value.
 pub fn member_name(text: &str) -> Result<String, String> {
     match revoada_core::chain::is_member_name(text) {
+        true => Ok(text.to_owned()),
+        false => Err("expected a DNS name: 1 to 63 lowercase letters, digits, and inner hyphens and dots".to_owned()),
+    }
+}
+
+/// Parses a lowercase DNS label (RFC 1123).
+pub fn dns_label(text: &str) -> Result<String, String> {
+    match revoada_core::chain::is_dns_label(text) {
         true => Ok(text.to_owned()),
         false => Err("expected a DNS label: 1 to 63 lowercase letters, digits and inner hyphens".to_owned()),
     }
@@ -164,7 +173,7 @@ fn is_qualified(text: &str) -> bool {
 }
 
 pub fn is_subdomain(text: &str) -> bool {
-    text.len() <= 253 && text.split('.').all(revoada_core::chain::is_member_name)
+    text.len() <= 253 && text.split('.').all(revoada_core::chain::is_dns_label)
 }
 
 /// Returns whether two CIDRs have an address in common.
@@ -305,6 +314,18 @@ impl FromStr for Seconds {
             total => Ok(Self(total)),
         }
     }
+}
+
+/// Parses a range of ports in kube-apiserver's forms: `FIRST-LAST`, `FIRST+OFFSET` or one port.
+pub fn port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
+    let number = |text: &str| text.parse::<u16>().ok();
+    let bounds = || match (text.split_once('-'), text.split_once('+')) {
+        (Some((first, last)), _) => Some(number(first)?..=number(last)?),
+        (_, Some((first, offset))) => Some(number(first)?..=number(first)?.checked_add(number(offset)?)?),
+        _ => Some(number(text)?..=number(text)?),
+    };
+    let range = bounds().filter(|range| *range.start() > 0 && !range.is_empty());
+    range.ok_or_else(|| "expected a range such as 30000-32767".to_owned())
 }
 
 /// Parses a certificate lifetime, which must be long enough for a renewal at two thirds of it.

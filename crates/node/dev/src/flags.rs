@@ -158,7 +158,7 @@ pub enum DevCommand {
 #[derive(Debug, Clone, Args)]
 pub struct ClusterName {
     /// Name of the cluster [default: --dev, or `dev`]
-    #[arg(value_name = "NAME", value_parser = values::member_name)]
+    #[arg(value_name = "NAME", value_parser = values::dns_label)]
     pub cluster: Option<String>,
 }
 

@@ -139,6 +139,7 @@ pub(crate) async fn bootstrap(
             requested
                 .for_new_cluster(config.format_level)
                 .map_err(|error| refused(error.to_string()))?;
+            check_founder_name(config)?;
             let mut salt = [0; 32];
             OsEntropy.fill(&mut salt);
             let genesis = agreed.unwrap_or_else(|| Genesis {
@@ -241,6 +242,16 @@ async fn join(
     engenho_install::join_wait::record(&config.data_dir, &message);
     let kind = FailureKind::Failed;
     Err(Failure { kind, message }.into())
+}
+
+/// Refuses a name that the members of a new cluster's format level would reject.
+pub(super) fn check_founder_name(config: &RunConfig) -> Result<()> {
+    revoada_core::chain::check_name_level(&config.name, config.format_level).map_err(|_| {
+        let level = config.format_level;
+        refused(format!(
+            "a member's name can have no dots at --format-level {level}: choose another --name, or omit that flag"
+        ))
+    })
 }
 
 /// Refuses to start the only replica if its copy of the cluster's keys is missing, because no other member can supply

@@ -46,6 +46,7 @@ impl FirstStart<'_> {
         let config = self.config;
         // Otherwise the founder would fail only after the others have chosen it.
         check_new_level(config.format_level).map_err(|error| refused(error.to_string()))?;
+        super::bootstrap::check_founder_name(config)?;
         let describe = |reason: &str| format!("this machine is waiting to join a cluster: {reason}");
         let status = watch::Sender::new(describe(&format!("it is asking {}", settings.peers.join(", "))));
         let report = |reason: String| {

@@ -31,7 +31,7 @@ pub(crate) async fn find(
     namespace: &str,
     pod: Option<&str>,
 ) -> Result<LastLogs, Status> {
-    if !revoada_core::chain::is_member_name(namespace) {
+    if !revoada_core::chain::is_dns_label(namespace) {
         return Err(Status::bad_request(format!("{namespace:?} is not a namespace's name")));
     }
     let namespace_uid = authorize(server, user, namespace, pod.unwrap_or_default()).await?;

@@ -304,6 +304,7 @@ impl MeshState {
             standing => return Err(MeshRefusal::of_standing(member, &standing)),
         }
         let class = self.tickets.check(stamp.at_ms, secret_hash)?;
+        crate::chain::check_name_level(name, self.level())?;
         let witness = witness || class == Class::Witness;
         let event = match class {
             Class::Node if witness => {

@@ -593,7 +593,7 @@ impl JoinService {
         }
         if !is_member_name(&request.name) {
             return Err(refused(format!(
-                "{:?} is not a DNS label: choose another with --name",
+                "{:?} is not a DNS name of at most 63 characters: choose another with --name",
                 request.name
             )));
         }

@@ -97,7 +97,7 @@ pub(super) async fn run(
 }
 
 fn valid_name(name: &str, flags: &EffectiveConfig) -> Result<String, CommandError> {
-    values::member_name(name).map_err(|expected| {
+    values::dns_label(name).map_err(|expected| {
         let source = flags.describe_origin("dev");
         CommandError::usage(
             format!("invalid cluster name {name:?} in {source}: {expected}"),

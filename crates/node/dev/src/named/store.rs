@@ -106,7 +106,7 @@ impl Store {
             listed => listed.with_context(|| format!("failed to read {}", self.dir.display()))?,
         };
         let mut all = Vec::from_iter(entries.flatten().map(|entry| Named::at(&entry.path())));
-        all.retain(|cluster| values::member_name(&cluster.name).is_ok() && cluster.exists());
+        all.retain(|cluster| values::dns_label(&cluster.name).is_ok() && cluster.exists());
         all.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(all)
     }

@@ -16,7 +16,7 @@ use crate::role::Role;
 pub struct Genesis {
     /// Key of the founder, the first admitted member.
     pub founder: MemberId,
-    /// The founder's name, a DNS label.
+    /// The founder's name.
     pub founder_name: String,
     /// Wall-clock time of the founder, milliseconds since the Unix epoch.
     pub created_ms: u64,

@@ -77,8 +77,17 @@ pub enum ChainError {
         /// Index of the rejected block.
         index: u64,
     },
-    /// A member's name is not a DNS label.
-    #[error("{name:?} is no member name: want 1 to 63 lower-case letters, digits and inner hyphens")]
+    /// A member's name has a dot, which engenho 0.4.0 would reject.
+    #[error(
+        "a member's name can have dots only from format level 7, and the cluster's level is {level}: choose another \
+         --name, or run `engenho upgrade finalize` first"
+    )]
+    DottedName {
+        /// The cluster's format level.
+        level: u32,
+    },
+    /// A member's name is not a DNS name.
+    #[error("{name:?} is no member name: want 1 to 63 lower-case letters, digits, and inner hyphens and dots")]
     BadName {
         /// The rejected name, truncated to 80 characters.
         name: String,

@@ -23,10 +23,24 @@ const FORMATION_MAX: u8 = 7;
 
 const RECOVER_CONTEXT: &str = "engenho 2026 chain recover v1";
 
-/// Returns true if `name` is a valid member name: a lower-case DNS label (RFC 1123).
-pub fn is_member_name(name: &str) -> bool {
+/// Returns true if `name` is a lower-case DNS label (RFC 1123).
+pub fn is_dns_label(name: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=63).contains(&name.len()) && name.bytes().all(inner) && !name.starts_with('-') && !name.ends_with('-')
+}
+
+/// Returns true if `name` is a valid member name: DNS labels with dots between them. It has at most 63 bytes, because
+/// it is also the value of its Node's label `kubernetes.io/hostname`.
+pub fn is_member_name(name: &str) -> bool {
+    name.len() <= 63 && name.split('.').all(is_dns_label)
+}
+
+/// Checks that all members of a cluster at a format level accept a valid name.
+pub fn check_name_level(name: &str, level: u32) -> Result<(), ChainError> {
+    match name.contains('.') && !crate::format::has_custody(level) {
+        true => Err(ChainError::DottedName { level }),
+        false => Ok(()),
+    }
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), ChainError> {

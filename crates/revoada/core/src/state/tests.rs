@@ -114,6 +114,17 @@ fn begin(n: u8, from: Role, to: Role, replaces: Option<u8>) -> MeshCommand {
 }
 
 #[test]
+fn name_with_dots_is_admitted_from_level_7() {
+    let mut cluster = Cluster::new();
+    cluster.ok(MeshCommand::RaiseLevel { level: 6 });
+    let refusal = cluster.refused(admit(2, "attic.home.example", 9)).to_string();
+    assert!(refusal.contains("engenho upgrade finalize"), "{refusal}");
+    cluster.ok(MeshCommand::RaiseLevel { level: 7 });
+    cluster.ok(admit(2, "attic.home.example", 9));
+    cluster.ok(admit(3, "attic", 9));
+}
+
+#[test]
 fn tickets_enforce_use_count_and_expiry() {
     let mut cluster = Cluster::new();
     cluster.ok(ticket(1, NOW_MS + 500, 1));

@@ -67,7 +67,7 @@ fn banned_keys_cannot_be_readmitted() {
 }
 
 #[test]
-fn member_names_must_be_unique_dns_labels() {
+fn member_names_must_be_unique_dns_names() {
     let mut f = Fixture::new();
     let admit = |name: &str| Event::Admit {
         member: f.id(1),
@@ -78,8 +78,20 @@ fn member_names_must_be_unique_dns_labels() {
         name: "m0".into(),
         member: f.id(0),
     };
-    let events = ["", "-a", "a-", "A", "a.b", "a\n", &"a".repeat(64)].map(admit);
-    let (good, duplicate) = (admit(&"a".repeat(63)), admit("m0"));
+    let events = [
+        "",
+        "-a",
+        "a-",
+        "A",
+        "a..b",
+        "a.",
+        "a-.b",
+        &("a.".repeat(31) + "aa"),
+        "a\n",
+        &"a".repeat(64),
+    ]
+    .map(admit);
+    let (good, duplicate) = (admit(&("a.".repeat(31) + "a")), admit("m0"));
     for event in events {
         assert!(matches!(f.try_push(event), Err(ChainError::BadName { .. })));
     }
