@@ -6,6 +6,7 @@
 
 pub mod claims;
 pub mod cron;
+pub mod distributions;
 pub mod duration;
 pub mod events;
 pub mod guest;

@@ -23,6 +23,8 @@ pub const IMAGES: &str = "engenho.io/allow-images";
 
 /// The variable with which NVIDIA's runtime selects a container's GPUs.
 pub const VISIBLE_DEVICES: &str = "NVIDIA_VISIBLE_DEVICES";
+/// The CRI container annotation with which the kubelet has the embedded runtime's default handler obey that variable.
+pub const GIVE_GPUS: &str = "engenho.io/give-gpus";
 
 /// The host directories of device plugins, of the pod resources API and of Node Feature Discovery.
 const MANAGEMENT_DIRECTORIES: [&str; 3] = ["device-plugins", "pod-resources", "features.d"];
@@ -42,13 +44,18 @@ pub fn is_cdi_annotation(key: &str) -> bool {
 /// Returns whether a container of a pod spec may see all GPUs without a grant: a privileged one, a device plugin, an
 /// exporter or a labeller. Pod Security `baseline` admits none of them.
 pub fn manages_devices(spec: &Value, container: &Value) -> bool {
+    container["securityContext"]["privileged"] == true || is_device_agent(spec, container)
+}
+
+/// Returns whether a container of a pod spec mounts a host directory of device plugins, exporters or labellers.
+pub fn is_device_agent(spec: &Value, container: &Value) -> bool {
     let is_mounted = |volume: &&Value| {
         let mut mounts = items(&container["volumeMounts"]).iter();
         mounts.any(|mount| mount["name"] == volume["name"])
     };
     let mounted = items(&spec["volumes"]).iter().filter(is_mounted);
     let mut directories = mounted.flat_map(|volume| text(&volume["hostPath"]["path"]).split('/'));
-    container["securityContext"]["privileged"] == true || directories.any(|name| MANAGEMENT_DIRECTORIES.contains(&name))
+    directories.any(|name| MANAGEMENT_DIRECTORIES.contains(&name))
 }
 
 /// Returns whether a container of a pod spec asks for an SELinux label that would confine it.
