@@ -598,6 +598,7 @@ async fn serve(
         outbound: None,
         etcd: Default::default(),
         store_quota: None,
+        node_ports: engenho_apiserver::import::NODE_PORTS,
         without_metrics_api: false,
         encrypted_resources: Vec::new(),
         observers: Observers::default(),

@@ -253,6 +253,8 @@ pub struct ApiServerConfig {
     pub etcd: engenho_etcd::EtcdOptions,
     /// Store quota in bytes; `None` derives it from the replicas' memory.
     pub store_quota: Option<u64>,
+    /// The range of Services' node ports.
+    pub node_ports: std::ops::RangeInclusive<u16>,
     /// Disables the built-in `metrics.k8s.io`, so that metrics-server can serve it.
     pub without_metrics_api: bool,
     /// Gives projected tokens only their requested lifetime.

@@ -1,6 +1,7 @@
 //! Validated configuration of a running member, from its flags, environment and configuration file.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ pub struct RunConfig {
     pub mode: Mode,
     /// Data directory.
     pub data_dir: PathBuf,
-    /// Member name, a DNS label.
+    /// Member name.
     pub name: String,
     /// The name was configured, not derived from the hostname.
     pub name_is_explicit: bool,
@@ -72,6 +73,8 @@ pub struct RunConfig {
     pub pod_cidr: String,
     /// Comma-separated Service CIDRs. Used only when the cluster is created.
     pub service_cidr: String,
+    /// The range of Services' node ports.
+    pub node_ports: RangeInclusive<u16>,
     /// Image store settings.
     pub content: ContentConfig,
     /// Settings of the etcd API.

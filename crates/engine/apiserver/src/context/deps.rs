@@ -68,6 +68,8 @@ pub struct Options {
     pub admission: Plugins,
     /// The range of Services' node ports.
     pub node_ports: RangeInclusive<u16>,
+    /// Ports that are never picked as node ports, because members listen there and nodes would not forward them.
+    pub member_ports: Vec<u16>,
     /// Upper bound of the `timeout` parameter, and its default.
     pub request_timeout: Duration,
     /// Minimum duration of a watch without `timeoutSeconds`. The actual one is random, up to twice this, so that
@@ -104,6 +106,7 @@ impl Options {
             without_bootstrap_tokens: false,
             admission: Plugins::default(),
             node_ports: NODE_PORTS,
+            member_ports: Vec::new(),
             request_timeout: REQUEST_TIMEOUT_MAX,
             watch_timeout_min: Duration::from_secs(1800),
             max_in_flight: None,

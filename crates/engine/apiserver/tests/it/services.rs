@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apiserver::{ApiServer, Options};
+use engenho_features::Features;
 use serde_json::{Value, json};
 
-use crate::it::harness::{World, create, merge_patch};
+use crate::it::harness::{World, assert_refused, create, deps, merge_patch};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
@@ -51,6 +53,45 @@ async fn service_can_take_and_release_the_whole_node_port_range() {
     assert!(code == 500 && message(&refused).contains("range is full"), "{refused}");
     assert_eq!(w.call("DELETE", &format!("{SERVICES}/all"), None).await.0, 200);
     assert_eq!(w.call("POST", SERVICES, with_ports("one", 1)).await.0, 201);
+}
+
+#[tokio::test]
+async fn changed_node_port_range_spares_existing_services_and_member_ports() {
+    let mut w = World::new().await;
+    let with_node_port = |port: u16| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
+    create(&w, SERVICES, service("old", with_node_port(30_077))).await;
+    let mut options = Options::new(Features::V1_34);
+    options.node_ports = 6_442..=6_444;
+    options.member_ports = vec![6_443];
+    let client = engenho_store::StoreClient::new(w.store.clone(), w.consensus.clone());
+    w.api = ApiServer::new(deps(client, options));
+
+    let old = format!("{SERVICES}/old");
+    let (code, kept) = merge_patch(&w, &old, json!({"spec": {"selector": {"a": "b"}}})).await;
+    assert_eq!((code, &kept["spec"]["ports"][0]["nodePort"]), (200, &json!(30_077)));
+    let outside = Some(service("new", with_node_port(30_078)));
+    assert_refused(w.call("POST", SERVICES, outside).await, 422, "6442-6444");
+    for name in ["a", "b"] {
+        let made = create(&w, SERVICES, service(name, with_node_port(0))).await;
+        assert_ne!(made["spec"]["ports"][0]["nodePort"], 6_443);
+    }
+    let third = Some(service("c", with_node_port(0)));
+    assert_refused(w.call("POST", SERVICES, third).await, 500, "range is full");
+    assert_eq!(w.call("DELETE", &old, None).await.0, 200);
+}
+
+#[tokio::test]
+async fn service_cannot_have_more_node_ports_than_its_deletion_releases() {
+    let mut options = Options::new(Features::V1_34);
+    options.node_ports = 1..=65_535;
+    let w = World::with(options).await;
+    let ports = (1..=2_769).map(|number| json!({"name": format!("p{number}"), "port": number}));
+    let large = service("large", json!({"type": "NodePort", "ports": Vec::from_iter(ports)}));
+    assert_refused(
+        w.call("POST", SERVICES, Some(large)).await,
+        422,
+        "at most 2768 node ports",
+    );
 }
 
 #[tokio::test]

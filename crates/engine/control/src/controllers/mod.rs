@@ -78,6 +78,8 @@ pub struct Settings {
     pub without_local_path: bool,
     /// Retention of old revisions before compaction; `None` means five minutes.
     pub retention: Option<std::time::Duration>,
+    /// Lifetime of an Event after its last change; `None` means one hour.
+    pub event_ttl: Option<std::time::Duration>,
     /// Time that a member may be unreachable before its Node is marked NotReady.
     pub node_monitor_grace_period: std::time::Duration,
     /// Controllers from other crates.
@@ -149,7 +151,7 @@ impl Controllers {
         manager.add_reconciler(Compaction::new(deps, settings.retention));
         manager.add_reconciler(ApiServices::new(deps));
         manager.add_reconciler(Leases::new(deps));
-        manager.add_reconciler(EventTtl::new(deps));
+        manager.add_reconciler(EventTtl::new(deps, settings.event_ttl));
         if !settings.without_controllers {
             engenho_endpoints::add_cluster_addresses(manager);
         }
@@ -209,7 +211,7 @@ impl Controllers {
         manager.add_reconciler(trust);
         manager.add_reconciler(FlowControl::new(deps));
         manager.add_reconciler(Leases::new(deps));
-        manager.add_reconciler(EventTtl::new(deps));
+        manager.add_reconciler(EventTtl::new(deps, settings.event_ttl));
         if !settings.without_controllers {
             engenho_workloads::add(manager);
             engenho_jobs::add(manager);

@@ -32,6 +32,8 @@ pub struct StandaloneControllers {
     pub fake_nodes: FakeNodes,
     /// Retention of old revisions before compaction; `None` means five minutes.
     pub retention: Option<Duration>,
+    /// Lifetime of an Event after its last change; `None` means one hour.
+    pub event_ttl: Option<Duration>,
     /// The entries of the ConfigMap `extension-apiserver-authentication`.
     pub authentication: BTreeMap<String, String>,
     /// Signs approved CertificateSigningRequests.
@@ -45,6 +47,7 @@ impl StandaloneControllers {
         let settings = Settings {
             fake_nodes: self.fake_nodes,
             retention: self.retention,
+            event_ttl: self.event_ttl,
             without_controllers: is_partial,
             without_core_controllers: is_partial,
             without_scheduler: is_partial,

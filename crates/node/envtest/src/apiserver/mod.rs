@@ -185,6 +185,8 @@ async fn start(
             retention.max(RETENTION_MIN)
         }
     });
+    let event_ttl = flags.duration("event-ttl")?;
+    controllers.event_ttl = event_ttl.map(|ttl| if ttl.is_zero() { Duration::MAX } else { ttl });
     let (address, has_endpoints) = advertised(flags, bound)?;
     let serving = credentials::serving(flags, bound.ip())?;
     let mut client_cas = Bundle::of(flags, "client-ca-file")?.unwrap_or_default();
@@ -225,6 +227,7 @@ async fn start(
         observers: observers.clone(),
         etcd: Default::default(),
         store_quota: None,
+        node_ports: engenho_apiserver::import::NODE_PORTS,
         without_metrics_api: true,
         without_token_extension: flags.is_on("service-account-extend-token-expiration") == Some(false),
         extensions: Default::default(),

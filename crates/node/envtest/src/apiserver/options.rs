@@ -1,6 +1,5 @@
 //! kube-apiserver's flags for APIs, admission and limits, as the API server's settings.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use anyhow::{Result, ensure};
 use engenho_apiconfig::hardened::DenyServiceExternalIps;
 use engenho_apiserver::{AdmissionPlugin, AdmissionPlugins, Options};
 use engenho_catalog::Catalog;
+use engenho_cli::values::port_range;
 use engenho_features::{Features, GateOverrides, KubernetesVersion};
 use ipnet::IpNet;
 
@@ -79,8 +79,7 @@ pub(super) fn apply(flags: &Flags, options: &mut Options) -> Result<()> {
     admission(flags, options)?;
     options.service_cidr = service_cidrs(flags)?;
     if let Some(text) = flags.text("service-node-port-range") {
-        let wrong = || invalid("service-node-port-range", text, &"expected a range such as 30000-32767");
-        options.node_ports = port_range(text).ok_or_else(wrong)?;
+        options.node_ports = port_range(text).map_err(|reason| invalid("service-node-port-range", text, &reason))?;
     }
     let read_only: u32 = flags.parsed("max-requests-inflight")?.unwrap_or(400);
     let mutating: u32 = flags.parsed("max-mutating-requests-inflight")?.unwrap_or(200);
@@ -161,17 +160,6 @@ pub(super) fn service_cidrs(flags: &Flags) -> Result<String> {
     Ok(Vec::from_iter(cidrs.iter().map(|cidr| cidr.trunc().to_string())).join(","))
 }
 
-/// Parses `FIRST-LAST`, `FIRST+OFFSET` or one port.
-fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
-    let number = |text: &str| text.parse::<u16>().ok();
-    let (first, last) = match (text.split_once('-'), text.split_once('+')) {
-        (Some((first, last)), _) => (number(first)?, number(last)?),
-        (_, Some((first, offset))) => (number(first)?, number(first)?.checked_add(number(offset)?)?),
-        _ => (number(text)?, number(text)?),
-    };
-    (0 < first && first <= last).then_some(first..=last)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -200,8 +188,8 @@ mod tests {
         fn both_forms_of_a_port_range_agree(first: u16, offset: u16) {
             let expected = first.checked_add(offset).filter(|_| first > 0).map(|last| first..=last);
             let last = u32::from(first) + u32::from(offset);
-            prop_assert_eq!(port_range(&format!("{first}-{last}")), expected.clone());
-            prop_assert_eq!(port_range(&format!("{first}+{offset}")), expected);
+            prop_assert_eq!(port_range(&format!("{first}-{last}")).ok(), expected.clone());
+            prop_assert_eq!(port_range(&format!("{first}+{offset}")).ok(), expected);
         }
     }
 }

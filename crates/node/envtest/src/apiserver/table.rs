@@ -32,7 +32,7 @@ pub(super) static PROGRAM: Program = Program {
         value("etcd-servers", Honoured("URL of the etcd from the same folder")),
         value("etcd-compaction-interval", Honoured("Retention of old revisions; 0 keeps all")),
         value("storage-backend", Only("etcd3")),
-        value("event-ttl", Only("1h")),
+        value("event-ttl", Honoured("Lifetime of Events; 0 keeps all [default: 1h]")),
         switch("enable-garbage-collector", Only("true")),
         value("etcd-prefix", Irrelevant("only one API server uses the store")),
         value("storage-media-type", Irrelevant("no client reads the stored form")),

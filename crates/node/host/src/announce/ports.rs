@@ -46,6 +46,15 @@ pub fn api_address(announcement: &Announcement) -> Option<SocketAddr> {
     announcement.api.strip_prefix("https://")?.parse().ok()
 }
 
+/// Returns the ports that every member with pods has by default, except that of the API.
+pub fn usual_ports() -> Ports {
+    let mut extra = NodeAnnouncement::default();
+    extra.agent.get_or_insert_default();
+    let mut ports = member_ports(&Announcement::default(), &extra);
+    ports.udp.push(MESH_PORT);
+    ports
+}
+
 /// Returns a member's own ports, whether or not they are open at the moment. Works for announcements of every release.
 pub fn member_ports(announcement: &Announcement, extra: &NodeAnnouncement) -> Ports {
     let mut ports = extra

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
 use engenho_apiserver::extension::{Extensions, Handler, Loopback, RequestInfo};
-use engenho_apiserver::import::NODE_PORTS;
 use engenho_apiserver::{Body, Identity, Status, body};
 use http::{Request, Response, header};
 use serde_json::json;
@@ -105,7 +104,7 @@ impl Call<'_> {
             version: options.features.version().to_string(),
             service_cidrs: ranges(&options.service_cidr),
             pod_cidrs: ranges(&self.cluster.pod_cidr),
-            node_ports: NODE_PORTS.into_inner(),
+            node_ports: options.node_ports.clone().into_inner(),
             domain: options.cluster_domain.clone(),
             nodes: self.server.list(storage_key::NODES)?.collect::<Result<_, _>>()?,
             free_bytes: batch::free_bytes(self.server),

@@ -23,6 +23,8 @@ impl ApiServerConfig {
         entropy: Arc<dyn Entropy>,
     ) -> Deps {
         let authorizer = StoreAuthorizer::new(Arc::clone(&store.store), self.authorizers, features);
+        let usual = crate::ports::usual_ports();
+        let member_ports = usual.tcp.into_iter().chain(usual.udp).chain([self.address.port()]);
         Deps {
             store,
             clock,
@@ -40,6 +42,8 @@ impl ApiServerConfig {
             observers: self.observers,
             options: Options {
                 advertised_port: self.address.port(),
+                node_ports: self.node_ports,
+                member_ports: member_ports.collect(),
                 without_metrics_api: self.without_metrics_api,
                 without_token_extension: self.without_token_extension,
                 extensions: self.extensions,

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use engenho_cni::Protocol;
 use engenho_host::addresses::HostAddress;
 use engenho_member::announce::NodeAnnouncement;
-use engenho_member::ports::{MESH_PORT, OVERLAY_PORTS, PortReport, Ports, api_address, member_ports};
+use engenho_member::ports::{OVERLAY_PORTS, PortReport, Ports, api_address, member_ports, usual_ports};
 use engenho_proxy::{Destination, Holder, Reserved};
 use revoada::Announcement;
 use revoada_mesh::discovery::{BEACON_GROUP_V4, BEACON_GROUP_V6, BEACON_PORT};
@@ -96,15 +96,6 @@ impl Peer {
             || self.reached_at.contains(&destination.address)
             || usual.contains(&destination.port)
     }
-}
-
-/// Returns the ports that every member with pods has by default, except that of the API.
-fn usual_ports() -> Ports {
-    let mut extra = NodeAnnouncement::default();
-    extra.agent.get_or_insert_default();
-    let mut ports = member_ports(&Announcement::default(), &extra);
-    ports.udp.push(MESH_PORT);
-    ports
 }
 
 fn insert(reserved: &mut Reserved, addresses: &[IpAddr], protocol: Protocol, ports: &[u16], holder: Holder) {

@@ -1,6 +1,7 @@
 //! Flags of `up`, `join` and `install`, and their conversion to a [`RunConfig`].
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +48,7 @@ const HARDENED_POD_PIDS_MAX: i64 = 4096;
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Member")]
 pub struct NodeFlags {
-    /// Name of this member and its Node; must be a DNS label [default: the hostname]
+    /// Name of this member and its Node; a DNS name of at most 63 characters [default: the hostname up to its first dot]
     #[arg(long, value_name = "NAME", value_parser = values::member_name)]
     pub name: Option<String>,
 
@@ -136,6 +137,10 @@ pub struct NodeFlags {
     #[arg(long, value_name = "CIDR", value_parser = values::service_cidr, value_delimiter = ',', default_value = "10.96.0.0/12", help_heading = NETWORK)]
     pub service_cidr: Vec<IpNet>,
 
+    /// Range of Services' node ports; existing Services keep ports outside it [must match on all members]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = values::port_range, default_value = "30000-32767", help_heading = NETWORK)]
+    pub service_node_port_range: RangeInclusive<u16>,
+
     /// Security defaults; `hardened` passes the automated controls of the CIS benchmark [must match on all members]
     #[arg(long, value_name = "PROFILE", value_enum, default_value = "default", help_heading = SECURITY)]
     pub profile: Profile,
@@ -170,6 +175,10 @@ pub struct NodeFlags {
     /// Time without a heartbeat after which a member's Node becomes NotReady [must match on all members]
     #[arg(long, value_name = "DURATION", default_value = "10s", help_heading = CONTROL_PLANE)]
     pub node_monitor_grace_period: Seconds,
+
+    /// Time after its last change at which an Event is deleted [must match on all members]
+    #[arg(long, value_name = "DURATION", default_value = "1h", help_heading = CONTROL_PLANE)]
+    pub event_ttl: Seconds,
 
     /// KubeSchedulerConfiguration file (kubescheduler.config.k8s.io/v1) [must match on all members] [default: upstream's
     /// defaults]
@@ -376,6 +385,7 @@ impl NodeFlags {
             standard_paths: self.standard_paths,
             pod_cidr: listed(&self.pod_cidr),
             service_cidr: listed(&self.service_cidr),
+            node_ports: self.service_node_port_range,
             content: self.images.into_config()?,
             etcd: self.store.etcd()?,
             store_quota: self.store.store_quota,
@@ -394,6 +404,7 @@ impl NodeFlags {
             control: Settings {
                 node_monitor_grace_period: Duration::from_secs(self.node_monitor_grace_period.0),
                 retention: Some(self.store.retention()),
+                event_ttl: Some(Duration::from_secs(self.event_ttl.0)),
                 scheduler: scheduler_config(self.scheduler_config.as_deref())?,
                 fake_nodes: self.fake.into(),
                 without_controllers: self.disable.contains(&Component::Controllers),

@@ -118,6 +118,7 @@ impl ControlPlane {
             outbound: Some(outbound),
             etcd: config.etcd.options.clone(),
             store_quota: config.store_quota,
+            node_ports: config.node_ports.clone(),
             observers: observers.clone(),
         };
         let mut controllers = config.control.clone();

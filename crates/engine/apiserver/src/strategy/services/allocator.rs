@@ -136,6 +136,8 @@ pub(crate) struct Allocator<'a> {
     pub ports: RangeInclusive<u16>,
     /// The node ports that may be requested.
     pub allowed_ports: RangeInclusive<u16>,
+    /// The node ports that are allocated only on request.
+    pub skipped_ports: &'a [u16],
 }
 
 impl<'a> Allocator<'a> {
@@ -160,6 +162,7 @@ impl<'a> Allocator<'a> {
             is_port_used: Vec::new(),
             ports: NODE_PORTS,
             allowed_ports: NODE_PORTS,
+            skipped_ports: &[],
         }
     }
 
@@ -291,7 +294,7 @@ impl<'a> Allocator<'a> {
         for part in [middle..end, start..middle].into_iter().filter(|part| !part.is_empty()) {
             for port in from_random_offset(part, self.entropy).filter_map(|port| u16::try_from(port).ok()) {
                 let is_used = &mut self.is_port_used[usize::from(port - first)];
-                if !std::mem::replace(is_used, true) && self.port(port).is_ok() {
+                if !std::mem::replace(is_used, true) && !self.skipped_ports.contains(&port) && self.port(port).is_ok() {
                     return Ok(port);
                 }
             }

@@ -68,6 +68,7 @@ fn allocator<'a>(context: &'a Context, owner: (&'a str, &'a str), ranges: Vec<Ra
     );
     allocator.ports = context.server.deps.options.node_ports.clone();
     allocator.allowed_ports = allocator.ports.clone();
+    allocator.skipped_ports = &context.server.deps.options.member_ports;
     allocator
 }
 
@@ -129,6 +130,21 @@ fn check_port_numbers(context: &Context, service: &Value) -> Result<(), Status> 
     }
 }
 
+/// Rejects a Service with more node ports than the default range has. In a larger range, updates could otherwise add
+/// more than the transaction of its deletion can release.
+fn check_port_count(context: &Context, service: &Value) -> Result<(), Status> {
+    let count = BTreeSet::from_iter(fields::node_ports(service)).len();
+    if count <= NODE_PORTS.len() {
+        return Ok(());
+    }
+    let detail = format!("must have at most {} node ports", NODE_PORTS.len());
+    Err(invalid(
+        context,
+        service,
+        &[FieldError::invalid("spec.ports", count, &detail)],
+    ))
+}
+
 /// Allocates the cluster IPs and node ports of a new Service. Returns the writes to commit with it.
 pub(crate) fn create(
     context: &Context,
@@ -149,6 +165,7 @@ pub(crate) fn create(
     if fields::needs_health_check_port(service) {
         allocate_health_check_port(&mut allocator, service)?;
     }
+    check_port_count(context, service)?;
     Ok(allocator.into_extras())
 }
 
@@ -171,6 +188,7 @@ fn update(context: &Context, new: &mut Value, old: &Value) -> Result<TxnExtras, 
         allocate_health_check_port(&mut allocator, new)?;
     }
     fields::drop_type_dependent(new, old);
+    check_port_count(context, new)?;
     let kept = BTreeSet::from_iter(fields::node_ports(new));
     for port in fields::node_ports(old).into_iter().filter(|port| !kept.contains(port)) {
         allocator.free_port(port)?;

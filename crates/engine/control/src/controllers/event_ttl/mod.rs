@@ -1,4 +1,4 @@
-//! Event TTL controller: deletes Events an hour after their last change, like upstream's `--event-ttl`.
+//! Event TTL controller: deletes Events once `--event-ttl` has passed since their last change.
 //!
 //! Upstream attaches each Event to an etcd lease, which costs a log entry. Here expired Events are swept in batches,
 //! and a sweep without any Events costs one range read.
@@ -16,7 +16,9 @@ use engenho_store::{Compare, KeyRange, Op, RangeRequest, StoreClient, Txn};
 use parking_lot::Mutex;
 use revoada_core::env::Clock;
 
-/// Interval between sweeps.
+/// Default of `--event-ttl`, as upstream.
+const TTL: Duration = Duration::from_secs(3_600);
+/// Interval between sweeps, unless the TTL is shorter.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Deadline of one proposal.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -28,6 +30,7 @@ pub(crate) struct EventTtl {
     store: StoreClient,
     clock: Arc<dyn Clock>,
     term: u64,
+    ttl: Duration,
     /// Expiry of each Event, cached with the revision that it was computed from.
     known: Mutex<BTreeMap<Bytes, Expiry>>,
 }
@@ -39,11 +42,12 @@ struct Expiry {
 }
 
 impl EventTtl {
-    pub(crate) fn new(deps: &ControlDeps) -> Self {
+    pub(crate) fn new(deps: &ControlDeps, ttl: Option<Duration>) -> Self {
         Self {
             store: deps.store.clone(),
             clock: deps.clock.clone(),
             term: deps.term,
+            ttl: ttl.unwrap_or(TTL),
             known: Mutex::default(),
         }
     }
@@ -65,7 +69,7 @@ impl EventTtl {
                     let Some(event) = store.get(&kv.key) else { continue };
                     Expiry {
                         revision: event.mod_revision,
-                        expires_unix_ms: plan::expires_unix_ms(&event.value),
+                        expires_unix_ms: plan::expires_unix_ms(&event.value, self.ttl),
                     }
                 }
             };
@@ -101,7 +105,7 @@ impl Reconciler for EventTtl {
         if !over.is_empty() {
             tracing::debug!(events = over.len(), "deleted expired Events");
         }
-        Ok(Requeue::After(SWEEP_INTERVAL))
+        Ok(Requeue::After(self.ttl.clamp(Duration::from_secs(1), SWEEP_INTERVAL)))
     }
 }
 
@@ -137,6 +141,7 @@ mod tests {
             store: store.clone(),
             clock: clock.clone(),
             term: 1,
+            ttl: TTL,
             known: Mutex::default(),
         };
         let all = Key::new("", "");

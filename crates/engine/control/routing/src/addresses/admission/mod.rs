@@ -186,7 +186,8 @@ fn balancer_default(server: &Loopback, namespace: &str) -> Result<Option<String>
 }
 
 fn read_addresses(server: &Loopback) -> Result<Addresses, Status> {
-    let mut addresses = Addresses::new(pool_setting(server)?.and_then(|text| text.parse().ok()));
+    let pool = pool_setting(server)?.and_then(|text| text.parse().ok());
+    let mut addresses = Addresses::new(pool, server.options().node_ports.clone());
     for node in grants::objects(server, "", "nodes")? {
         let listed = items(&node["status"]["addresses"]).iter();
         let ips = listed.filter_map(|entry| text(&entry["address"]).parse::<std::net::IpAddr>().ok());

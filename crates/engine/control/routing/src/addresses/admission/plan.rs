@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 
 use engenho_apimachinery::json::{int, items, text, texts};
-use engenho_apiserver::import::NODE_PORTS;
 use engenho_apiserver::object;
 use serde_json::Value;
 
@@ -205,9 +205,10 @@ pub(crate) enum Refusal {
 }
 
 /// The cluster's addresses, and the namespaces that use them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Addresses {
     pub nodes: BTreeSet<IpAddr>,
+    node_ports: RangeInclusive<u16>,
     pool: Option<Pool>,
     /// The namespaces of each virtual IP's users. The API and the Ingresses count as a namespace without a name.
     pub leased: BTreeMap<IpAddr, Vec<String>>,
@@ -222,10 +223,16 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    pub(crate) fn new(pool: Option<Pool>) -> Self {
+    pub(crate) fn new(pool: Option<Pool>, node_ports: RangeInclusive<u16>) -> Self {
         Self {
+            nodes: BTreeSet::new(),
+            node_ports,
             pool,
-            ..Self::default()
+            leased: BTreeMap::new(),
+            services: Vec::new(),
+            by_address: BTreeMap::new(),
+            on_nodes: BTreeMap::new(),
+            on_every_node: BTreeMap::new(),
         }
     }
 
@@ -300,7 +307,7 @@ impl Addresses {
             return Err(Refusal::PortInUse);
         }
         // Any Service may get that node port later.
-        if is_on_node && NODE_PORTS.contains(&port.number) {
+        if is_on_node && self.node_ports.contains(&port.number) {
             return Err(Refusal::NodePortRange);
         }
         let Some(ip) = ip.filter(|_| !is_on_node && source != Source::Assigned) else {
