@@ -28,6 +28,7 @@ mod kept_empty_dirs;
 mod kinds;
 mod layout;
 pub mod local_path;
+pub mod mkfs_flags;
 mod mountinfo;
 mod mounting;
 mod options;

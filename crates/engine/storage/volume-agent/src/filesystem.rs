@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use engenho_mounts::mkfs_flags;
 use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::program::{self, Program};
@@ -28,14 +29,12 @@ impl Kind {
         }
     }
 
-    /// Returns the mkfs command. It discards nothing, which would mark the whole volume as changed.
-    fn mkfs(self, path: &Path) -> Result<Program> {
-        let program = match self {
-            // The defaults for small file systems, such as 1 KiB blocks, would stay when the volume grows.
-            Self::Ext4 => Program::new("mkfs.ext4", &["-q", "-F", "-m0", "-b4096", "-Tdefault", "-Enodiscard"]),
-            Self::Xfs => Program::new("mkfs.xfs", &["-q", "-f", "-K"]),
+    fn mkfs_program(self, flags: &[&str], path: &Path) -> Result<Program> {
+        let name = match self {
+            Self::Ext4 => "mkfs.ext4",
+            Self::Xfs => "mkfs.xfs",
         };
-        Ok(program?.arg(path))
+        Ok(Program::new(name, flags)?.arg(path))
     }
 }
 
@@ -54,7 +53,10 @@ pub fn missing_programs(fs_type: &str) -> Vec<&'static str> {
 /// # Errors
 /// The type is not supported, or its program is missing or fails.
 pub fn mkfs(fs_type: &str, path: &Path) -> Result<()> {
-    Kind::parse(fs_type)?.mkfs(path)?.blocking_exit()?.output().map(drop)
+    let kind = Kind::parse(fs_type)?;
+    let run = |flags: &[&str]| kind.mkfs_program(flags, path)?.blocking_exit()?.output();
+    let defaults = mkfs_flags::dry_run(kind.name()).map(run).transpose()?;
+    run(&mkfs_flags::portable(kind.name(), &defaults.unwrap_or_default())).map(drop)
 }
 
 async fn first_block(device: &Path) -> Result<[u8; BLOCK_BYTES]> {
@@ -78,7 +80,14 @@ pub(crate) async fn ensure(device: &Path, kind: Kind, is_new: bool) -> Result<()
                 kind.name()
             )
         }
-        Content::Empty if is_new => kind.mkfs(device)?.run().await?,
+        Content::Empty if is_new => {
+            let defaults = match mkfs_flags::dry_run(kind.name()) {
+                Some(flags) => kind.mkfs_program(flags, device)?.exit().await?.output()?,
+                None => Vec::new(),
+            };
+            let flags = mkfs_flags::portable(kind.name(), &defaults);
+            kind.mkfs_program(&flags, device)?.run().await?;
+        }
         Content::Empty | Content::Unknown => {
             bail!(
                 "the volume is not new, but has no valid superblock; repair {} or restore a backup",
@@ -264,5 +273,26 @@ mod tests {
         image.as_file().write_all_at(&[0; 128], 1024).unwrap();
         assert!(ensure(path, kind, true).await.is_err());
         assert_eq!(content(path).await.unwrap(), Content::Unknown);
+    }
+
+    #[test]
+    fn new_file_systems_have_only_features_of_the_oldest_supported_kernel() {
+        // The offsets of the feature words, and the bits that Linux 5.12 knows. XFS is big-endian.
+        let ext4 = [(0x45c, 0x3c), (0x460, 0x2c2), (0x464, 0x46b)];
+        let xfs = [(212, 0xf_u32.swap_bytes()), (216, 0x1f_u32.swap_bytes())];
+        for (fs_type, words) in [("ext4", &ext4[..]), ("xfs", &xfs[..])] {
+            if !missing_programs(fs_type).is_empty() {
+                println!("skipped: the programs for {fs_type} are not installed");
+                continue;
+            }
+            let image = tempfile::NamedTempFile::new().unwrap();
+            image.as_file().set_len(300 << 20).unwrap();
+            mkfs(fs_type, image.path()).unwrap();
+            for (offset, known) in words {
+                let mut word = [0; 4];
+                image.as_file().read_exact_at(&mut word, *offset).unwrap();
+                assert_eq!(u32::from_le_bytes(word) & !known, 0, "{fs_type} at {offset}");
+            }
+        }
     }
 }
