@@ -7,11 +7,16 @@ pub(super) const PROLOGUE_LENGTH: usize = 3;
 
 const LOAD_WORD: u16 = 0x20;
 const JUMP_IF_EQUAL: u16 = 0x15;
+const JUMP_IF_GREATER: u16 = 0x25;
 const JUMP_IF_NOT_LESS: u16 = 0x35;
 const RETURN: u16 = 0x06;
 /// Offsets in `struct seccomp_data`.
 const NUMBER_OFFSET: u32 = 0;
 const ARCH_OFFSET: u32 = 4;
+
+/// Numbers of the calls that are private to 32-bit Arm. They are old, although they lie above all others.
+const ARM_PRIVATE: u32 = 0xf_0000;
+const RET_ENOSYS: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned();
 
 /// A system call ABI. A 64-bit kernel also serves the 32-bit one of its family, with other numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +93,23 @@ impl Abi {
         }
     }
 
+    /// Returns a program that fails calls which are newer than all of `known` with ENOSYS, and runs `body` for the rest.
+    /// As in runc, this lets a C library fall back to an older call, which it does not do after EPERM.
+    pub(super) fn hide_newer(self, known: impl Iterator<Item = i64>, body: BpfProgram) -> BpfProgram {
+        let end = if self == Self::Arm { ARM_PRIVATE } else { u32::MAX };
+        let known = known.filter_map(|number| u32::try_from(number).ok());
+        let Some(newest) = known.filter(|number| *number < end).max() else {
+            return body;
+        };
+        let prologue = [
+            instruction(LOAD_WORD, 0, 0, NUMBER_OFFSET),
+            instruction(JUMP_IF_GREATER, 0, 2, newest),
+            instruction(JUMP_IF_NOT_LESS, 1, 0, end),
+            instruction(RETURN, 0, 0, RET_ENOSYS),
+        ];
+        prologue.into_iter().chain(body).collect()
+    }
+
     /// Returns a program that runs `body` for calls of this ABI and leaves all others to other programs.
     pub(super) fn restrict(self, body: BpfProgram) -> BpfProgram {
         let prologue = [
@@ -117,7 +139,7 @@ pub(super) fn no_x32() -> BpfProgram {
     vec![
         instruction(LOAD_WORD, 0, 0, NUMBER_OFFSET),
         instruction(JUMP_IF_NOT_LESS, 0, 1, X32_BIT),
-        instruction(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned()),
+        instruction(RETURN, 0, 0, RET_ENOSYS),
         instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ]
 }

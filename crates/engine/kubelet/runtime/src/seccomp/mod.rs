@@ -40,7 +40,7 @@ pub(crate) struct Profile {
     default_action: String,
     #[serde(default)]
     default_errno_ret: Option<u32>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "list")]
     syscalls: Vec<SyscallRule>,
     /// ABIs that programs may use besides the native one, as `SCMP_ARCH_X86`.
     #[serde(default)]
@@ -60,7 +60,7 @@ struct ArchMap {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SyscallRule {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "list")]
     names: Vec<String>,
     /// An older form of `names`.
     #[serde(default)]
@@ -80,9 +80,9 @@ struct SyscallRule {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 struct Conditions {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "list")]
     caps: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "list")]
     arches: Vec<String>,
 }
 
@@ -94,6 +94,11 @@ struct Argument {
     #[serde(default)]
     value_two: u64,
     op: String,
+}
+
+/// Reads a list, which Go's tools write as `null` if it is empty.
+fn list<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<Vec<T>, D::Error> {
+    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 impl Profile {
@@ -138,10 +143,12 @@ fn compile_for(profile: &Profile, bounding: u64, abi: Abi) -> Result<Vec<BpfProg
     let fallback = action(&profile.default_action, profile.default_errno_ret)?;
     let mut named = Rules::default();
     let mut others: Vec<(SeccompAction, Rules)> = Vec::new();
+    let mut known = Vec::new();
     for calls in profile.syscalls.iter().filter(|calls| calls.holds(bounding)) {
         let action = action(&calls.action, calls.errno_ret)?;
         let conditions = calls.conditions()?;
         let numbers: Vec<i64> = calls.numbers(abi).collect();
+        known.extend_from_slice(&numbers);
         if action != fallback {
             named.add(&numbers, &conditions);
         }
@@ -162,10 +169,19 @@ fn compile_for(profile: &Profile, bounding: u64, abi: Abi) -> Result<Vec<BpfProg
     for (action, rules) in others {
         programs.push(rules.filter(SeccompAction::Allow, action)?);
     }
-    if fallback != SeccompAction::Allow {
-        programs.push(named.filter(fallback, SeccompAction::Allow)?);
-    } else if abi == Abi::X86_64 {
+    let is_deny_list = matches!(
+        fallback,
+        SeccompAction::Allow | SeccompAction::Log | SeccompAction::Trace(_)
+    );
+    if is_deny_list && abi == Abi::X86_64 {
         programs.push(abi::no_x32());
+    }
+    if fallback != SeccompAction::Allow {
+        let general = named.filter(fallback, SeccompAction::Allow)?;
+        programs.push(match is_deny_list {
+            true => general,
+            false => abi.hide_newer(known.into_iter(), general),
+        });
     }
     Ok(programs)
 }

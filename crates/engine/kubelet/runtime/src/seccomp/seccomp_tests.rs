@@ -188,6 +188,42 @@ fn docker_format_profiles_are_compiled() {
 }
 
 #[test]
+fn calls_newer_than_an_allow_list_get_enosys_on_every_architecture() {
+    for (default, denied) in [
+        ("SCMP_ACT_ERRNO", EPERM),
+        ("SCMP_ACT_KILL_PROCESS", libc::SECCOMP_RET_KILL_PROCESS),
+    ] {
+        let rule = r#"{"names":["read","statx","set_tls"],"action":"SCMP_ACT_ALLOW"}"#;
+        let profile = Profile::read(&format!(r#"{{"defaultAction":"{default}","syscalls":[{rule}]}}"#)).unwrap();
+        for abi in ABIS {
+            let programs = compile_for(&profile, 0, abi).unwrap().into_iter();
+            let programs = Vec::from_iter(programs.map(|program| encode(&abi.restrict(program))));
+            let call = |name| answer_in(&programs, abi, abi.number(name).unwrap(), 0);
+            assert_eq!(
+                ["statx", "mount", "clone3"].map(call),
+                [ALLOW, denied, ENOSYS],
+                "{abi:?}"
+            );
+            if abi == Abi::Arm {
+                assert_eq!(["set_tls", "cacheflush"].map(call), [ALLOW, denied]);
+            }
+        }
+    }
+    let native = Abi::native().unwrap();
+    assert_eq!(answer_in(&runtime_default(0).unwrap(), native, 999, 0), ENOSYS);
+}
+
+#[test]
+fn audit_profile_logs_new_calls_but_rejects_x32() {
+    let profile = Profile::read(r#"{"defaultAction":"SCMP_ACT_LOG","syscalls":null}"#).unwrap();
+    let programs = compile(&profile, 0).unwrap();
+    assert_eq!(answer(&programs, "clone3", 0), libc::SECCOMP_RET_LOG);
+    if cfg!(target_arch = "x86_64") {
+        assert_eq!(answer_in(&programs, Abi::X86_64, 0x4000_0102, 0), ENOSYS);
+    }
+}
+
+#[test]
 fn deny_list_profiles_are_compiled() {
     let text =
         r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdirat"],"action":"SCMP_ACT_KILL_PROCESS"}]}"#;
