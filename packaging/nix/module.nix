@@ -124,6 +124,7 @@ in
         KillMode = "process";
         Delegate = true;
         LimitNOFILE = 1048576;
+        LimitNPROC = "infinity";
         TasksMax = "infinity";
       };
     };

@@ -12,10 +12,12 @@ const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
 /// The file through which profiles are loaded. Many system containers may not write to it.
 const REPLACE_FILE: &str = "/sys/kernel/security/apparmor/.replace";
 /// Rules of the default profile. Regardless of its capabilities, a container cannot mount, trace or signal host
-/// processes, or change host-wide kernel settings. See apparmor.d(5).
+/// processes, change host-wide kernel settings, or reach the kernel's crypto API or the hypervisor. See apparmor.d(5).
 const RULES: &str = "
   file, network, unix, capability, umount,
   deny mount,
+  deny network alg,
+  deny network vsock,
   signal receive,
   signal send peer=@{profile_name}{,//&unconfined},
   ptrace (tracedby, readby),
@@ -89,9 +91,25 @@ impl AppArmor {
     }
 }
 
-/// Returns whether the kernel lists its profiles, and `name` is not among them.
-pub(crate) fn is_missing(name: &str) -> bool {
-    std::fs::read_to_string("/sys/kernel/security/apparmor/profiles").is_ok_and(|all| lacks(&all, name))
+/// Checks that a profile is loaded. The default one is loaded again if it has vanished: `aa-remove-unknown` and upgrades
+/// of the apparmor package unload profiles that have no file.
+pub(crate) fn ensure_loaded(name: &str) -> Result<(), String> {
+    let Ok(profiles) = std::fs::read_to_string("/sys/kernel/security/apparmor/profiles") else {
+        return Ok(());
+    };
+    ensure_among(&profiles, name, || run_parser("--replace"))
+}
+
+fn ensure_among(profiles: &str, name: &str, load_default: impl FnOnce() -> io::Result<()>) -> Result<(), String> {
+    if !lacks(profiles, name) {
+        return Ok(());
+    }
+    if name != DEFAULT {
+        return Err(format!(
+            "AppArmor profile {name} is not loaded: run apparmor_parser on this node"
+        ));
+    }
+    load_default().map_err(|error| format!("failed to load AppArmor profile {name} with apparmor_parser: {error}"))
 }
 
 fn lacks(profiles: &str, name: &str) -> bool {
@@ -157,5 +175,21 @@ mod tests {
         for name in ["web", "web//&db", ":ns:web", "unconfined", "we"] {
             assert_eq!(lacks("db (complain)\nweb (enforce)\n", name), name == "we", "{name}");
         }
+    }
+
+    #[test]
+    fn only_a_vanished_default_profile_is_loaded_again() {
+        let ensure = |profiles, name| {
+            let mut is_loaded = false;
+            let load = || {
+                is_loaded = true;
+                Ok(())
+            };
+            (ensure_among(profiles, name, load).is_ok(), is_loaded)
+        };
+        assert_eq!(ensure("web (enforce)\n", DEFAULT), (true, true));
+        assert_eq!(ensure("engenho-default (enforce)\n", DEFAULT), (true, false));
+        assert_eq!(ensure("", "web"), (false, false));
+        assert!(ensure_among("", DEFAULT, || Err(io::ErrorKind::NotFound.into())).is_err());
     }
 }

@@ -17,6 +17,9 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// Name of the shim's socket in the sandbox directory.
 pub(crate) const SOCKET: &str = "shim.sock";
 
+/// Name of the link to the shim's `/proc` directory, beside its socket. Shims of 0.4.0 have none.
+pub(crate) const PROC_LINK: &str = "proc";
+
 /// Argument that starts `engenho shim` as the zygote.
 pub(crate) const ZYGOTE: &str = "--from-stdin";
 

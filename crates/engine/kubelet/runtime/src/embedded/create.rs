@@ -14,7 +14,7 @@ use prost::Message;
 use super::containers::mount_root;
 use super::images::image_error;
 use super::state::{self, Sandbox, pod_cgroup, process_namespace};
-use super::{Embedded, blocking, error_context};
+use super::{Embedded, blocking, error_context, host_path};
 use crate::cgroup::Hierarchies;
 use crate::cgroup::devices::{self, Access, Kind, Rule};
 use crate::cgroup::limits::{self, CgroupWrite};
@@ -208,9 +208,8 @@ impl Embedded {
         let mut security = spec::security(config);
         spec::profiles::normalize(&mut security).map_err(invalid)?;
         let apparmor_profile = self.0.host.apparmor.profile(&security).map_err(RuntimeError::Invalid)?;
-        if let Some(name) = apparmor_profile.filter(|name| apparmor::is_missing(name)) {
-            let what = format!("AppArmor profile {name} is not loaded: run apparmor_parser on this node");
-            return Err(RuntimeError::Invalid(what));
+        if let Some(name) = apparmor_profile {
+            apparmor::ensure_loaded(name).map_err(RuntimeError::Invalid)?;
         }
         let mut record = ContainerRecord {
             sandbox: sandbox.id.clone(),
@@ -507,7 +506,7 @@ fn binds(
                     mount.image_sub_path
                 )))?)
             }
-            None => host_path(mount)?,
+            None => host_path::resolve(mount, &sandbox.dirs)?,
         };
         let mapped =
             is_mapped(mount, parts.users.as_ref()).map_err(|error| RuntimeError::Invalid(error.to_string()))?;
@@ -527,29 +526,6 @@ fn binds(
 
 fn is_same_filesystem(one: &Path, other: &Path) -> bool {
     matches!((fs::metadata(one), fs::metadata(other)), (Ok(one), Ok(other)) if one.dev() == other.dev())
-}
-
-/// Validates a mount's host path. A missing path is created as a directory, as other runtimes do.
-fn host_path(mount: &v1::Mount) -> Result<String, RuntimeError> {
-    let path = &mount.host_path;
-    let refuse = |why: String| RuntimeError::Invalid(format!("invalid mount at {}: {why}", mount.container_path));
-    if !Path::new(path).is_absolute() {
-        return Err(refuse(format!("host path {path:?} is not absolute")));
-    }
-    let exists = fs::exists(path).map_err(|error| refuse(format!("failed to access host path {path}: {error}")))?;
-    if !exists {
-        fs::create_dir_all(path).map_err(|error| refuse(format!("failed to create host path {path}: {error}")))?;
-    }
-    if mount.propagation() == v1::MountPropagation::PropagationBidirectional {
-        let shared = mounts::is_shared(Path::new(path)).map_err(|error| refuse(format!("{path}: {error}")))?;
-        if !shared {
-            let remedy = "run `mount --make-rshared` on its mount point";
-            return Err(refuse(format!(
-                "Bidirectional propagation requires {path} to be on a shared mount: {remedy}"
-            )));
-        }
-    }
-    Ok(path.clone())
 }
 
 /// Returns a container's device nodes and device cgroup rules.

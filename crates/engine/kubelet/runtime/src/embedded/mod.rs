@@ -2,6 +2,7 @@
 
 mod containers;
 mod create;
+mod host_path;
 mod images;
 mod inspect;
 mod readiness;

@@ -24,10 +24,11 @@ use std::process::ExitCode;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::guest::cache::{COMPILE, compiler_main};
 use crate::os;
-use crate::protocol::{SOCKET, ZYGOTE, line};
+use crate::protocol::{PROC_LINK, SOCKET, ZYGOTE, line};
 
 /// Runs the hidden `shim` subcommand; `args` are the arguments after it. Must be called before any thread is started.
 pub fn shim_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -104,6 +105,9 @@ fn stay(listener: UnixListener) -> io::Result<()> {
     let _ = os::new_keyring();
     // Make the shim one of the last OOM victims, where permitted.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-998");
+    lift_process_limit();
+    let _ = std::fs::remove_file(PROC_LINK);
+    std::os::unix::fs::symlink(std::fs::canonicalize("/proc/self")?, PROC_LINK)?;
     std::env::set_current_dir("/")?;
     silence()?;
     os::close_others(&[listener.as_raw_fd()])?;
@@ -121,6 +125,21 @@ fn stay(listener: UnixListener) -> io::Result<()> {
     signals.thread_set_mask()?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
     pod::Shim::new(listener, signals).run()
+}
+
+/// Lifts `RLIMIT_NPROC` as far as permitted, as containerd's unit does. Containers inherit it, and it counts the threads of
+/// a UID in all pods together. The limit of a pod is its `pids.max`.
+fn lift_process_limit() {
+    let set = |limit| {
+        setrlimit(
+            Resource::Nproc,
+            Rlimit {
+                current: limit,
+                maximum: limit,
+            },
+        )
+    };
+    let _ = set(None).or_else(|_| set(getrlimit(Resource::Nproc).maximum));
 }
 
 /// Redirects the inherited stdio to `/dev/null`.

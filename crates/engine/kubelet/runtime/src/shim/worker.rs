@@ -216,11 +216,14 @@ fn moved_to(state: &Path, container: &str) -> Option<String> {
         .ok()?
         .pid()?;
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let (_, below) = groups
-        .strip_prefix("0::")?
-        .trim_end()
-        .split_once(&format!("{container}/"))?;
-    Some(below.to_owned())
+    child_cgroup(&groups, container).map(str::to_owned)
+}
+
+/// Finds the cgroup v2 path below a container's own in `/proc/PID/cgroup`. That file also lists each v1 hierarchy, such as
+/// the `net_cls` that some VPN clients mount on a v2 host.
+fn child_cgroup<'a>(groups: &'a str, container: &str) -> Option<&'a str> {
+    let unified = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
+    Some(unified.split_once(&format!("{container}/"))?.1)
 }
 
 fn read_launch(path: &Path) -> Result<Launch, Failure> {
@@ -461,7 +464,7 @@ impl tracing::field::Visit for EventText {
 
 #[cfg(test)]
 mod tests {
-    use super::root_cause;
+    use super::{child_cgroup, root_cause};
 
     #[test]
     fn failed_mount_names_its_errno() {
@@ -473,5 +476,17 @@ mod tests {
         assert_eq!(cause("mount /a: ENOENT").as_deref(), Some("mount /a: ENOENT"));
         assert_eq!(root_cause("mount /a: syscall").as_deref(), Some("mount /a: syscall"));
         assert_eq!(root_cause(""), None);
+    }
+
+    #[test]
+    fn child_cgroup_is_found_beside_v1_hierarchies() {
+        for (groups, expected) in [
+            ("0::/pod/abc/init.scope\n", Some("init.scope")),
+            ("2:net_cls:/\n1:name=systemd:/abc/x\n0::/pod/abc/a/b\n", Some("a/b")),
+            ("1:net_cls:/\n0::/pod/abc\n", None),
+            ("1:pids:/pod/abc/init.scope\n0::/system.slice/engenho.service\n", None),
+        ] {
+            assert_eq!(child_cgroup(groups, "abc"), expected, "{groups}");
+        }
     }
 }

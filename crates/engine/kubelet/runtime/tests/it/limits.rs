@@ -105,3 +105,19 @@ fn own_cpu() -> Duration {
     let ticks = |field: &str| field.parse::<u64>().expect("a number");
     Duration::from_millis(10 * (ticks(fields[11]) + ticks(fields[12])))
 }
+
+#[tokio::test]
+async fn containers_do_not_inherit_the_soft_process_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let Some(fixture) = Fixture::new().await else { return };
+    // Root is exempt from the limit, so other tests do not notice.
+    let maximum = getrlimit(Resource::Nproc).maximum;
+    let current = Some(maximum.unwrap_or(1 << 20) - 1);
+    setrlimit(Resource::Nproc, Rlimit { current, maximum }).expect("a lower limit");
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "nproc", fixture.dir.path()).await;
+    let main = pod.start(pod.container("main", "sleep 1000")).await;
+    let limits = pod.exec_script(&main, "grep 'Max processes' /proc/1/limits").await;
+    let limits = Vec::from_iter(limits.split_whitespace());
+    assert_eq!(limits[2], limits[3]);
+}

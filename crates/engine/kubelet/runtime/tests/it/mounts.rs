@@ -71,6 +71,33 @@ async fn mounts_on_links_and_devices_work_as_with_runc() {
 }
 
 #[tokio::test]
+async fn links_in_a_host_path_are_followed_on_the_host() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "proc-links", fixture.dir.path()).await;
+    let mount = |source: &str, target: &str| v1::Mount {
+        host_path: source.to_owned(),
+        container_path: target.to_owned(),
+        readonly: true,
+        ..Default::default()
+    };
+    let mut config = pod.container("main", "sleep 1000");
+    config.mounts = vec![
+        mount("/proc/mounts", "/host/mounts"),
+        mount("/proc/self/comm", "/host/process"),
+        mount("/proc/thread-self/comm", "/host/thread"),
+    ];
+    let main = pod.start(config).await;
+    let table = pod.exec_script(&main, "cat /host/mounts").await;
+    assert!(table.contains(&main) && !table.contains(" /host/mounts "), "{table}");
+    // The shim outlives a restart of the runtime.
+    assert_eq!(
+        pod.exec_script(&main, "cut -c-5 /host/process /host/thread").await,
+        "shim-\nshim-"
+    );
+}
+
+#[tokio::test]
 async fn device_directories_are_writable_only_by_root() {
     let Some(fixture) = Fixture::new().await else { return };
     let runtime = fixture.start().await;

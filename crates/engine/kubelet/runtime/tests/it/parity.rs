@@ -15,6 +15,7 @@ const IMAGE: &str = "docker.io/test/parity:1";
 const KNOWN: &[&str] = &[
     // containerd passes on the limit that it inherited.
     "limit Max open files",
+    "limit Max processes",
     // containerd 2.1 has no nosuid, nodev and noexec there.
     "mount /dev/shm",
     "mount /sys/fs/cgroup/systemd",
