@@ -117,7 +117,11 @@ impl CgroupValues {
     /// written directly to the files.
     pub fn properties(&self) -> Vec<(&'static str, u64)> {
         let period_us = self.cpu_period_us.unwrap_or(PERIOD_US).max(1);
-        let per_second = |quota: i64| quota.saturating_mul(1_000_000) / period_us;
+        // systemd saves a quota in whole percent. After a reload, a truncated one would be below its containers' sum.
+        let per_second = |quota: i64| match quota.saturating_mul(1_000_000) / period_us {
+            ..0 => -1,
+            exact => exact.saturating_add(SYSTEMD_QUOTA_STEP_US - 1) / SYSTEMD_QUOTA_STEP_US * SYSTEMD_QUOTA_STEP_US,
+        };
         let all = [
             ("CPUWeight", self.cpu_shares.map(weight)),
             ("CPUQuotaPerSecUSec", self.cpu_quota_us.map(per_second)),
@@ -129,6 +133,9 @@ impl CgroupValues {
         all.into_iter().filter_map(given).collect()
     }
 }
+
+/// One percent of a CPU, in microseconds a second.
+const SYSTEMD_QUOTA_STEP_US: i64 = 10_000;
 
 /// Converts cgroup v1 CPU shares to a cgroup v2 weight (KEP-2254).
 fn weight(shares: i64) -> i64 {

@@ -72,6 +72,17 @@ fn systemd_driver_uses_slices_and_properties() {
 }
 
 #[test]
+fn systemd_cpu_quota_is_rounded_up_to_a_whole_percent() {
+    for (quota_us, expected) in [(1_500, 20_000), (10_100, 110_000), (10_000, 100_000), (-1, u64::MAX)] {
+        let values = CgroupValues {
+            cpu_quota_us: Some(quota_us),
+            ..CgroupValues::default()
+        };
+        assert_eq!(values.properties(), [("CPUQuotaPerSecUSec", expected)]);
+    }
+}
+
+#[test]
 fn guaranteed_pod_cgroup_has_all_limits() {
     let both = json!({"cpu": "1500m", "memory": "1Gi"});
     let values = pod_values(&pod(json!({"containers": [container(both.clone(), both)]})), &node());
