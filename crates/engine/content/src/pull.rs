@@ -663,7 +663,12 @@ impl UnvalidatedImage<'_> {
         let offered = Platform::from(&config);
         // Tools that pack only files leave the architecture empty.
         let is_portable = offered.architecture.is_empty() && offered.os == host.os;
-        if !self.is_listed && !is_portable && host.distance(&offered).is_none() && !offered.is_emulated() {
+        // With nothing to choose from, containerd ignores the variant: most CPUs run `amd64/v2`.
+        let family = Platform {
+            variant: String::new(),
+            ..offered.clone()
+        };
+        if !self.is_listed && !is_portable && host.distance(&family).is_none() && !offered.is_emulated() {
             return Err(ContentError::Platform {
                 name: self.name.clone(),
                 wanted: host.to_string(),

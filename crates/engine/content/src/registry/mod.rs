@@ -99,8 +99,11 @@ impl Registry {
 
     /// Returns the credentials for a URL. Only the registry's own origin has any, not the targets of its redirects.
     fn credentials_for(&self, url: &Url) -> Option<&Credentials> {
-        let is_own = Url::parse(&self.url("")).is_ok_and(|own| is_same_party(&own, url));
-        self.endpoint.credentials.as_ref().filter(|_| is_own)
+        self.endpoint.credentials.as_ref().filter(|_| self.is_own(url))
+    }
+
+    fn is_own(&self, url: &Url) -> bool {
+        Url::parse(&self.url("")).is_ok_and(|own| is_same_party(&own, url))
     }
 
     /// Returns the target if a response is a redirect, and counts it.
@@ -139,6 +142,16 @@ impl Registry {
             if redirected.is_none() && self.try_next_scheme(&answer) {
                 continue;
             }
+            let is_last = self.endpoint.mirrored.is_none();
+            if let Some(delay) = answer
+                .as_ref()
+                .err()
+                .and_then(|error| retry::after_error(error, retries, is_last))
+            {
+                retries += 1;
+                tokio::time::sleep(delay).await;
+                continue;
+            }
             let response = answer.map_err(|error| match &redirected {
                 Some(url) => self.failed(format!("redirect to {}: {}", origin(url), REMEDIES.describe(error))),
                 None => self.failed(REMEDIES.describe(error)),
@@ -148,7 +161,6 @@ impl Registry {
                 (redirected, asked) = (Some(target), false);
                 continue;
             }
-            let is_last = self.endpoint.mirrored.is_none();
             if let Some(delay) = retry::delay(response.status(), response.headers(), retries, is_last) {
                 drop(response);
                 retries += 1;
@@ -196,6 +208,7 @@ impl Registry {
                 )));
             }
             (Some(Challenge::Basic), _) => return Err(unauthorized("a username and password are required")),
+            (None, _) if !self.is_own(url) => return Err(self.blocked(url, StatusCode::UNAUTHORIZED)),
             (None, _) => {
                 return Err(unauthorized(
                     "authentication is required, but no supported scheme (Basic, Bearer) is offered",
@@ -274,7 +287,7 @@ impl Registry {
             }
         };
         if !response.status().is_success() {
-            return Err(match self.status_error(response).await {
+            return Err(match self.status_error(response, false).await {
                 // A 404 from the token server does not mean that the image is missing.
                 SourceError::NotFound(reason) => SourceError::Unauthorized(reason),
                 error => error,
@@ -289,7 +302,7 @@ impl Registry {
         let response = self.send(Method::GET, path, accept_manifests()).await?;
         match response.status() {
             status if status.is_success() => self.read(response, MANIFEST_BYTES_MAX).await,
-            _ => Err(self.status_error(response).await),
+            _ => Err(self.content_error(response).await),
         }
     }
 
@@ -314,13 +327,25 @@ impl Registry {
         }
     }
 
-    /// Converts a response with an unexpected status to an error.
-    async fn status_error(&self, response: Response) -> SourceError {
+    /// Converts an unexpected response to a request for a manifest or a blob to an error.
+    async fn content_error(&self, response: Response) -> SourceError {
+        let is_redirected = !self.is_own(response.url());
+        self.status_error(response, is_redirected).await
+    }
+
+    /// Converts a response with an unexpected status to an error. `is_redirected` means that the registry has sent the
+    /// request on to another origin.
+    async fn status_error(&self, response: Response, is_redirected: bool) -> SourceError {
         let status = response.status();
+        let url = response.url().clone();
         let content = self.read(response, ERROR_BYTES_MAX).await.unwrap_or_default();
         let reason = format!("{}: {}", self.endpoint.name, reason(status, &content));
+        let is_web_page = content.trim_ascii_start().starts_with(b"<");
         match status {
             StatusCode::NOT_FOUND => SourceError::NotFound(reason),
+            StatusCode::FORBIDDEN if (is_redirected || is_web_page) && message(&content).is_none() => {
+                self.blocked(&url, status)
+            }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => SourceError::Unauthorized(reason),
             // Go and nginx both name the protocol when a TLS port gets plain HTTP.
             StatusCode::BAD_REQUEST
@@ -332,6 +357,14 @@ impl Registry {
             }
             _ => SourceError::Failed(reason),
         }
+    }
+
+    /// Returns the error for a refusal by a CDN, an object store or a firewall, which other credentials would not change.
+    fn blocked(&self, url: &Url, status: StatusCode) -> SourceError {
+        self.failed(format!(
+            "{} responded with {status}: check whether a CDN, proxy or firewall blocks this node",
+            origin(url)
+        ))
     }
 
     fn failed(&self, reason: String) -> SourceError {
@@ -397,7 +430,7 @@ impl Source for Registry {
                     );
                 }
             },
-            _ => return Err(self.status_error(response).await),
+            _ => return Err(self.content_error(response).await),
         };
         let (name, clamp) = (self.endpoint.name.clone(), WindowClamp::of(&response).await);
         let pieces = response
@@ -445,8 +478,8 @@ fn first_byte(headers: &HeaderMap) -> Option<u64> {
     range.strip_prefix("bytes ")?.split('-').next()?.parse().ok()
 }
 
-/// Returns the message of an error body in the specification's format, or else the HTTP status.
-fn reason(status: StatusCode, content: &[u8]) -> String {
+/// Returns the message of an error body in the specification's format.
+fn message(content: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct ErrorBody {
         errors: Vec<ErrorEntry>,
@@ -457,14 +490,17 @@ fn reason(status: StatusCode, content: &[u8]) -> String {
         message: Option<String>,
     }
     let problem = serde_json::from_slice::<ErrorBody>(content)
-        .ok()
-        .and_then(|answer| answer.errors.into_iter().next());
-    let text = match problem {
-        Some(ErrorEntry {
-            message: Some(message), ..
-        }) if !message.is_empty() => message,
-        Some(ErrorEntry { code: Some(code), .. }) => code,
-        _ => return status.to_string(),
+        .ok()?
+        .errors
+        .into_iter()
+        .next()?;
+    problem.message.filter(|message| !message.is_empty()).or(problem.code)
+}
+
+/// Returns the registry's error message, or else the HTTP status.
+fn reason(status: StatusCode, content: &[u8]) -> String {
+    let Some(text) = message(content) else {
+        return status.to_string();
     };
     let text: String = text
         .chars()

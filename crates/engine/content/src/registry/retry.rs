@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engenho_http::retry;
+use engenho_http::{Error, retry};
 use foundation::Backoff;
 use http::{HeaderMap, StatusCode};
 
@@ -24,6 +24,14 @@ pub(super) fn delay(status: StatusCode, headers: &HeaderMap, retries: u32, is_la
     };
     let delay = retry::pause(&BACKOFF, retries + 1, allowed + 1, retry::after(headers))?;
     (delay <= DELAY_MAX).then_some(delay)
+}
+
+/// Returns the delay before the next attempt if the server dropped the connection without a response, as a load balancer
+/// does with an idle one. As in containerd, only the last endpoint is retried.
+pub(super) fn after_error(error: &Error, retries: u32, is_last: bool) -> Option<Duration> {
+    let was_connected = matches!(error, Error::Request(cause) if !cause.is_connect());
+    let is_retried = is_last && was_connected && error.is_transient() && retries < RETRIES_MAX;
+    is_retried.then(|| BACKOFF.delay(retries + 1))
 }
 
 #[cfg(test)]

@@ -469,7 +469,8 @@ impl Images {
     }
 
     /// Checks that the image with the ID `cached` is the latest build of a tag that any member knows of, and fetches
-    /// that build from the members otherwise. Never contacts a registry.
+    /// that build from the members otherwise. Never contacts a registry. If `cached` is empty or not in this store, only a
+    /// control member's import is fetched.
     pub fn refresh<'a>(&'a self, name: &'a str, cached: &'a str) -> BoxFuture<'a, Refreshed> {
         Box::pin(async move {
             let Some(tag) = parse_tag(name) else {

@@ -156,6 +156,12 @@ impl ImageBuilder {
         self
     }
 
+    /// Sets the variant of the architecture in the image config.
+    pub fn variant(mut self, variant: &str) -> ImageBuilder {
+        self.platform.variant = variant.to_owned();
+        self
+    }
+
     fn set(mut self, key: &'static str, value: Value) -> ImageBuilder {
         self.config.insert(key, value);
         self
@@ -189,12 +195,15 @@ impl ImageBuilder {
             .map(|layer| add(LAYER, gzip(layer, self.packing)).1)
             .collect();
         self.config.insert("Env", json!(self.env));
-        let config = json!({
+        let mut config = json!({
             "architecture": self.platform.architecture,
             "os": self.platform.os,
             "config": self.config,
             "rootfs": { "type": "layers", "diff_ids": diff_ids },
         });
+        if !self.platform.variant.is_empty() {
+            config["variant"] = json!(self.platform.variant);
+        }
         let (_, config) = add(CONFIG, config.to_string().into_bytes());
         let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers });
         let (manifest, _) = add(MANIFEST, manifest.to_string().into_bytes());

@@ -261,6 +261,12 @@ async fn index_resolves_to_the_host_platform() {
     let other = registry.push("other:latest", &foreign("s390x"));
     let error = images.pull(&other, None, None).await.unwrap_err().to_string();
     assert!(error.contains("available only for linux/s390x"), "{error}");
+    let newer = ImageBuilder::new().file("newer", 0o644, "").variant("v9").build();
+    let name = registry.push("newer:latest", &newer);
+    images
+        .pull(&name, None, None)
+        .await
+        .expect("a single manifest of any variant");
 }
 
 #[tokio::test]

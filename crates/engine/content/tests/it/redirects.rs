@@ -19,7 +19,8 @@ struct Server {
 }
 
 impl Server {
-    /// `respond` gets the server's host and a request, and returns the status, one header and the body.
+    /// `respond` gets the server's host and a request, and returns the status, one header and the body. The status 0
+    /// drops the connection.
     async fn start(respond: impl Fn(&str, &str) -> (u16, String, &'static str) + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (host, requests) = (
@@ -43,6 +44,9 @@ impl Server {
                 }
                 let (status, header, body) = respond(&own, &request);
                 seen.lock().push(request);
+                if status == 0 {
+                    continue;
+                }
                 let length = body.len();
                 let head = format!("HTTP/1.1 {status} -\r\n{header}\r\nconnection: close\r\ncontent-length: {length}");
                 let _ = stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
@@ -129,6 +133,46 @@ async fn redirect_of_a_token_server_carries_credentials_only_within_its_origin()
     let error = registry.pull(identity).await.to_string();
     assert!(error.contains("refusing to send the identity token"), "{error}");
     assert!(other.saw("GET /elsewhere") && !other.saw(PASSWORD) && !other.saw("secret"));
+}
+
+#[tokio::test]
+async fn only_a_refusal_by_a_registry_is_denied_access() {
+    const DENIED: &str = r#"{"errors":[{"code":"DENIED"}]}"#;
+    for (is_redirected, status, body, is_denied) in [
+        (true, 403, "<Error><Code>AccessDenied</Code></Error>", false),
+        (true, 403, r#"{"status":403,"message":"invalid URL signature"}"#, false),
+        (true, 401, "", false),
+        (true, 403, DENIED, true),
+        (false, 403, "<!DOCTYPE html>", false),
+        (false, 403, DENIED, true),
+        (false, 403, "", true),
+    ] {
+        let refusing = Server::start(move |_, _| answer(status, body)).await;
+        let target = refusing.host.clone();
+        let redirecting = Server::start(move |_, _| redirect(&target, "/stored?signature=secret")).await;
+        let [basic, ..] = all_credentials();
+        let error = if is_redirected { &redirecting } else { &refusing }.pull(basic).await;
+        assert_eq!(matches!(error, ContentError::Unauthorized { .. }), is_denied, "{error}");
+        let text = error.to_string();
+        assert!(
+            is_denied || text.contains(&refusing.host) && !text.contains("secret"),
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn dropped_connection_is_retried() {
+    let left = Mutex::new(2_u32);
+    let registry = Server::start(move |_, _| {
+        let mut left = left.lock();
+        let status = if *left > 0 { 0 } else { 404 };
+        *left = left.saturating_sub(1);
+        answer(status, "")
+    });
+    let [basic, ..] = all_credentials();
+    let error = registry.await.pull(basic).await;
+    assert!(matches!(error, ContentError::NotFound { .. }), "{error}");
 }
 
 #[tokio::test]
