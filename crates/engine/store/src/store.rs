@@ -28,7 +28,7 @@ use crate::watch::{WatchError, Watcher};
 /// Maximum number of keys scanned under one read guard. Applying a log entry may have to wait for the guard.
 const CHUNK_KEYS: usize = 4096;
 
-/// Minimum revision bump at the start of a new epoch.
+/// Revision bump at the start of a new epoch, if the clock is of no use.
 const EPOCH_REVISIONS: u64 = 1_000_000_000;
 
 /// A new epoch starts at no less than this many revisions per millisecond since 1970, so that two restores of the same
@@ -655,7 +655,13 @@ impl Application for Store {
     }
 
     fn begin_epoch(&self, unix_ms: u64) {
-        let revision = (self.revision() + EPOCH_REVISIONS).max(unix_ms.saturating_mul(REVISIONS_PER_MS));
+        let current = self.revision();
+        let by_clock = unix_ms.saturating_mul(REVISIONS_PER_MS);
+        // After an earlier epoch, the minimum bump would run hours ahead of the clock, and be the same at each restore.
+        let revision = match current >= EPOCH_REVISIONS && by_clock > current {
+            true => by_clock,
+            false => by_clock.max(current + EPOCH_REVISIONS),
+        };
         self.history.rebase(revision, [0; 32]);
         if let Some(recorder) = self.recorder() {
             recorder.jump(revision);

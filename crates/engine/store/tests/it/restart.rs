@@ -65,6 +65,28 @@ async fn restart_keeps_the_history_that_matches_the_snapshot() {
 }
 
 #[test]
+fn repeated_restores_of_a_restored_state_reuse_no_revision() {
+    let now_ms = 1_800_000_000_000;
+    let after_epochs = |times_ms: &[u64]| {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        times_ms.iter().for_each(|unix_ms| store.begin_epoch(*unix_ms));
+        store.revision()
+    };
+    let restores = [
+        after_epochs(&[now_ms]),
+        after_epochs(&[now_ms, now_ms + 1_000]),
+        after_epochs(&[now_ms, now_ms + 2_000]),
+        after_epochs(&[now_ms + 3_000]),
+    ];
+    assert!(
+        restores.windows(2).all(|pair| pair[1] >= pair[0] + 100_000),
+        "{restores:?}"
+    );
+    assert_eq!(after_epochs(&[now_ms, 0]), restores[0] + 1_000_000_000);
+}
+
+#[test]
 fn closed_history_opens_while_the_old_store_is_referenced() {
     let dir = tempfile::tempdir().unwrap();
     let old = open(dir.path());
