@@ -66,6 +66,19 @@ pub async fn read_latest_membership_view(
     replay_membership(disk, data_dir, epoch, Replay::All).await
 }
 
+/// Like [`read_latest_membership_view`], with the term and the index of the log's last entry. The replica for which that
+/// pair is greatest has every committed entry.
+pub async fn read_log_end(
+    disk: Arc<dyn Disk>,
+    data_dir: &Path,
+    epoch: u64,
+) -> Result<((u64, u64), MembershipView), ReplicaError> {
+    let state = replay(disk, data_dir, epoch, Arc::new(NoopApplication), Replay::All).await?;
+    let view = state.membership_view();
+    let view = view.map_err(ReplicaError::io("reading the chain", data_dir))?;
+    Ok(((state.term(), state.index()), view))
+}
+
 async fn replay_membership(
     disk: Arc<dyn Disk>,
     data_dir: &Path,

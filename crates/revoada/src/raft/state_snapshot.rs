@@ -56,6 +56,11 @@ impl StateSnapshot {
         self.meta.position()
     }
 
+    /// Returns the term of the last included entry.
+    pub fn term(&self) -> u64 {
+        self.meta.last_log_id.map_or(0, |id| **id.committed_leader_id())
+    }
+
     /// Returns the membership view of this state.
     pub fn membership_view(&self) -> io::Result<MembershipView> {
         membership_view(&self.meta, &self.mesh)
