@@ -32,7 +32,7 @@ mod service;
 mod share;
 mod task;
 pub mod transfer;
-mod tree;
+pub mod tree;
 pub mod verify;
 
 use engenho_mounts::fstab;

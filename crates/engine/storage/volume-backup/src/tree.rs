@@ -32,10 +32,34 @@ pub(crate) struct Usage {
     pub inodes: u64,
 }
 
+/// The way in which [`copy_selected`] treats an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Treatment {
+    /// A file's content is written anew.
+    Write,
+    /// A file shares its extents with the original, if the file system has reflinks.
+    Reflink,
+    /// A file becomes a hard link to the original, so neither may ever change.
+    Link,
+    /// The entry is left out, with everything below it.
+    Skip,
+}
+
 /// Visits `root` and everything below it, each directory before its entries, with paths relative to `root`.
-pub(crate) fn walk(root: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> Result<()>) -> Result<()> {
+pub fn walk(root: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> Result<()>) -> Result<()> {
+    walk_except(root, &|_| false, visit)
+}
+
+fn walk_except(
+    root: &Path,
+    is_skipped: &dyn Fn(&Path) -> bool,
+    visit: &mut dyn FnMut(&Path, &Metadata) -> Result<()>,
+) -> Result<()> {
     let mut open = vec![PathBuf::new()];
     while let Some(relative) = open.pop() {
+        if is_skipped(&relative) {
+            continue;
+        }
         let path = root.join(&relative);
         let mut step = || {
             let metadata = path.symlink_metadata()?;
@@ -78,13 +102,20 @@ fn has_links(metadata: &Metadata) -> bool {
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     // It is opened first, because syncfs reports the write errors since then.
     let root = File::open(to)?;
+    copy_selected(from, to, &|_| Treatment::Write)?;
+    Ok(rustix::fs::syncfs(&root)?)
+}
+
+/// Copies a tree into the empty directory `to` with all attributes, and does not sync it. `treat` gets each relative path.
+pub fn copy_selected(from: &Path, to: &Path, treat: &dyn Fn(&Path) -> Treatment) -> Result<()> {
     // The files must not inherit ACLs from the parent of `to`.
     for name in xattrs(to)?.keys() {
         rustix::fs::lremovexattr(to, name)?;
     }
     let mut first_links = BTreeMap::<(u64, u64), PathBuf>::new();
     let mut directories = Vec::new();
-    walk(from, &mut |relative, metadata| {
+    let is_skipped = |relative: &Path| treat(relative) == Treatment::Skip;
+    walk_except(from, &is_skipped, &mut |relative, metadata| {
         let source = from.join(relative);
         let target = to.join(relative);
         if metadata.is_dir() {
@@ -94,6 +125,10 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
             directories.push(relative.to_owned());
             return Ok(());
         }
+        let treatment = treat(relative);
+        if treatment == Treatment::Link {
+            return Ok(fs::hard_link(&source, &target)?);
+        }
         if has_links(metadata) {
             let first = first_links.entry((metadata.dev(), metadata.ino()));
             let first = first.or_insert_with(|| target.clone());
@@ -102,7 +137,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
             }
         }
         match FileType::from_raw_mode(metadata.mode()) {
-            FileType::RegularFile => drop(copy_file(&source, &target)?),
+            FileType::RegularFile => drop(create_copy(&source, &target, treatment == Treatment::Reflink)?),
             FileType::Symlink => symlink(fs::read_link(&source)?, &target)?,
             kind => rustix::fs::mknodat(CWD, &target, kind, Mode::RUSR, metadata.rdev())?,
         }
@@ -111,13 +146,20 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     for relative in directories.iter().rev() {
         copy_attributes(&from.join(relative), &to.join(relative)).with_context(|| format!("at {relative:?}"))?;
     }
-    Ok(rustix::fs::syncfs(&root)?)
+    Ok(())
 }
 
 /// Creates a file with the content of another, and returns it. Blocks of zeros become holes.
 pub(crate) fn copy_file(from: &Path, to: &Path) -> io::Result<File> {
+    create_copy(from, to, false)
+}
+
+fn create_copy(from: &Path, to: &Path, may_reflink: bool) -> io::Result<File> {
     let source = File::open(from)?;
     let target = File::options().write(true).create_new(true).mode(0o600).open(to)?;
+    if may_reflink && rustix::fs::ioctl_ficlone(&target, &source).is_ok() {
+        return Ok(target);
+    }
     let length = source.metadata()?.len();
     let mut buffer = vec![0; length.min(CHUNK_BYTES) as usize];
     let mut offset = next_data(&source, 0, length)?;
