@@ -167,7 +167,16 @@ impl ImageManager {
         // A runtime may echo these annotations in the image status.
         spec.annotations.remove(IMPORTED_ANNOTATION);
         if request.policy != Some("Always") {
-            match self.runtime.image_status(&spec).await {
+            let mut found = self.runtime.image_status(&spec).await;
+            if request.policy == Some("Never")
+                && matches!(found, Ok(None))
+                && let Some(store) = (self.store)()
+                // An import is for the whole cluster. Without a cached image, the store fetches nothing else.
+                && store.refresh(&spec.image, "").await.replacement.is_some()
+            {
+                found = self.runtime.image_status(&spec).await;
+            }
+            match found {
                 Ok(Some(image)) => return Box::pin(self.use_cached(request, &named, spec, image, secrets)).await,
                 Ok(None) => {}
                 Err(error) => {

@@ -75,6 +75,21 @@ async fn last_import_wins_also_if_it_is_an_older_build() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_without_the_image_fetches_only_an_import() {
+    let world = World::new(2, 1_000).await;
+    let imported = world.name.replace("app:1", "own:1");
+    world.machines[0].import(&imported, 1).await;
+    world.machines[0].images.pull(&world.name, None, None).await.unwrap();
+    let requests = world.registry.requests();
+    let other = &world.machines[1];
+    assert!(other.images.refresh(&imported, "").await.replacement.is_some());
+    assert_eq!(other.build(&imported), 1);
+    assert_eq!(other.images.refresh(&world.name, "").await.replacement, None);
+    assert!(other.images.find(&world.name).is_none());
+    assert_eq!(world.registry.requests(), requests);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn member_that_missed_an_import_warns_until_it_gets_the_build() {
     let (world, name) = imported(3).await;
     let late = world.roster.lock().remove(2);
