@@ -18,7 +18,8 @@ pub struct EnvtestArgs {
     #[arg(value_name = "VERSION", num_args = 0..=2)]
     words: Vec<String>,
 
-    /// Directory to create the folder in [default: ~/.cache/engenho/envtest]
+    /// Directory in which to create k8s/VERSION-linux-ARCH, as setup-envtest does [default: a folder in
+    /// ~/.cache/engenho/envtest]
     #[arg(long, value_name = "DIR", alias = "dir")]
     pub bin_dir: Option<PathBuf>,
 

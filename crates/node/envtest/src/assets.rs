@@ -1,8 +1,10 @@
 //! `engenho envtest`: the folder for `KUBEBUILDER_ASSETS`.
 //!
-//! A folder is named after its content, so jobs with different binaries or versions never change each other's.
+//! In the cache, a folder is named after its content, so jobs with different binaries or versions never change each
+//! other's. In `--bin-dir`, it has setup-envtest's name, because Kubebuilder's suites search for it there.
 
 use std::fs::{DirBuilder, File, TryLockError};
+use std::io::Read as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,7 +21,7 @@ use super::{apiserver, etcd, kubectl, variables};
 use crate::EnvtestArgs;
 
 /// The first lines of each script.
-pub(super) const HEADER: &str = "#!/bin/sh\n# Written by `engenho envtest`.\n";
+const HEADER: &str = "#!/bin/sh\n# Written by `engenho envtest`.\n";
 /// Maximum wait for another job that writes the same folder.
 const LOCK_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -44,7 +46,7 @@ pub fn run(args: &EnvtestArgs) -> Result<(), CommandError> {
     let hash = blake3::hash(format!("{}{}{}", scripts[0].1, scripts[1].1, scripts[2].1).as_bytes());
     let name = format!("{version}-{}", &hash.to_hex().as_str()[..12]);
     let written = match (&args.bin_dir, cache_dir()) {
-        (Some(dir), _) => write(&dir.join(&name), &scripts),
+        (Some(dir), _) => write(&dir.join(setup_envtest_folder(version)), &scripts),
         (None, cache) => {
             // Containers often run without a writable home directory.
             let cached = cache.and_then(|cache| write(&cache.join(&name), &scripts).ok());
@@ -61,6 +63,12 @@ pub fn run(args: &EnvtestArgs) -> Result<(), CommandError> {
         Some("env") => print(&format!("export KUBEBUILDER_ASSETS={}", quoted(&dir)?)),
         _ => print(&dir.to_string_lossy()),
     }
+}
+
+/// Returns the folder that setup-envtest would use, such as `k8s/1.34.5-linux-amd64`.
+fn setup_envtest_folder(version: KubernetesVersion) -> String {
+    let release = version.release().trim_start_matches('v');
+    format!("k8s/{release}-linux-{}", engenho_host::machine_info::architecture())
 }
 
 /// Returns the served version for one of setup-envtest's forms: `1.34`, `1.34.x`, `v1.34.1`, `1.34.*!` or `latest`.
@@ -137,6 +145,13 @@ fn private_temporary_dir() -> Result<PathBuf> {
     Ok(dir)
 }
 
+/// Returns whether `engenho envtest` wrote a file. A power cut can leave such a file empty.
+pub(super) fn is_script(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(HEADER.len() as u64).read_to_end(&mut start));
+    read.is_ok() && (start.is_empty() || start == HEADER.as_bytes())
+}
+
 /// Writes the scripts that are missing or differ, and returns the folder's absolute path.
 fn write(dir: &Path, scripts: &[(&str, String)]) -> Result<PathBuf> {
     let failed = || format!("failed to write to {}", dir.display());
@@ -149,6 +164,14 @@ fn write(dir: &Path, scripts: &[(&str, String)]) -> Result<PathBuf> {
     let lock = File::open(dir).with_context(failed)?;
     Wait::new("another `engenho envtest`", LOCK_DEADLINE)
         .block_until_true(|| !matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))?;
+    for (name, _) in scripts {
+        let path = dir.join(name);
+        ensure!(
+            !path.exists() || is_script(&path),
+            "{} is not from engenho; remove its folder to replace it",
+            path.display()
+        );
+    }
     for (name, content) in scripts {
         let path = dir.join(name);
         let can_run = || rustix::fs::access(&path, Access::EXEC_OK).is_ok();
@@ -165,6 +188,22 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn bin_dir_has_the_layout_of_setup_envtest_and_keeps_its_programs() {
+        let bin = tempfile::tempdir().unwrap();
+        let version = KubernetesVersion::DEFAULT;
+        let folder = setup_envtest_folder(version);
+        assert!(folder.starts_with(&format!("k8s/{version}.")) && folder.contains("-linux-"));
+        let dir = bin.path().join(folder);
+        let scripts = |command: &str| ["etcd", "kubectl"].map(|name| (name, script("engenho", "", command)));
+        write(&dir, &scripts("first")).unwrap();
+        write(&dir, &scripts("second")).unwrap();
+        std::fs::write(dir.join("kubectl"), "\x7fELF").unwrap();
+        let error = write(&dir, &scripts("third")).unwrap_err();
+        assert!(error.to_string().contains("kubectl is not from engenho"), "{error}");
+        assert!(std::fs::read_to_string(dir.join("etcd")).unwrap().contains("second"));
+    }
 
     proptest! {
         #[test]

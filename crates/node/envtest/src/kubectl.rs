@@ -1,8 +1,6 @@
 //! The `kubectl` of the assets folder, which runs the user's own.
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -10,7 +8,7 @@ use std::process::{Command, ExitCode};
 use engenho_cli::output::CommandError;
 use rustix::fs::Access;
 
-use super::assets::HEADER;
+use super::assets::is_script;
 
 /// The hidden subcommand. Its first argument is the kubectl that `engenho envtest` found, or empty.
 pub(crate) const COMMAND: &str = "envtest-kubectl";
@@ -23,14 +21,7 @@ pub(super) fn find() -> Option<PathBuf> {
 }
 
 fn is_kubectl(path: &Path) -> bool {
-    let mut start = [0; HEADER.len()];
-    path.is_absolute()
-        && path.is_file()
-        && rustix::fs::access(path, Access::EXEC_OK).is_ok()
-        && !(File::open(path)
-            .and_then(|mut file| file.read_exact(&mut start))
-            .is_ok()
-            && start == HEADER.as_bytes())
+    path.is_absolute() && path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok() && !is_script(path)
 }
 
 /// Replaces this process with kubectl.
