@@ -1,5 +1,5 @@
-//! Metrics ports of the scheduler, the controller manager and the Service proxy. Each is open only while a Service in
-//! `kube-system` leads to it.
+//! Metrics ports of the scheduler, the controller manager, the Service proxy and etcd. Each is open only while a Service
+//! in `kube-system` leads to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -101,11 +101,12 @@ fn update(targets: &mut BTreeSet<(Option<String>, Component)>, event: WatchEvent
     *targets != before
 }
 
-/// Serves a component's port until the guard is dropped. As upstream, the proxy's port has no TLS or authentication.
+/// Serves a component's port until the guard is dropped. As upstream, those of the proxy and etcd have no TLS or
+/// authentication.
 async fn listen(deps: &KubeletDeps, server: &Server, component: Component, address: IpAddr) -> Result<DropGuard> {
     let (name, port) = (component.name(), component.port());
     let tls = match component {
-        Component::Proxy => None,
+        Component::Proxy | Component::Etcd => None,
         _ => Some(tls::config(
             deps.revocations.clone(),
             Arc::clone(&deps.certificates),

@@ -4,6 +4,7 @@ mod cluster;
 mod components;
 mod control;
 mod data_path;
+mod etcd;
 mod families;
 mod gateway;
 mod images;
@@ -56,6 +57,7 @@ pub(crate) struct Metrics {
     data_dir: std::path::PathBuf,
     /// The components that are not disabled.
     components: Vec<Component>,
+    round_trips: etcd::RoundTrips,
 }
 
 impl Metrics {
@@ -80,6 +82,7 @@ impl Metrics {
             findings: Arc::clone(&cx.findings),
             data_dir: cx.data_dir.path().to_owned(),
             components: components::enabled(cx.config),
+            round_trips: etcd::RoundTrips::default(),
         })
     }
 

@@ -1,4 +1,4 @@
-//! Endpoints of the built-in scheduler, controller manager and Service proxy.
+//! Endpoints of the built-in scheduler, controller manager, Service proxy and store.
 //!
 //! Monitoring charts find these components with a Service in `kube-system` that selects their pods. They have no pods
 //! here. While such a Service exists, the members serve the component's metrics on upstream's port, and the Nodes on
@@ -28,10 +28,12 @@ pub enum Component {
     Scheduler,
     /// The Service proxy.
     Proxy,
+    /// Raft and the store.
+    Etcd,
 }
 
 impl Component {
-    const ALL: [Self; 3] = [Self::ControllerManager, Self::Scheduler, Self::Proxy];
+    const ALL: [Self; 4] = [Self::ControllerManager, Self::Scheduler, Self::Proxy, Self::Etcd];
 
     /// Returns upstream's name.
     pub fn name(self) -> &'static str {
@@ -39,6 +41,7 @@ impl Component {
             Self::ControllerManager => "kube-controller-manager",
             Self::Scheduler => "kube-scheduler",
             Self::Proxy => "kube-proxy",
+            Self::Etcd => "etcd",
         }
     }
 
@@ -48,6 +51,7 @@ impl Component {
             Self::ControllerManager => 10_257,
             Self::Scheduler => 10_259,
             Self::Proxy => 10_249,
+            Self::Etcd => 2_381,
         }
     }
 
@@ -156,12 +160,13 @@ mod tests {
             ["kube-proxy"]
         );
         assert_eq!(targets(NAMESPACE, Value::Null, 10_257), ["kube-controller-manager"]);
+        assert_eq!(targets(NAMESPACE, json!({"component": "etcd"}), 2_381), ["etcd"]);
         for (namespace, selector, port) in [
             ("default", scheduler.clone(), 10_259),
             (NAMESPACE, scheduler, 10_257),
             (NAMESPACE, json!({"component": "kube-scheduler", "app": "mine"}), 10_259),
             (NAMESPACE, json!({"component": "my-scheduler"}), 10_259),
-            (NAMESPACE, Value::Null, 2381),
+            (NAMESPACE, Value::Null, 2379),
         ] {
             assert!(targets(namespace, selector, port).is_empty(), "{namespace} {port}");
         }

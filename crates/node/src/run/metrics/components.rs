@@ -1,4 +1,4 @@
-//! The metrics that are served on the ports of upstream's scheduler, controller manager and kube-proxy.
+//! The metrics that are served on the ports of upstream's scheduler, controller manager, kube-proxy and etcd.
 
 use engenho_control::Component;
 use engenho_host::process_metrics;
@@ -14,6 +14,7 @@ pub(super) fn enabled(config: &RunConfig) -> Vec<Component> {
         (Component::ControllerManager, config.control.without_controllers),
         (Component::Scheduler, config.control.without_scheduler),
         (Component::Proxy, config.network.without_proxy),
+        (Component::Etcd, false),
     ];
     let enabled = all.into_iter().filter(|(_, is_disabled)| !is_disabled);
     enabled.map(|(component, _)| component).collect()
@@ -29,6 +30,7 @@ impl ComponentMetrics for Metrics {
         let mut out = Families::default();
         match component {
             Component::Proxy => self.collect_proxy(&mut out)?,
+            Component::Etcd => self.collect_etcd(&mut out),
             _ => self.collect_control(&mut out, component)?,
         }
         let mut text = out.encode();

@@ -1,7 +1,7 @@
 //! Builder of the metric families of one scrape.
 
 use prometheus::TextEncoder;
-use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 
 /// The metric families collected so far.
 ///
@@ -83,6 +83,26 @@ pub(super) fn sample(kind: MetricType, value: f64) -> Metric {
         gauge.set_value(value);
         metric.set_gauge(gauge);
     }
+    metric
+}
+
+/// Returns a histogram of durations. `counts` has one entry for each bound, and a last one for longer durations.
+pub(super) fn histogram(bounds_ms: &[u64], counts: &[u64], sum_s: f64, pairs: &[(&str, &str)]) -> Metric {
+    let mut total = 0;
+    let bucket = |(bound_ms, count): (&u64, &u64)| {
+        let mut bucket = Bucket::default();
+        total += count;
+        bucket.set_upper_bound(*bound_ms as f64 / 1e3);
+        bucket.set_cumulative_count(total);
+        bucket
+    };
+    let mut histogram = Histogram::default();
+    histogram.set_bucket(bounds_ms.iter().zip(counts).map(bucket).collect());
+    histogram.set_sample_count(counts.iter().sum());
+    histogram.set_sample_sum(sum_s);
+    let mut metric = Metric::default();
+    metric.set_histogram(histogram);
+    metric.set_label(labels(pairs));
     metric
 }
 

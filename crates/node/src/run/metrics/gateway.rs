@@ -1,9 +1,9 @@
 //! Metrics of the gateway's data plane, by route.
 
 use engenho_traffic::{DURATION_BOUNDS_MS, RouteStats};
-use prometheus::proto::{Bucket, Histogram, Metric, MetricType};
+use prometheus::proto::{Metric, MetricType};
 
-use super::families::{Families, labels, sample};
+use super::families::{Families, histogram, labels, sample};
 
 pub(super) fn collect(out: &mut Families, routes: &[RouteStats]) {
     let responses = routes.iter().flat_map(|stats| {
@@ -44,19 +44,6 @@ fn counter(count: u64, pairs: &[(&str, &str)]) -> Metric {
 }
 
 fn durations(stats: &RouteStats) -> Metric {
-    let (mut histogram, mut total) = (Histogram::default(), 0);
-    let bucket = |(bound_ms, count): (&u64, &u64)| {
-        let mut bucket = Bucket::default();
-        total += count;
-        bucket.set_upper_bound(*bound_ms as f64 / 1e3);
-        bucket.set_cumulative_count(total);
-        bucket
-    };
-    histogram.set_bucket(DURATION_BOUNDS_MS.iter().zip(&stats.durations).map(bucket).collect());
-    histogram.set_sample_count(stats.durations.iter().sum());
-    histogram.set_sample_sum(stats.duration_us as f64 / 1e6);
-    let mut metric = Metric::default();
-    metric.set_histogram(histogram);
-    metric.set_label(labels(&[("route", &stats.route)]));
-    metric
+    let sum_s = stats.duration_us as f64 / 1e6;
+    histogram(&DURATION_BOUNDS_MS, &stats.durations, sum_s, &[("route", &stats.route)])
 }

@@ -40,7 +40,7 @@ const API_SERVER: &[&str] = &["engine/apiserver/"];
 const KUBELET: &[&str] = &["engine/kubelet/", "node/pods/"];
 
 /// The sections in page order. The longest matching path decides, and then a matching name.
-const SECTIONS: [Section; 18] = [
+const SECTIONS: [Section; 19] = [
     Section {
         title: "Raft and mesh",
         served_at: MEMBER,
@@ -64,6 +64,12 @@ const SECTIONS: [Section; 18] = [
         served_at: "`https://NODE:10257/metrics` and `https://NODE:10259/metrics`, while a Service leads there",
         paths: NODE,
         names: &["leader_election_"],
+    },
+    Section {
+        title: "Raft and store under etcd's names",
+        served_at: "`http://NODE:2381/metrics`, while a Service leads there",
+        paths: NODE,
+        names: &["etcd_"],
     },
     Section {
         title: "Images",

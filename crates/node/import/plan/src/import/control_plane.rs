@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
-use engenho_apimachinery::json::{at, is_empty, items, text};
+use engenho_apimachinery::json::{at, items, text};
 use serde_json::Value;
 
 use super::Plan;
 use crate::decision::Edit;
-use crate::object::{SYSTEM, containers, is_finished, is_in, name, namespace, pod_spec};
+use crate::object::{containers, is_finished, is_in, name, pod_spec};
 use crate::software;
 
 const HOST: &str = "KUBERNETES_SERVICE_HOST";
@@ -15,7 +15,6 @@ const PORT: &str = "KUBERNETES_SERVICE_PORT";
 /// The default ports of `--api` and `--metrics`.
 const API_PORT: u16 = 6443;
 const METRICS_PORT: u16 = 7445;
-const ETCD_METRICS_PORT: u16 = 2381;
 
 pub(crate) fn report(plan: &Plan, edit: &mut Edit<'_>) {
     let mut addresses = Vec::new();
@@ -25,11 +24,6 @@ pub(crate) fn report(plan: &Plan, edit: &mut Edit<'_>) {
             let data = at(edit.object, "data");
             addresses.push([HOST, PORT].map(|key| text(&data[key]).to_owned()));
         }
-        ("", "Service") if is_for_etcd_metrics(edit.object) => edit.warn(
-            "etcd-metrics",
-            "nothing listens on port 2381, because there is no etcd, so Prometheus raises false alerts for this Service",
-            "set `kubeEtcd.enabled: false` in the values of kube-prometheus-stack, or delete the Service",
-        ),
         _ if is_finished(edit.object) => {}
         _ => {
             for container in containers(pod_spec(edit.resource, edit.object)) {
@@ -42,13 +36,6 @@ pub(crate) fn report(plan: &Plan, edit: &mut Edit<'_>) {
     for [host, port] in addresses {
         check_api_address(plan, edit, host.trim_matches(['[', ']']), port.parse().ok());
     }
-}
-
-fn is_for_etcd_metrics(service: &Value) -> bool {
-    let is_metrics = |port: &Value| port["targetPort"] == ETCD_METRICS_PORT || port["port"] == ETCD_METRICS_PORT;
-    namespace(service) == SYSTEM
-        && is_empty(at(service, "spec.selector"))
-        && items(at(service, "spec.ports")).iter().any(is_metrics)
 }
 
 /// Warns of an address of the API that members with default flags do not serve.

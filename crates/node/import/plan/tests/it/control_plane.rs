@@ -58,12 +58,3 @@ fn kube_vip_for_the_control_plane_needs_only_a_name_in_the_certificate() {
         assert_eq!(remedies(&object.replace("true", "false")), "");
     }
 }
-
-#[test]
-fn endpoints_for_the_metrics_of_etcd_are_reported() {
-    let text = "
-copy!etcd-metrics Service kube-system/etcd spec: {ports: [{port: 2379, targetPort: 2381}]}
-copy Service kube-system/selecting spec: {selector: {component: etcd}, ports: [{port: 2381}]}
-copy Service a/own spec: {ports: [{port: 2381}]}";
-    import("v1.36.1+k3s1", None, text);
-}
