@@ -82,6 +82,7 @@ impl DevicePlugin for Fake {
             permissions: "rw".to_owned(),
         };
         let response = ContainerAllocateResponse {
+            envs: [("NVIDIA_VISIBLE_DEVICES".to_owned(), "one".to_owned())].into(),
             devices: vec![device],
             cdi_devices: self.cdi.iter().cloned().map(|name| CdiDevice { name }).collect(),
             ..ContainerAllocateResponse::default()

@@ -94,7 +94,7 @@ fn programs(root: &Path, is_wanted: &dyn Fn(&str) -> bool) -> BTreeMap<String, P
 
 /// Returns whether a pod's hostPath may hold data. Those in the kubelet's directory hold the sockets of CSI drivers.
 pub fn may_hold_data(host_path: &Path) -> bool {
-    !host_path.starts_with(KUBELET)
+    !host_path.starts_with(KUBELET) && engenho_apimachinery::distributions::in_kubelet_root(host_path).is_none()
 }
 
 /// Returns whether k3s provisioned a directory. Its data directory can be configured, but not the names below that.

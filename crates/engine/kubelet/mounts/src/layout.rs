@@ -1,7 +1,7 @@
 //! Directory layout under the kubelet root. It matches upstream's, because CSI drivers and node tools depend on these
 //! paths.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
@@ -26,6 +26,11 @@ pub(crate) struct Layout {
 impl Layout {
     pub(crate) fn new(root: PathBuf) -> Self {
         Self { root }
+    }
+
+    /// Returns the path that stands for a `hostPath`, which differs in the kubelet directory of another distribution.
+    pub(crate) fn host_path(&self, path: &Path) -> PathBuf {
+        engenho_apimachinery::distributions::with_kubelet_root(path, &self.root)
     }
 
     pub(crate) fn pods(&self) -> PathBuf {

@@ -284,6 +284,7 @@ async fn set_up_in_tree(
             dir.volume(EMPTY_DIR, &planned.name)
         }
         Kind::HostPath { path, r#type } => {
+            let path = inner.layout.host_path(&path);
             let checked = path.clone();
             let needs = match pods::sees_later_mounts(pod, &planned.name) {
                 true => Needs::Own,

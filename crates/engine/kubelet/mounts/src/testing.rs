@@ -45,11 +45,16 @@ struct Service {
 impl Driver {
     /// Starts the driver with its volumes in `data`, and its registration socket in `registry`.
     pub fn start(data: &Path, registry: &Path) -> Self {
+        Self::announcing(data, registry, &data.join("csi.sock"))
+    }
+
+    /// Like [`Self::start`], with another path for its socket in the registration.
+    pub fn announcing(data: &Path, registry: &Path, announced: &Path) -> Self {
         let endpoint = data.join("csi.sock");
         let registration = registry.join(format!("{NAME}-reg.sock"));
         let service = Service {
             data: data.to_owned(),
-            endpoint: endpoint.clone(),
+            endpoint: announced.to_owned(),
             calls: Calls::default(),
         };
         let stop = CancellationToken::new();

@@ -172,7 +172,7 @@ impl Volumes {
         let ready = self.inner.known_pod(pod_uid).map(|slot| slot.ready.lock().clone());
         for up in ready.into_iter().flatten() {
             if let Kind::HostPath { path, .. } = &up.planned.kind {
-                let path = path.clone();
+                let path = self.inner.layout.host_path(path);
                 blocking(move || fstab::require_mounted(&path, Needs::Own)).await?;
             }
             if let Kind::LocalPath(volume) = &up.planned.kind {

@@ -1,9 +1,10 @@
 //! The runtime handler `nvidia`: the default handler, plus the CDI devices that `NVIDIA_VISIBLE_DEVICES` names. The
-//! kubelet limits that variable to the container's allocation.
+//! kubelet limits that variable to the container's allocation, and marks the containers of the default handler that
+//! get these devices too.
 
 use std::path::PathBuf;
 
-use engenho_apimachinery::pod_grants::VISIBLE_DEVICES as VARIABLE;
+use engenho_apimachinery::pod_grants::{GIVE_GPUS, VISIBLE_DEVICES as VARIABLE};
 use engenho_cri::v1;
 
 /// The name of the handler and of its RuntimeClass.
@@ -18,6 +19,11 @@ pub fn is_installed() -> bool {
     std::env::split_paths(&path)
         .chain(["/usr/bin", "/usr/local/nvidia/toolkit"].map(PathBuf::from))
         .any(|folder| folder.join("nvidia-ctk").is_file() || folder.join("nvidia-container-runtime").is_file())
+}
+
+/// Returns whether a container gets the GPUs that it names. A device plugin's DaemonSet also runs on hosts without any.
+pub(crate) fn gives_gpus(handler: &str, config: &v1::ContainerConfig) -> bool {
+    handler == HANDLER || config.annotations.contains_key(GIVE_GPUS) && is_installed()
 }
 
 /// Adds the GPUs that the container's environment, or else its image's, names.

@@ -2,8 +2,9 @@
 //!
 //! NVIDIA's runtime and the embedded handler `nvidia` give a container the GPUs that its environment, its image's
 //! environment or its mounts name. The scheduler and quotas would not see such use.
+//! The embedded runtime's default handler does the same only for the containers that the kubelet [marks](give).
 
-use engenho_apimachinery::pod_grants::{VISIBLE_DEVICES, names_gpus};
+use engenho_apimachinery::pod_grants::{GIVE_GPUS, VISIBLE_DEVICES, names_gpus};
 use engenho_cri::v1;
 
 /// The embedded runtime's handler that gives GPUs.
@@ -15,6 +16,18 @@ const MOUNTS: &str = "nvidia-container-devices";
 pub(super) fn are_named(config: &v1::ContainerConfig) -> bool {
     let mut own = config.envs.iter().filter(|pair| pair.key == VISIBLE_DEVICES);
     own.any(|pair| names_gpus(&String::from_utf8_lossy(&pair.value)))
+}
+
+/// Returns whether the variables of a container's device plugins name GPUs.
+pub(super) fn are_allocated(variables: &[(String, String)]) -> bool {
+    variables
+        .iter()
+        .any(|(name, list)| name == VISIBLE_DEVICES && names_gpus(list))
+}
+
+/// Has the embedded runtime's default handler give the container the GPUs that it names.
+pub(super) fn give(config: &mut v1::ContainerConfig) {
+    config.annotations.insert(GIVE_GPUS.to_owned(), String::new());
 }
 
 /// Replaces a container's requests for GPUs with those of its device plugins, which are `variables` and `mounts`. CDI

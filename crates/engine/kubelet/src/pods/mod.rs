@@ -13,6 +13,7 @@ mod env_files;
 mod failover;
 mod gpus;
 mod kill;
+mod kubelet_root;
 mod oversized;
 pub(crate) mod plan;
 mod runtime_status;

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::containers::PodContainer;
 use super::runtime_status::RuntimeStatus;
-use super::{env_files, format_pod, gpus};
+use super::{env_files, format_pod, gpus, kubelet_root};
 use crate::api_objects::ApiObjects;
 use crate::blocking;
 use crate::devices::DeviceManager;
@@ -247,14 +247,30 @@ impl ContainerStarter {
             self.recorder
                 .container(pod, &input.spec.path, Kind::Warning, disk_state::REASON, message);
         }
-        if self.must_confine_gpus(pod, container, &config).await? {
-            if gpus::are_named(&config) && allocations.is_empty() && config.cdi_devices.is_empty() {
-                let message = format!(
-                    "The container gets no GPU, although it sets {VISIBLE_DEVICES}: request nvidia.com/gpu, or have an \
-                     administrator annotate the namespace with {GPU_SHARING}=true"
-                );
-                self.recorder
-                    .container(pod, &input.spec.path, Kind::Warning, "GPUsWithheld", message);
+        kubelet_root::mirror(&mut config.mounts, self.pods_dir.parent().unwrap_or(&self.pods_dir));
+        let is_unallocated = gpus::are_named(&config) && allocations.is_empty() && config.cdi_devices.is_empty();
+        let withhold = |way: String| {
+            let message = format!(
+                "The container gets no GPU, although it sets {VISIBLE_DEVICES}: request nvidia.com/gpu, or {way}"
+            );
+            self.recorder
+                .container(pod, &input.spec.path, Kind::Warning, "GPUsWithheld", message);
+        };
+        let sharing = format!("have an administrator annotate the namespace with {GPU_SHARING}=true");
+        if self.node.is_embedded_runtime() && runtime_class(pod).is_none() {
+            let is_manager = holds(pod_grants::is_device_agent, pod, container)
+                || gpus::are_named(&config) && holds(pod_grants::manages_devices, pod, container);
+            if is_manager {
+                gpus::give(&mut config);
+            } else if gpus::are_allocated(&sources.granted) {
+                gpus::confine(&mut config, &sources.granted, &context.devices.mounts);
+                gpus::give(&mut config);
+            } else if is_unallocated {
+                withhold(format!("use the RuntimeClass {} and {sharing}", gpus::HANDLER));
+            }
+        } else if self.must_confine_gpus(pod, container, &config).await? {
+            if is_unallocated {
+                withhold(sharing);
             }
             gpus::confine(&mut config, &sources.granted, &context.devices.mounts);
         }
@@ -327,8 +343,7 @@ impl ContainerStarter {
     /// Returns false if the pod's runtime handler cannot be NVIDIA's. Any handler of an external runtime can, also the
     /// default one.
     async fn may_have_gpu_handler(&self, pod: &Pod) -> bool {
-        let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref());
-        match class.filter(|name| !name.is_empty()) {
+        match runtime_class(pod) {
             _ if !self.node.is_embedded_runtime() => true,
             None => false,
             // A running sandbox keeps its handler when the class is deleted.
@@ -432,6 +447,11 @@ impl ContainerStarter {
             .container(pod, &spec.path, Kind::Warning, "Failed", message);
         error
     }
+}
+
+fn runtime_class(pod: &Pod) -> Option<&str> {
+    let class = pod.spec.as_ref()?.runtime_class_name.as_deref();
+    class.filter(|name| !name.is_empty())
 }
 
 /// Applies a rule of [`pod_grants`] to a container, with the parts of the pod spec that those read.

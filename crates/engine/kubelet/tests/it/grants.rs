@@ -79,6 +79,46 @@ async fn only_managers_and_granted_namespaces_see_unallocated_gpus() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn default_handler_gives_gpus_only_to_allocations_and_device_agents() {
+    let Some(fixture) = Fixture::new() else { return };
+    fixture.runtime.pass_for_embedded();
+    annotate(&fixture, "media", (GPU_SHARING, "true"));
+    let kubelet = fixture.start();
+    let plugins = fixture.path("kubelet/device-plugins");
+    let accepts = || std::os::unix::net::UnixStream::connect(plugins.join("kubelet.sock")).is_ok();
+    until("the registration socket", accepts).await;
+    let _plugin = engenho_kubelet::testing::offer_device(&plugins, None).await.unwrap();
+    let facts = kubelet.handle().node_status();
+    until("the device", || {
+        facts.borrow().devices.values().any(|count| count.allocatable == 1)
+    })
+    .await;
+
+    let all = json!([{"name": VISIBLE_DEVICES, "value": "all"}]);
+    let allocated = json!({"env": all, "resources": {"limits": {"example.com/gpu": 1}}});
+    let agent = json!({"volumeMounts": [{"name": "host", "mountPath": "/host"}]});
+    let privileged = json!({"privileged": true});
+    for (name, container, expected) in [
+        ("allocated", allocated, true),
+        ("plugin", agent, true),
+        ("daemon", json!({"env": all, "securityContext": privileged}), true),
+        ("vpn", json!({"securityContext": privileged}), false),
+        ("asks", json!({"env": all}), false),
+    ] {
+        let spec = json!({"volumes": [{"name": "host", "hostPath": {"path": plugins}}]});
+        create(&fixture, "media", name, container, spec);
+        until_running(&fixture, name).await;
+        assert_eq!(
+            fixture.runtime.calls().contains(&format!("gpus {name}")),
+            expected,
+            "{name}"
+        );
+    }
+    assert_eq!(fixture.runtime.gpus("allocated").as_deref(), Some("one"));
+    kubelet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cdi_annotations_reach_the_runtime_only_with_a_grant() {
     const KEY: &str = "cdi.k8s.io/gpu";
     let Some(fixture) = Fixture::new() else { return };

@@ -270,6 +270,13 @@ impl Runtime for FakeRuntime {
             let container = config.metadata.as_ref().map_or("", |metadata| &metadata.name);
             state.calls.push(format!("cdi {container} {}", device.name));
         }
+        if config
+            .annotations
+            .contains_key(engenho_apimachinery::pod_grants::GIVE_GPUS)
+        {
+            let container = config.metadata.as_ref().map_or("", |metadata| &metadata.name);
+            state.calls.push(format!("gpus {container}"));
+        }
         for pair in config.envs.iter().filter(|pair| pair.key == "NVIDIA_VISIBLE_DEVICES") {
             let container = config.metadata.as_ref().map_or("", |metadata| &metadata.name);
             let list = String::from_utf8_lossy(&pair.value).into_owned();

@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use engenho_apimachinery::distributions::with_kubelet_root;
 use foundation::Backoff;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
@@ -277,7 +278,13 @@ async fn register_plugin(
     let endpoint = if info.endpoint.is_empty() {
         socket.to_owned()
     } else {
-        PathBuf::from(&info.endpoint)
+        // The socket is in the root's directory `plugins_registry`.
+        let root = socket
+            .ancestors()
+            .find(|dir| dir.ends_with("plugins_registry"))
+            .and_then(Path::parent);
+        let endpoint = Path::new(&info.endpoint);
+        root.map_or_else(|| endpoint.to_owned(), |root| with_kubelet_root(endpoint, root))
     };
     if let Some(index) = handlers.iter().position(|handler| handler.plugin_type() == info.r#type) {
         let info = PluginInfo {

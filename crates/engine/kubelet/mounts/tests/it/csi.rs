@@ -120,6 +120,22 @@ fn a_volume_is_staged_once_and_published_for_each_pod() {
 }
 
 #[test]
+fn driver_for_the_kubelet_directory_of_k0s_registers() {
+    isolated(async {
+        let world = Fixture::new();
+        let theirs = std::path::Path::new("/var/lib/k0s/kubelet/plugins/d");
+        let volumes = json!([{"name": "v", "hostPath": {"path": theirs, "type": "DirectoryOrCreate"}}]);
+        let ready = world.volumes.set_up(&pod("u1", volumes)).await.unwrap();
+        let dir = &ready.volumes["v"].path;
+        assert_eq!(*dir, world.path("agent/plugins/d"));
+        let driver = Driver::announcing(dir, &world.path("agent/plugins_registry"), &theirs.join("csi.sock"));
+        until("the driver's registration", || !driver.calls.lock().is_empty()).await;
+        assert_eq!(*driver.calls.lock(), ["registered true "]);
+        world.end().await;
+    });
+}
+
+#[test]
 fn fs_group_is_applied_once_to_each_mount() {
     isolated(async {
         let (mut world, driver) = world("Filesystem").await;

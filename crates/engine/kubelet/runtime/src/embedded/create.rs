@@ -198,7 +198,7 @@ impl Embedded {
         mut status: v1::ContainerStatus,
     ) -> Result<ContainerRecord, RuntimeError> {
         cdi::request_annotated(&mut parts.config);
-        if sandbox.record.lock().handler == nvidia::HANDLER {
+        if nvidia::gives_gpus(&sandbox.record.lock().handler, &parts.config) {
             nvidia::request_devices(&mut parts.config, &parts.image.env);
         }
         let edits = cdi::inject(&mut parts.config, &cdi::FOLDERS.map(PathBuf::from));
