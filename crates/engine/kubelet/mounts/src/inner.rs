@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use engenho_client::Client;
+use foundation::sync::KeyedMutex;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -24,6 +25,8 @@ pub(crate) struct Inner {
     pub client: Client,
     pub origins: SourceCaches,
     pub csi: Csi,
+    /// Serialises logins and logouts, by IQN.
+    pub iscsi_targets: KeyedMutex<String>,
     pub local_paths: Records,
     pub events: mpsc::Sender<VolumeEvent>,
     pods: Mutex<HashMap<String, Arc<PodSlot>>>,
@@ -57,6 +60,7 @@ impl Inner {
                 tokens,
                 options.events.clone(),
             ),
+            iscsi_targets: KeyedMutex::default(),
             local_paths: Records::new(&layout),
             layout,
             client,

@@ -11,6 +11,7 @@ pub(crate) const SECRET: &str = "kubernetes.io~secret";
 pub(crate) const PROJECTED: &str = "kubernetes.io~projected";
 pub(crate) const DOWNWARD_API: &str = "kubernetes.io~downward-api";
 pub(crate) const NFS: &str = "kubernetes.io~nfs";
+pub(crate) const ISCSI: &str = "kubernetes.io~iscsi";
 pub(crate) const LOCAL: &str = "kubernetes.io~local-volume";
 pub(crate) const CSI: &str = "kubernetes.io~csi";
 
@@ -50,6 +51,11 @@ impl Layout {
     /// Returns the directory with the emptyDirs of pods that failover has deleted.
     pub(crate) fn kept_empty_dirs(&self) -> PathBuf {
         self.root.join("kept-empty-dirs")
+    }
+
+    /// Returns the directory with one subdirectory per attached LUN.
+    pub(crate) fn iscsi(&self) -> PathBuf {
+        self.root.join("plugins/kubernetes.io/iscsi")
     }
 
     pub(crate) fn csi(&self) -> PathBuf {
@@ -118,6 +124,11 @@ impl PodLayout {
     /// Returns the directory that marks a local-path volume as used by the pod, even while no container runs.
     pub(crate) fn local_path_mark(&self, name: &str) -> PathBuf {
         self.plugins().join("engenho.io~local-path").join(name)
+    }
+
+    /// Returns the directory with one mark per LUN that the pod uses.
+    pub(crate) fn iscsi_marks(&self) -> PathBuf {
+        self.plugins().join(ISCSI)
     }
 
     /// Returns the directory that marks a PersistentVolume as used by the pod with this `fsGroup`.

@@ -2,8 +2,8 @@
 //! them down.
 //!
 //! Start with [`Volumes`]. `plan` resolves each volume of a pod, and `pod` sets it up, using `kinds/` for emptyDir,
-//! hostPath, local and NFS, `files/` for ConfigMap, Secret, downward API and projected volumes, [`local_path`], and
-//! `csi/` for CSI drivers.
+//! hostPath, local and NFS, `files/` for ConfigMap, Secret, downward API and projected volumes, [`local_path`],
+//! `iscsi/`, and `csi/` for CSI drivers.
 //!
 //! `teardown` works only from the state on disk, so the kubelet can exit at any time. The directory layout is
 //! the upstream kubelet's. [`run_reclaimer`] deletes the directories of removed local-path PersistentVolumes; it needs more
@@ -24,6 +24,7 @@ mod files;
 mod fs_group;
 pub mod fstab;
 mod inner;
+mod iscsi;
 mod kept_empty_dirs;
 mod kinds;
 mod layout;

@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{
 use crate::claims::BoundClaim;
 use crate::error::VolumeFailure;
 use crate::files::FilesVolume;
+use crate::iscsi::IscsiVolume;
 use crate::kinds::empty_dir::Medium;
 use crate::kinds::nfs::Export;
 use crate::layout::is_component;
@@ -64,6 +65,7 @@ pub(crate) enum Kind {
     },
     LocalDevice(PathBuf),
     Nfs(Export),
+    Iscsi(Box<IscsiVolume>),
     Files(FilesVolume),
     Csi(Box<CsiVolume>),
     Image,
@@ -181,6 +183,9 @@ fn of_pod(pod: &Pod, volume: &Volume, allocatable: &Amounts) -> Result<VolumePla
     } else if let Some(nfs) = &volume.nfs {
         is_read_only = nfs.read_only == Some(true);
         Kind::Nfs(export(nfs, is_read_only, Vec::new()))
+    } else if let Some(iscsi) = &volume.iscsi {
+        is_read_only = iscsi.read_only == Some(true);
+        Kind::Iscsi(Box::new(IscsiVolume::inline(iscsi, pods::namespace(pod))?))
     } else if let Some(csi) = &volume.csi {
         is_read_only = csi.read_only == Some(true);
         let secret = csi.node_publish_secret_ref.as_ref();
@@ -305,6 +310,17 @@ fn kind_of(
             },
         });
         return Some(kind.map(|kind| (kind, is_read_only)));
+    }
+    if let Some(iscsi) = &spec.iscsi {
+        let volume = IscsiVolume::new(iscsi, pods::namespace(pod));
+        let kind = volume.map(|volume| {
+            Kind::Iscsi(Box::new(IscsiVolume {
+                options,
+                is_device,
+                ..volume
+            }))
+        });
+        return Some(kind.map(|kind| (kind, is_read_only || iscsi.read_only == Some(true))));
     }
     let nfs = spec.nfs.as_ref()?;
     if is_device {

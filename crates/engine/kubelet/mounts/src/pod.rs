@@ -23,7 +23,7 @@ use crate::plan::{Kind, Owners, VolumePlan, plan};
 use crate::pod_volumes::{HostVolume, PodVolumes};
 use crate::pods::{self, UsedVolumes};
 use crate::stats::UsageCache;
-use crate::{VolumeError, VolumeEvent, expand};
+use crate::{VolumeError, VolumeEvent, expand, iscsi};
 
 /// Entry of a pod in the volume manager.
 pub(crate) struct PodSlot {
@@ -229,6 +229,7 @@ fn is_device(kind: &Kind) -> bool {
     match kind {
         Kind::LocalDevice(_) => true,
         Kind::Csi(volume) => volume.is_device,
+        Kind::Iscsi(volume) => volume.is_device,
         _ => false,
     }
 }
@@ -254,6 +255,11 @@ async fn set_up_one(
         let path = inner.csi.set_up(&request).await?;
         expand::expand_if_needed(inner, pod, planned, &request).await;
         return Ok(Some(path));
+    }
+    if let Kind::Iscsi(volume) = &planned.kind {
+        return Box::pin(iscsi::set_up(inner, pod, planned, volume, stop))
+            .await
+            .map(Some);
     }
     let made = set_up_in_tree(inner, pod, dir, planned, followed).await;
     made.map_err(|error| StepError { step: SET_UP, error })
@@ -336,8 +342,8 @@ async fn set_up_in_tree(
             dir.volume(files.plugin, &planned.name)
         }
         Kind::Image => return Ok(None),
-        // CSI volumes are handled in `set_up_one`.
-        Kind::Csi(_) => return Ok(None),
+        // These are handled in `set_up_one`.
+        Kind::Csi(_) | Kind::Iscsi(_) => return Ok(None),
     };
     Ok(Some(path))
 }

@@ -1,5 +1,6 @@
 //! Resolution of Secrets that hold references. The API server fetches the values, and the kubelet keeps them in memory.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_apimachinery::secret_references::{ANNOTATION, RESOLVE_PARAMETER};
@@ -40,4 +41,22 @@ pub async fn resolve_values(client: &Client, secret: Arc<Secret>) -> Result<Arc<
         )));
     }
     Ok(Arc::new(resolved))
+}
+
+/// Fetches the values of the Secret that a volume's `field` refers to by namespace and name. Without one, there are none.
+pub(crate) async fn read(
+    client: &Client,
+    reference: Option<&(String, String)>,
+    field: &str,
+) -> Result<BTreeMap<String, String>, VolumeError> {
+    let Some((namespace, name)) = reference else {
+        return Ok(BTreeMap::new());
+    };
+    let secret = with_timeout(client.namespaced::<Secret>(namespace).or_stale().get(name)).await;
+    let refused = |error| VolumeError::Api(format!("fetching {field} {namespace}/{name} failed: {error}"));
+    let secret = resolve_values(client, secret.map_err(refused)?.into()).await;
+    let data = secret.map_err(refused)?.data.clone().unwrap_or_default().into_iter();
+    Ok(data
+        .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
+        .collect())
 }

@@ -100,9 +100,13 @@ fn measure(up: &ReadyVolume) -> Result<Option<VolumeStats>, VolumeError> {
         Kind::Files(files) if files.plugin == layout::CONFIG_MAP => Method::Walk,
         Kind::EmptyDir(_) | Kind::Files(_) if is_own_filesystem(path) => Method::Statvfs,
         Kind::Local { .. } | Kind::LocalPath(_) | Kind::Nfs(_) => Method::Statvfs,
+        Kind::Iscsi(volume) if !volume.is_device => Method::Statvfs,
         _ => return Ok(None),
     };
-    let mut stats = of_filesystem(path, matches!(up.planned.kind, Kind::Local { .. } | Kind::Nfs(_)))?;
+    let mut stats = of_filesystem(
+        path,
+        matches!(up.planned.kind, Kind::Local { .. } | Kind::Nfs(_) | Kind::Iscsi(_)),
+    )?;
     if method == Method::Walk {
         let usage = usage_of(path)?;
         (stats.used_bytes, stats.inodes_used) = (Some(usage.bytes), Some(usage.inodes));

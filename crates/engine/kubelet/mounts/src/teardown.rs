@@ -12,7 +12,7 @@ use crate::kinds::nfs;
 use crate::layout::{CSI, Layout, PodLayout};
 use crate::mountinfo::{self, Mount};
 use crate::tree::remove_tree;
-use crate::{VolumeError, mounting, stats};
+use crate::{VolumeError, iscsi, mounting, stats};
 
 /// One teardown step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +59,7 @@ fn steps(pod: &PodLayout, mounts: &[Mount], volumes: &[PathBuf], devices: &[Path
 }
 
 /// Lists a directory in sorted order. A missing directory is empty.
-fn entries(path: &Path) -> Vec<PathBuf> {
+pub(crate) fn entries(path: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     paths.order();
@@ -74,13 +74,18 @@ fn entries(path: &Path) -> Vec<PathBuf> {
 pub(crate) async fn tear_down(inner: &Inner, uid: &str) -> Result<(), VolumeError> {
     let pod = inner.layout.pod(uid);
     let found = pod.clone();
-    let steps = blocking(move || {
+    let (steps, has_luns) = blocking(move || {
         let volumes = entries(&found.volumes().join(CSI));
         let devices = entries(&found.devices().join(CSI));
-        Ok(steps(&found, &mountinfo::read()?, &volumes, &devices))
+        let steps = steps(&found, &mountinfo::read()?, &volumes, &devices);
+        Ok((steps, found.iscsi_marks().exists()))
     })
     .await?;
-    run(inner, uid, steps).await
+    run(inner, uid, steps).await?;
+    if has_luns {
+        Box::pin(iscsi::sweep(inner)).await;
+    }
+    Ok(())
 }
 
 /// Tears down a pod's subPath mounts and its volumes of one CSI driver.

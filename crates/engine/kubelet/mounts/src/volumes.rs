@@ -30,7 +30,7 @@ use crate::{VolumeError, pods, refresh, stats, teardown};
 
 /// Mode of the kubelet root and its direct children, as upstream creates them.
 const DIR_MODE: u32 = 0o750;
-/// Interval between sweeps for staged CSI volumes that no pod uses, and for kept emptyDirs whose day is over.
+/// Interval between sweeps for staged CSI and iSCSI volumes that no pod uses, and for kept emptyDirs whose day is over.
 const SWEEP_EVERY: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// The node's volume manager. Clones share the same state.
@@ -86,6 +86,7 @@ impl Volumes {
                     () = stop.cancelled() => return,
                     _ = every.tick() => inner.csi.sweep().await,
                 }
+                stop.run_until_cancelled(Box::pin(crate::iscsi::sweep(inner))).await;
                 let elapsed = last.elapsed();
                 last += elapsed;
                 let layout = inner.layout.clone();

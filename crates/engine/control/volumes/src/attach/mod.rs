@@ -3,6 +3,7 @@
 //! Queue keys are nodes. There is a single worker, so that two nodes never attach the same exclusive volume
 //! concurrently.
 
+mod iscsi;
 mod names;
 mod plan;
 
@@ -19,7 +20,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use self::plan::{Detach, Plan, View, Wanted, in_use, is_out_of_service, runs_pods};
+use self::plan::{Detach, Plan, UNMOUNT_MAX_MS, View, Wanted, in_use, is_out_of_service, runs_pods};
 use crate::ephemeral;
 use crate::events::DedupRecorder;
 use crate::index::Index;
@@ -43,6 +44,8 @@ pub(crate) struct AttachDetach {
     /// By node, the time since which each attachment has been unneeded. A new leader restarts these timers, which errs
     /// on the safe side.
     unwanted_since: Mutex<BTreeMap<Arc<str>, BTreeMap<String, u64>>>,
+    /// The iSCSI volumes of deleted Nodes, each with the time until which it counts as mounted there.
+    abandoned: Mutex<BTreeMap<String, u64>>,
 }
 
 /// VolumeAttachments by node and by volume.
@@ -100,10 +103,12 @@ impl AttachDetach {
             users: users.clone(),
             attachments: Attachments::follow(&context.cache),
             unwanted_since: Mutex::default(),
+            abandoned: Mutex::default(),
         }
     }
 
-    /// Returns the PersistentVolume of a Pod's volume, if it is bound and its CSI driver requires attachment.
+    /// Returns the PersistentVolume of a Pod's volume, if it is bound, and is an iSCSI volume or its CSI driver requires
+    /// attachment.
     fn attachable(&self, pod: &Pod, volume: &Volume) -> Option<Arc<PersistentVolume>> {
         let cache = &self.context.cache;
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -115,18 +120,35 @@ impl AttachDetach {
         }
         let found = cache.get::<PersistentVolume>(&Key::new("", volume_name(&claim)))?;
         let owner = claim_ref(&found).and_then(|reference| reference.uid.as_deref());
-        let driver = &found.spec.as_ref()?.csi.as_ref()?.driver;
-        let driver = cache.get::<CSIDriver>(&Key::new("", driver));
-        let attaches = driver.is_none_or(|driver| driver.spec.attach_required != Some(false));
+        let spec = found.spec.as_ref()?;
+        let attaches = spec.csi.as_ref().map_or(spec.iscsi.is_some(), |csi| {
+            let driver = cache.get::<CSIDriver>(&Key::new("", &csi.driver));
+            driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
+        });
         (attaches && owner == Some(uid(&claim.metadata))).then_some(found)
+    }
+
+    /// Returns the nodes that a volume is attached to. An empty name stands for a deleted one.
+    fn holders(&self, volume: &PersistentVolume) -> BTreeSet<String> {
+        let cache = &self.context.cache;
+        let Some(unique) = iscsi::unique(volume) else {
+            let attachments = self.attachments.by_volume.at(&name(&volume.metadata).to_owned());
+            let attachments = attachments.iter().filter_map(|key| cache.get::<VolumeAttachment>(key));
+            return attachments.map(|found| found.spec.node_name.clone()).collect();
+        };
+        let mut nodes = cache.all::<Node>();
+        nodes.retain(|node| iscsi::attached(node).any(|attached| *attached == unique));
+        let now = self.context.now_unix_ms();
+        let mut abandoned = self.abandoned.lock();
+        abandoned.retain(|_, until| *until > now);
+        let names = nodes.iter().map(|node| name(&node.metadata).to_owned());
+        names.chain(abandoned.contains_key(&unique).then(String::new)).collect()
     }
 
     /// If an exclusive volume is attached to another node, returns the Pods that use it there.
     fn elsewhere(&self, node: &str, volume: &PersistentVolume) -> Option<Vec<Arc<Pod>>> {
         let cache = &self.context.cache;
-        let attachments = self.attachments.by_volume.at(&name(&volume.metadata).to_owned());
-        let attachments = attachments.iter().filter_map(|key| cache.get::<VolumeAttachment>(key));
-        let nodes: BTreeSet<String> = attachments.map(|found| found.spec.node_name.clone()).collect();
+        let nodes = self.holders(volume);
         if is_shared(volume) || !nodes.iter().any(|other| other != node) {
             return None;
         }
@@ -138,9 +160,10 @@ impl AttachDetach {
         Some(pods)
     }
 
-    /// Returns the volumes that a node's Pods need, by VolumeAttachment name.
-    fn wanted(&self, node: &Node) -> BTreeMap<String, Wanted> {
+    /// Returns the volumes that a node's Pods need: CSI volumes by VolumeAttachment name, and iSCSI volumes by unique name.
+    fn wanted(&self, node: &Node) -> [BTreeMap<String, Wanted>; 2] {
         let mut wanted: BTreeMap<String, Wanted> = BTreeMap::new();
+        let mut luns: BTreeMap<String, Wanted> = BTreeMap::new();
         let node_name = name(&node.metadata);
         let keeps = annotation(&node.metadata, KEEPS_VOLUMES) == Some("true");
         for pod in self.context.cache.by_index::<Pod>(node_name) {
@@ -151,13 +174,15 @@ impl AttachDetach {
                 let Some(found) = self.attachable(&pod, volume) else {
                     continue;
                 };
-                let Some(csi) = found.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else {
-                    continue;
+                let csi = found.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+                let entry = match (csi, iscsi::unique(&found)) {
+                    (Some(csi), _) => wanted.entry(names::attachment(&csi.driver, &csi.volume_handle, node_name)),
+                    (None, Some(unique)) => luns.entry(unique),
+                    (None, None) => continue,
                 };
-                let attachment = names::attachment(&csi.driver, &csi.volume_handle, node_name);
-                let entry = wanted.entry(attachment).or_insert_with(|| Wanted {
-                    driver: csi.driver.clone(),
-                    handle: csi.volume_handle.clone(),
+                let entry = entry.or_insert_with(|| Wanted {
+                    driver: csi.map(|csi| csi.driver.clone()).unwrap_or_default(),
+                    handle: csi.map(|csi| csi.volume_handle.clone()).unwrap_or_default(),
                     volume: name(&found.metadata).to_owned(),
                     pods: Vec::new(),
                     elsewhere: self.elsewhere(node_name, &found),
@@ -165,7 +190,7 @@ impl AttachDetach {
                 entry.pods.push(pod.clone());
             }
         }
-        wanted
+        [wanted, luns]
     }
 
     /// Fails if a Node, or a claim or volume of one of its Pods, cannot be decoded. Its volumes would seem unwanted.
@@ -194,14 +219,16 @@ impl AttachDetach {
             .iter()
             .filter_map(|key| cache.get::<VolumeAttachment>(key))
             .collect();
+        let [wanted, luns] = node.as_deref().map(|node| self.wanted(node)).unwrap_or_default();
         let view = View {
             node_name: &key.name,
             node: node.as_deref(),
-            wanted: node.as_deref().map(|node| self.wanted(node)).unwrap_or_default(),
+            wanted,
             attachments: &attachments,
             unwanted_since: self.unwanted_since.lock().remove(&key.name).unwrap_or_default(),
         };
         let mut plan = view.plan(now);
+        view.plan_iscsi(&luns, now, &mut plan);
         let unwanted = std::mem::take(&mut plan.unwanted_since);
         if !unwanted.is_empty() {
             self.unwanted_since.lock().insert(key.name.clone(), unwanted);
@@ -274,8 +301,15 @@ impl Reconciler for AttachDetach {
             let nodes: BTreeSet<&str> = pods.filter_map(|pod| node_of(pod)).collect();
             nodes.into_iter().map(|node| Key::new("", node)).collect()
         });
-        on.watches::<Node>(|change, _| {
+        let controller = Arc::downgrade(&self);
+        on.watches::<Node>(move |change, _| {
+            if let (Some(deleted), None, Some(controller)) = (&change.before, &change.after, controller.upgrade()) {
+                let until = controller.context.now_unix_ms() + UNMOUNT_MAX_MS;
+                let volumes = iscsi::attached(deleted).map(|volume| (volume.clone(), until));
+                controller.abandoned.lock().extend(volumes);
+            }
             // Nodes change often, but only these fields matter.
+            let in_use = |node: &Node| node.status.as_ref().and_then(|status| status.volumes_in_use.clone());
             let relevant = |node: &Arc<Node>| (in_use(node), runs_pods(node), is_out_of_service(node));
             let is_same = match (&change.before, &change.after) {
                 (Some(before), Some(after)) => {
@@ -338,7 +372,10 @@ impl Reconciler for AttachDetach {
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let node = self.context.cache.get::<Node>(key);
-        if node.is_some_and(|node| annotation(&node.metadata, MANAGED) == Some("false")) {
+        if node
+            .as_ref()
+            .is_some_and(|node| annotation(&node.metadata, MANAGED) == Some("false"))
+        {
             return Ok(Requeue::OnChange);
         }
         self.check_readable(key)?;
@@ -350,7 +387,10 @@ impl Reconciler for AttachDetach {
             } else {
                 json!(attached)
             };
-            let patch = json!({"status": {"volumesAttached": attached}});
+            let mut patch = json!({"status": {"volumesAttached": attached}});
+            if let Some(node) = node.filter(|_| plan.is_conditional) {
+                patch["metadata"] = json!({"resourceVersion": node.metadata.resource_version});
+            }
             match self.objects.merge::<Node>(key, "status", &patch).await {
                 Err(error) if error.is_not_found() => {}
                 done => drop(done?),

@@ -55,12 +55,20 @@ pub(super) struct Detach {
 pub(super) struct Plan {
     /// The Node's new `volumesAttached`, if it changed. Must be written before anything is detached.
     pub attached: Option<Vec<AttachedVolume>>,
+    /// True if `attached` may be written only if the Node is unchanged.
+    pub is_conditional: bool,
     pub detach: Vec<Detach>,
     pub attach: Vec<VolumeAttachment>,
     pub events: Vec<PlannedEvent>,
     pub unwanted_since: BTreeMap<String, u64>,
     /// Requeue delay in milliseconds, if any.
     pub again_ms: Option<u64>,
+}
+
+impl Plan {
+    pub(super) fn again_within(&mut self, wait_ms: u64) {
+        self.again_ms = Some(self.again_ms.map_or(wait_ms, |other| other.min(wait_ms)));
+    }
 }
 
 /// Returns the VolumeAttachment names of the volumes in a Node's `volumesInUse`.
@@ -76,7 +84,7 @@ pub(super) fn in_use(node: &Node) -> BTreeSet<String> {
 }
 
 /// Returns a Node's `volumesAttached`.
-fn reported(node: &Node) -> &[AttachedVolume] {
+pub(super) fn reported(node: &Node) -> &[AttachedVolume] {
     let status = node.status.as_ref();
     status
         .and_then(|status| status.volumes_attached.as_deref())
@@ -130,22 +138,30 @@ impl View<'_> {
         plan
     }
 
-    /// Detaches an unneeded volume as soon as that is safe.
-    fn plan_detach(&self, attachment: &VolumeAttachment, now: u64, plan: &mut Plan) {
-        let name = name(&attachment.metadata);
+    /// Returns `None` while an unneeded volume has to stay attached, and then whether it is detached by force.
+    pub(super) fn may_detach(&self, name: &str, is_mounted: bool, now: u64, plan: &mut Plan) -> Option<bool> {
         let since = self.unwanted_since.get(name).copied().unwrap_or(now);
         let left_ms = UNMOUNT_MAX_MS.saturating_sub(now.saturating_sub(since));
-        // The mounts of a deleted node are unknown, so assume that the volume is mounted.
-        let is_mounted = self.node.is_none_or(|node| in_use(node).contains(name));
         let is_alive = self.node.is_some_and(runs_pods);
         let is_forced = !is_alive && left_ms == 0 || self.node.is_some_and(is_out_of_service);
         plan.unwanted_since.insert(name.to_owned(), since);
         if is_mounted && !is_forced {
             if !is_alive {
-                plan.again_ms = Some(plan.again_ms.map_or(left_ms, |other| other.min(left_ms)));
+                plan.again_within(left_ms);
             }
-            return;
+            return None;
         }
+        Some(is_forced)
+    }
+
+    /// Detaches an unneeded volume as soon as that is safe.
+    fn plan_detach(&self, attachment: &VolumeAttachment, now: u64, plan: &mut Plan) {
+        let name = name(&attachment.metadata);
+        // The mounts of a deleted node are unknown, so assume that the volume is mounted.
+        let is_mounted = self.node.is_none_or(|node| in_use(node).contains(name));
+        let Some(is_forced) = self.may_detach(name, is_mounted, now, plan) else {
+            return;
+        };
         plan.detach.push(Detach {
             name: name.to_owned(),
             uid: uid(&attachment.metadata).to_owned(),
@@ -214,16 +230,20 @@ impl View<'_> {
                 device_path: String::new(),
             };
             now.insert(name, volume);
-            let message = format!("AttachVolume.Attach succeeded for volume {:?}", wanted.volume);
-            let attached_event =
-                |pod: &Arc<Pod>| pod_event(pod, EventKind::Normal, "SuccessfulAttachVolume", message.clone());
-            plan.events.extend(wanted.pods.iter().map(attached_event));
+            plan.events.extend(attached_events(wanted));
         }
         let is_same = now.len() == before.len() && before.iter().all(|volume| now.contains_key(volume.name.as_str()));
         if !is_same {
             plan.attached = Some(now.into_values().collect());
         }
     }
+}
+
+/// Returns the Events for a volume that is now attached.
+pub(super) fn attached_events(wanted: &Wanted) -> impl Iterator<Item = PlannedEvent> {
+    let message = format!("AttachVolume.Attach succeeded for volume {:?}", wanted.volume);
+    let pods = wanted.pods.iter();
+    pods.map(move |pod| pod_event(pod, EventKind::Normal, "SuccessfulAttachVolume", message.clone()))
 }
 
 fn pod_event(pod: &Pod, kind: EventKind, reason: &'static str, message: String) -> PlannedEvent {
@@ -249,7 +269,7 @@ fn failure(attachment: &VolumeAttachment, wanted: &Wanted) -> Vec<PlannedEvent> 
 }
 
 /// Builds the Multi-Attach Event for a Pod. Pods in other Namespaces are counted but not named.
-fn multi_attach_event(pod: &Pod, wanted: &Wanted, users: &[Arc<Pod>]) -> PlannedEvent {
+pub(super) fn multi_attach_event(pod: &Pod, wanted: &Wanted, users: &[Arc<Pod>]) -> PlannedEvent {
     let is_near = |user: &&Arc<Pod>| user.metadata.namespace == pod.metadata.namespace;
     let near: Vec<&str> = users.iter().filter(is_near).map(|user| name(&user.metadata)).collect();
     let far = users.len() - near.len();

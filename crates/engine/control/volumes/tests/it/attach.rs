@@ -1,4 +1,6 @@
-//! Attachment of a CSI volume as its Pod moves between nodes.
+//! Attachment of CSI and iSCSI volumes as their Pods move between nodes.
+
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -67,5 +69,45 @@ async fn a_volume_follows_its_pod() {
     let second = attachment(&world, "n2").await;
     world.patch(&format!("{second}/status"), attached).await;
     world.wait_for("/api/v1/nodes/n2", "the other node to know", has).await;
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_iscsi_volume_is_attached_to_one_node_at_a_time() {
+    const LUN: &str = "kubernetes.io/iscsi/192.0.2.1:iqn.2020-01.com.example:a:1";
+    let (world, running) = cluster().await;
+    for name in ["n1", "n2"] {
+        world.create("/api/v1/nodes", node(name)).await;
+        let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        world.patch(&format!("/api/v1/nodes/{name}/status"), ready).await;
+    }
+    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {
+        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "storageClassName": "manual",
+        "iscsi": {"targetPortal": "192.0.2.1", "iqn": "iqn.2020-01.com.example:a", "lun": 1}}});
+    world.create(VOLUMES, volume).await;
+    world.create(CLAIMS, claim("c", Some("manual"))).await;
+    let source = json!({"name": "data", "persistentVolumeClaim": {"claimName": "c"}});
+    let has = |node: &Value| node["status"]["volumesAttached"][0]["name"] == LUN;
+    let mounts = |volumes: Value| json!({"status": {"volumesInUse": volumes}});
+    world.create(PODS, pod("a", Some("n1"), &source)).await;
+    world.wait_for("/api/v1/nodes/n1", "the first node", has).await;
+    world.patch("/api/v1/nodes/n1/status", mounts(json!([LUN]))).await;
+
+    world.create(PODS, pod("b", Some("n2"), &source)).await;
+    assert!(event(&world, "FailedAttachVolume", "b").await.contains("pod(s) a"));
+    delete(&world, &format!("{PODS}/a")).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(!has(&world.get("/api/v1/nodes/n2").await.expect("the node")));
+    world.patch("/api/v1/nodes/n1/status", mounts(Value::Null)).await;
+    world.wait_for("/api/v1/nodes/n2", "the second node", has).await;
+    assert!(!has(&world.get("/api/v1/nodes/n1").await.expect("the node")));
+
+    // The machine of a deleted Node may still write.
+    world.create(PODS, pod("c", Some("n1"), &source)).await;
+    delete(&world, "/api/v1/nodes/n2").await;
+    tokio::time::sleep(Duration::from_secs(350)).await;
+    assert!(!has(&world.get("/api/v1/nodes/n1").await.expect("the node")));
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    world.wait_for("/api/v1/nodes/n1", "the first node again", has).await;
     running.stop().await;
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use engenho_client::Client;
 use foundation::sync::KeyedMutex;
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
@@ -90,6 +90,7 @@ impl Csi {
     ) -> Self {
         let staged = super::teardown::staged(&layout);
         let in_use = staged.iter().map(|(_, data)| data.unique_name());
+        let in_use = in_use.chain(crate::iscsi::attached(&layout));
         Self {
             layout,
             client,
@@ -297,16 +298,7 @@ impl Csi {
         reference: Option<&(String, String)>,
         field: &str,
     ) -> Result<BTreeMap<String, String>, VolumeError> {
-        let Some((namespace, name)) = reference else {
-            return Ok(BTreeMap::new());
-        };
-        let secret = with_timeout(self.client.namespaced::<Secret>(namespace).or_stale().get(name)).await;
-        let refused = |error| VolumeError::Api(format!("fetching {field} {namespace}/{name} failed: {error}"));
-        let secret = crate::secret_references::resolve_values(&self.client, secret.map_err(refused)?.into()).await;
-        let data = secret.map_err(refused)?.data.clone().unwrap_or_default().into_iter();
-        Ok(data
-            .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
-            .collect())
+        crate::secret_references::read(&self.client, reference, field).await
     }
 
     async fn publish(

@@ -6,6 +6,7 @@ mod api;
 mod csi;
 mod dirs;
 mod files;
+mod iscsi;
 mod local_path;
 mod removal;
 mod shares;
@@ -30,6 +31,8 @@ use tokio_util::sync::CancellationToken;
 use crate::it::api::FakeApi;
 
 const INSIDE: &str = "ENGENHO_MOUNTS_TEST_INSIDE";
+/// The first directory of `PATH`. A test can put mock programs there once it has its own `/dev`.
+const MOCKS: &str = "/dev/mocks";
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs a test in a child process with a private mount namespace.
@@ -53,7 +56,8 @@ fn isolated(test: impl Future<Output = ()>) {
             .args(["--mount", "--propagation", "private", "--"])
             .arg(command)
             .args(arguments)
-            .env(INSIDE, "1");
+            .env(INSIDE, "1")
+            .env("PATH", format!("{MOCKS}:{}", std::env::var("PATH").unwrap_or_default()));
         unshare.output()
     };
     if !unshare(Path::new("true"), &[]).is_ok_and(|output| output.status.success()) {

@@ -11,7 +11,7 @@ use crate::distribution::Distribution;
 use crate::object::*;
 
 const OWN_PROVISIONER: &str = "install Rancher's local-path-provisioner if you need it";
-const UNSUPPORTED_TYPES: &str = "iscsi fc flexVolume rbd cephfs glusterfs awsElasticBlockStore azureDisk azureFile \
+const UNSUPPORTED_TYPES: &str = "fc flexVolume rbd cephfs glusterfs awsElasticBlockStore azureDisk azureFile \
     cinder gcePersistentDisk vsphereVolume portworxVolume flocker quobyte scaleIO storageos photonPersistentDisk";
 /// CSI drivers that usually keep their data on the cluster's own machines.
 const IN_CLUSTER_DRIVERS: &str = "driver.longhorn.io rook-ceph.* *.openebs.io io.openebs.* topolvm.* \

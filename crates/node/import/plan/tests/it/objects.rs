@@ -46,7 +46,7 @@ copy Job a/done status: {startTime: t, conditions: [{type: Complete, status: 'Tr
 ~devices-released ResourceClaim a/gpu status: {allocation: {}}
 copy!runtime-class DaemonSet a/cuda spec: {template: {spec: {containers: [{resources: {limits: {nvidia.com/gpu: '1'}}}]}}}
 copy!host-path!local-image!runtime-class!volume-type DaemonSet a/agent spec: {template: {spec: {runtimeClassName: kata,
-  containers: [{imagePullPolicy: Never}], volumes: [{hostPath: {path: /run/k3s/containerd}}, {iscsi: {}}]}}}";
+  containers: [{imagePullPolicy: Never}], volumes: [{hostPath: {path: /run/k3s/containerd}}, {fc: {}}]}}}";
 
 #[test]
 fn finished_work_stays_finished_and_other_pods_start_again() {
