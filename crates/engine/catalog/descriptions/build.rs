@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use k8s_openapi::api::{
-    admissionregistration::v1 as admissionregistration, apps::v1 as apps, authentication::v1 as authentication,
+    self, admissionregistration::v1 as admissionregistration, apps::v1 as apps, authentication::v1 as authentication,
     authorization::v1 as authorization, autoscaling, batch::v1 as batch, certificates::v1 as certificates,
     coordination::v1 as coordination, core::v1 as core, discovery::v1 as discovery, events::v1 as events,
     flowcontrol::v1 as flowcontrol, networking::v1 as networking, node::v1 as node, policy::v1 as policy,
@@ -80,6 +80,10 @@ fn definitions() -> Map<String, Value> {
         batch::CronJob,
         batch::Job,
         certificates::CertificateSigningRequest,
+        certificates::ClusterTrustBundle,
+        certificates::PodCertificateRequest,
+        api::certificates::v1beta1::ClusterTrustBundle,
+        api::certificates::v1beta1::PodCertificateRequest,
         coordination::Lease,
         core::Binding,
         core::ComponentStatus,
@@ -121,6 +125,8 @@ fn definitions() -> Map<String, Value> {
         rbac::Role,
         rbac::RoleBinding,
         resource::DeviceClass,
+        resource::DeviceTaintRule,
+        api::resource::v1beta2::DeviceTaintRule,
         resource::ResourceClaim,
         resource::ResourceClaimTemplate,
         resource::ResourceSlice,
@@ -131,6 +137,8 @@ fn definitions() -> Map<String, Value> {
         storage::StorageClass,
         storage::VolumeAttachment,
         storage::VolumeAttributesClass,
+        api::storagemigration::v1::StorageVersionMigration,
+        api::storagemigration::v1beta1::StorageVersionMigration,
     );
     generator.take_definitions(false)
 }

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use engenho_features::KubernetesVersion;
+use engenho_features::{Features, KubernetesVersion};
 
-use crate::embedded::{PerVersion, VERSIONS, slot};
 use crate::resource::Resource;
 use crate::schema::Schema;
 use crate::schema::definitions::{self, Definitions};
-use crate::{Str, kinds};
+use crate::{Str, gated, kinds};
 
 /// The group that discovery lists last. Its kinds have names such as Backup, which must keep meaning those of an operator.
 const LAST_GROUP: &str = "backup.engenho.io";
@@ -36,26 +35,49 @@ pub struct GroupVersion {
 #[derive(Clone, Debug)]
 pub struct Catalog {
     kubernetes: KubernetesVersion,
+    /// The [`gated::selection`] of the built-in resources.
+    selection: usize,
     groups: Vec<Group>,
     /// Number of leading groups that are built in.
     builtin_groups: usize,
     versions: BTreeMap<(Str, Str), GroupVersion>,
 }
 
+static BUILTIN: [OnceLock<Box<Catalog>>; gated::SELECTIONS] = [const { OnceLock::new() }; gated::SELECTIONS];
+
 impl Catalog {
     pub(crate) fn empty(kubernetes: KubernetesVersion) -> Self {
         Self {
             kubernetes,
+            selection: 0,
             groups: Vec::new(),
             builtin_groups: 0,
             versions: BTreeMap::new(),
         }
     }
 
-    /// Returns the catalog of a Kubernetes version, without custom resources.
+    /// Returns the catalog of a Kubernetes version with its default gates, without custom resources.
     pub fn for_version(kubernetes: KubernetesVersion) -> &'static Catalog {
-        static PARSED: PerVersion<OnceLock<Catalog>> = [const { OnceLock::new() }; VERSIONS];
-        PARSED[slot(kubernetes)].get_or_init(|| kinds::read(kubernetes))
+        Self::for_features(Features::for_version(kubernetes))
+    }
+
+    /// Returns the catalog of a cluster, without custom resources.
+    pub fn for_features(features: Features) -> &'static Catalog {
+        let selection = gated::selection(features);
+        BUILTIN[selection].get_or_init(|| {
+            let mut catalog = kinds::read(features.version());
+            for kind in gated::KINDS.iter().filter(|kind| !features.enabled(kind.gate)) {
+                catalog.remove(kind.group, kind.served_version(features.version()), kind.plural);
+            }
+            catalog.builtin_groups = catalog.groups.len();
+            catalog.selection = selection;
+            Box::new(catalog)
+        })
+    }
+
+    /// Returns this catalog without the resources that were inserted.
+    pub(crate) fn builtin(&self) -> &Catalog {
+        BUILTIN[self.selection].get().map_or(self, Box::as_ref)
     }
 
     /// Returns the Kubernetes version of the built-in resources.
@@ -322,7 +344,7 @@ mod tests {
 
     #[test]
     fn named_storage_prefixes_belong_to_served_resources() {
-        let catalog = Catalog::for_version(KubernetesVersion::V1_36);
+        let catalog = Catalog::for_version(KubernetesVersion::V1_37);
         let served = Vec::from_iter(catalog.resources().map(|resource| resource.storage_prefix()));
         for prefix in engenho_apimachinery::storage_key::RESOURCES {
             let is_extension = prefix.contains(".engenho.io/") || prefix.contains(".cattle.io/");

@@ -11,6 +11,7 @@ macro_rules! include_tables {
         [
             include_str!(concat!($data, "/1.34/", $file)),
             include_str!(concat!($data, "/1.36/", $file)),
+            include_str!(concat!($data, "/1.37/", $file)),
         ]
     };
 }

@@ -28,7 +28,7 @@ use crate::schema::definitions::Definitions;
 
 pub(crate) const TABLES: PerVersion<&str> = crate::include_tables!("../data", "kinds.txt");
 
-/// Builds the catalog of the built-in resources.
+/// Builds the catalog of the built-in resources, with all gated kinds.
 pub(crate) fn read(kubernetes: KubernetesVersion) -> Catalog {
     let mut catalog = Catalog::empty(kubernetes);
     let mut current: (&str, &str) = ("", "");

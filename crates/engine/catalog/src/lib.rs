@@ -4,7 +4,7 @@
 //! demand: discovery reads only the kinds table, and a schema is parsed on first access. A CRD builds the same
 //! [`Resource`] and [`schema::Node`] at run time and is added to a [`Catalog`] with [`Catalog::insert`].
 //!
-//! [`Catalog::for_version`] selects a Kubernetes version. Resources, schemas and documents that are reached from a
+//! [`Catalog::for_features`] selects a Kubernetes version. Resources, schemas and documents that are reached from a
 //! catalog are of its version.
 
 pub mod boot;
@@ -13,6 +13,7 @@ pub mod declarations;
 pub mod discovery;
 #[doc(hidden)]
 pub mod embedded;
+pub mod gated;
 mod kinds;
 pub mod openapi;
 #[cfg(test)]

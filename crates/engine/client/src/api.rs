@@ -1,6 +1,7 @@
 //! Typed requests for one resource. Each method only encodes and decodes, because it is compiled for every kind.
 
 use bytes::Bytes;
+use engenho_features::KubernetesVersion;
 use http::Method;
 use k8s_openapi::Resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
@@ -65,6 +66,18 @@ impl Client {
             collection: self.collection(Collection::path_of(T::API_VERSION, T::URL_PATH_SEGMENT, namespace)),
             decode: T::from_json,
             encode: T::to_json,
+        }
+    }
+
+    /// Like [`namespaced`](Self::namespaced), for a kind that a Kubernetes version may serve only as beta.
+    pub fn gated<T: Kind>(&self, kubernetes: KubernetesVersion, namespace: &str) -> Api<T> {
+        match crate::typed::beta::served_instead::<T>(kubernetes) {
+            None => self.namespaced(namespace),
+            Some(api_version) => Api {
+                collection: self.collection(Collection::path_of(&api_version, T::URL_PATH_SEGMENT, namespace)),
+                decode: T::from_json,
+                encode: crate::typed::beta::to_json,
+            },
         }
     }
 

@@ -36,7 +36,8 @@ const RESTORE_ATTEMPTS_MAX: usize = 3;
 pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
     Box::pin(async move {
         let options = api.options();
-        let objects = boot::objects_for_version(options.features.version())
+        let objects = boot::objects(options.features)
+            .into_iter()
             .chain([token_tracking(api)])
             .chain((!options.without_metrics_api).then(roles::metrics_reader))
             .chain(

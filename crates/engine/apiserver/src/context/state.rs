@@ -105,7 +105,7 @@ impl ServerState {
         );
         let metrics = Metrics::default();
         let customs = Arc::new(CustomResources::new(
-            version,
+            deps.options.features,
             deps.outbound.is_some() && !deps.options.without_metrics_api,
             &deps.options.extensions.kinds,
         ));
@@ -131,7 +131,7 @@ impl ServerState {
             write_locks: KeyedMutex::default(),
             policies: Policies::default(),
             webhooks: Webhooks::default(),
-            aggregator: Aggregator::new(Catalog::for_version(version)),
+            aggregator: Aggregator::new(Catalog::for_features(deps.options.features)),
             usages: UsageCache::default(),
             recent_heartbeats: Mutex::default(),
             indexes: Indexes::default(),
@@ -152,7 +152,7 @@ impl ServerState {
 
     /// Returns the built-in resources of the served Kubernetes version.
     pub(crate) fn builtin(&self) -> &'static Catalog {
-        Catalog::for_version(self.features().version())
+        Catalog::for_features(self.features())
     }
 
     /// Returns the protobuf codec of the served Kubernetes version.

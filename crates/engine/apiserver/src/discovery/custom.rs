@@ -10,7 +10,7 @@ use engenho_apimachinery::storage_key;
 use engenho_catalog::{Catalog, Resource};
 use engenho_crd::conversion::{self, ReviewVersion};
 use engenho_crd::{Definition, Version};
-use engenho_features::KubernetesVersion;
+use engenho_features::{Features, KubernetesVersion};
 use engenho_store::{KeyRange, KeyValue, RangeRequest, Store};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -127,12 +127,12 @@ impl ServedApis {
     /// Combines the built-in resources with those of the CRDs. A CRD never replaces a built-in resource, but it does
     /// replace `metrics.k8s.io`, which is served if `has_usage`. Unchanged OpenAPI documents are reused from `before`.
     fn of<'a>(
-        kubernetes: KubernetesVersion,
+        features: Features,
         definitions: impl IntoIterator<Item = &'a Compiled> + Clone,
         has_usage: bool,
         before: Option<&ServedApis>,
     ) -> ServedApis {
-        let builtin = Catalog::for_version(kubernetes);
+        let builtin = Catalog::for_features(features);
         let mut catalog = builtin.clone();
         let mut customs = BTreeMap::new();
         let name = |of: &Definition| format!("{}.{}", of.accepted.plural, of.group);
@@ -220,7 +220,7 @@ impl ServedApis {
 
 /// Cache of the served APIs. CRDs are compiled on first use, and again before the next request after one changes.
 pub(crate) struct CustomResources {
-    kubernetes: KubernetesVersion,
+    features: Features,
     has_usage: bool,
     state: Mutex<State>,
 }
@@ -277,14 +277,14 @@ impl Compiled {
 
 impl CustomResources {
     /// Creates an empty cache. `has_usage` enables the built-in `metrics.k8s.io`.
-    pub(crate) fn new(kubernetes: KubernetesVersion, has_usage: bool, kinds: &[&str]) -> Self {
+    pub(crate) fn new(features: Features, has_usage: bool, kinds: &[&str]) -> Self {
         let bundled = kinds
             .iter()
-            .flat_map(|yaml| bundled::compile(yaml, kubernetes))
+            .flat_map(|yaml| bundled::compile(yaml, features.version()))
             .map(Compiled::bundled)
             .collect();
         Self {
-            kubernetes,
+            features,
             has_usage,
             state: Mutex::new(State {
                 bundled,
@@ -299,30 +299,30 @@ impl CustomResources {
         let unchanged = state.change_detector.is_unchanged();
         match state.served.as_ref().filter(|_| unchanged) {
             Some(served) => served.clone(),
-            None => compile(&mut state, self.kubernetes, self.has_usage, store),
+            None => compile(&mut state, self.features, self.has_usage, store),
         }
     }
 }
 
-fn compile(state: &mut State, kubernetes: KubernetesVersion, has_usage: bool, store: &Arc<Store>) -> Arc<ServedApis> {
+fn compile(state: &mut State, features: Features, has_usage: bool, store: &Arc<Store>) -> Arc<ServedApis> {
     let read = match store.range(&RangeRequest::new(KeyRange::prefix(PREFIX))) {
         Ok(read) => read,
         Err(error) => {
             tracing::error!(%error, "failed to list CRDs; keeping the previously served resources");
             return state
                 .served
-                .get_or_insert_with(|| Arc::new(ServedApis::of(kubernetes, [], has_usage, None)))
+                .get_or_insert_with(|| Arc::new(ServedApis::of(features, [], has_usage, None)))
                 .clone();
         }
     };
     let mut before = std::mem::take(&mut state.compiled);
     for kv in &read.kvs {
         let known = before.remove(&kv.key).filter(|of| of.revision == kv.mod_revision);
-        let compiled = known.unwrap_or_else(|| Compiled::of(kv, kubernetes));
+        let compiled = known.unwrap_or_else(|| Compiled::of(kv, features.version()));
         state.compiled.insert(kv.key.clone(), compiled);
     }
     let served = Arc::new(ServedApis::of(
-        kubernetes,
+        features,
         state.compiled.values().chain(&state.bundled),
         has_usage,
         state.served.as_deref(),

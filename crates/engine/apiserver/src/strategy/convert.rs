@@ -1,13 +1,21 @@
-//! Version conversion of built-in kinds that have one storage version and several served ones: HorizontalPodAutoscalers
-//! and Events.
+//! Version conversion of built-in kinds that have one storage version and several served ones: HorizontalPodAutoscalers,
+//! Events and the gated kinds.
 
-use engenho_catalog::{Resource, resource::api_version};
+use engenho_catalog::{Resource, gated, resource::api_version};
 use engenho_strategy::hpa;
 use serde_json::{Map, Value, json};
 
-/// Returns whether the resource's version differs from its storage version.
+/// Returns whether the resource's objects can differ from the stored ones.
 pub(crate) fn is_converted(resource: &Resource) -> bool {
-    resource.storage_version.is_some()
+    resource.storage_version.is_some() || !dropped_fields(resource).is_empty()
+}
+
+/// Returns the fields of `spec` that an object may have kept from a beta version, and that the resource lacks.
+fn dropped_fields(resource: &Resource) -> &'static [&'static str] {
+    match gated::find(&resource.group, &resource.plural) {
+        Some(kind) if resource.version != kind.beta => kind.beta_fields,
+        _ => &[],
+    }
 }
 
 /// Returns the kind and apiVersion under which a resource's objects are stored.
@@ -39,6 +47,11 @@ pub(crate) fn from_storage(resource: &Resource, mut object: Value) -> Value {
         ("autoscaling", "horizontalpodautoscalers") => hpa::v2_to_v1(&mut object),
         ("events.k8s.io", "events") => event_from_core(&mut object),
         _ => {}
+    }
+    if let Some(Value::Object(spec)) = object.get_mut("spec") {
+        for field in dropped_fields(resource) {
+            spec.remove(*field);
+        }
     }
     object["apiVersion"] = resource.api_version().into();
     object

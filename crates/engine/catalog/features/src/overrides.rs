@@ -51,7 +51,14 @@ const SWITCHABLE: &[Feature] = &[
 ];
 
 /// The gates whose controllers need permissions that the bootstrap roles have only from 1.36.
-const NEED_ROLES_OF_1_36: &[Feature] = &[Feature::DRADeviceTaints, Feature::DRAExtendedResource];
+const NEED_ROLES_OF_1_36: &[Feature] = &[
+    Feature::ClusterTrustBundle,
+    Feature::ClusterTrustBundleProjection,
+    Feature::DRADeviceTaints,
+    Feature::DRAExtendedResource,
+    Feature::PodCertificateRequest,
+    Feature::StorageVersionMigrator,
+];
 
 /// Upstream's dependencies between unlocked gates that can be on: the first of a pair needs the second.
 const DEPENDENCIES: &[(Feature, Feature)] = &[

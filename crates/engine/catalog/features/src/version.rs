@@ -15,16 +15,23 @@ impl KubernetesVersion {
     pub const V1_34: Self = Self::new(34, "v1.34.5");
     /// Kubernetes 1.36.
     pub const V1_36: Self = Self::new(36, "v1.36.3");
+    /// Kubernetes 1.37.
+    pub const V1_37: Self = Self::new(37, "v1.37.3");
 
     /// The versions that the generated tables describe, oldest first.
-    pub const KNOWN: &'static [Self] = &[Self::V1_34, Self::V1_36];
+    pub const KNOWN: &'static [Self] = &[Self::V1_34, Self::V1_36, Self::V1_37];
     /// The versions that a cluster can run, oldest first.
-    pub const SERVED: &'static [Self] = &[Self::V1_34, Self::V1_36];
-    /// The version of a new cluster.
+    pub const SERVED: &'static [Self] = &[Self::V1_34, Self::V1_36, Self::V1_37];
+    /// The version of a new cluster. Later ones are previews.
     pub const DEFAULT: Self = Self::V1_36;
 
     const fn new(minor: u32, release: &'static str) -> Self {
         Self { minor, release }
+    }
+
+    /// Returns whether the version is a preview, which a cluster runs only if a user names it.
+    pub const fn is_preview(self) -> bool {
+        self.minor > Self::DEFAULT.minor
     }
 
     /// Returns the minor version number, such as 34.
@@ -81,7 +88,7 @@ mod tests {
         #[test]
         fn only_known_minor_versions_parse(
             prefix in prop::sample::select(vec!["", "v", "vv", " ", "1"]),
-            minor in 33u32..38,
+            minor in 33u32..39,
             suffix in prop::sample::select(vec!["", ".0", "0", "+"]),
         ) {
             let known = KubernetesVersion::KNOWN.iter().any(|version| version.minor() == minor);

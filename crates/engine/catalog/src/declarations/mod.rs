@@ -26,6 +26,7 @@ mod workloads;
 use engenho_features::KubernetesVersion;
 
 use crate::embedded::slot;
+use crate::gated;
 
 /// The group, version and plural name of a kind.
 pub type Key = (&'static str, &'static str, &'static str);
@@ -85,6 +86,7 @@ pub fn iter<T: 'static>(declared: Declared<T>) -> impl Iterator<Item = &'static 
 
 /// Returns the field of a kind in exactly this version, or `None` if that is not built in.
 pub fn find_exact<T: 'static>(declared: Declared<T>, group: &str, version: &str, plural: &str) -> Option<&'static T> {
+    let version = declared_version(group, version, plural);
     let found = iter(declared).find(|(key, _)| key.2 == plural && key.0 == group && key.1 == version);
     found.map(|(_, field)| field)
 }
@@ -95,6 +97,18 @@ pub fn find<T: 'static>(declared: Declared<T>, group: &str, version: &str, plura
     let first = versions.next()?;
     let exact = std::iter::once(first).chain(versions).find(|(key, _)| key.1 == version);
     Some(&exact.unwrap_or(first).1)
+}
+
+/// Returns the version whose declaration applies. The beta version of a gated kind has none of its own.
+const fn declared_version<'a>(group: &str, version: &'a str, plural: &str) -> &'a str {
+    let mut kinds = gated::KINDS;
+    while let [kind, others @ ..] = kinds {
+        if same(kind.plural, plural) && same(kind.group, group) && same(kind.beta, version) {
+            return gated::STABLE;
+        }
+        kinds = others;
+    }
+    version
 }
 
 /// Returns the first line of a served version's `kinds.txt` whose kind has no declaration.
@@ -132,6 +146,7 @@ const fn first_undeclared_in(mut table: &str) -> Option<&str> {
 }
 
 const fn is_declared(group: &str, version: &str, plural: &str) -> bool {
+    let version = declared_version(group, version, plural);
     let mut files = KINDS;
     while let [file, other_files @ ..] = files {
         let mut kinds = *file;

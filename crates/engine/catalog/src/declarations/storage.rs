@@ -24,6 +24,15 @@ macro_rules! declared_storage_kinds {
                 hooks: None,
             }
 
+            ("storagemigration.k8s.io", "v1", "storageversionmigrations") {
+                strategy: &Kind::DEFAULT,
+                defaults: None,
+                validation: Validation::NONE,
+                warnings: Warnings::NONE,
+                table: None,
+                hooks: None,
+            }
+
             ("storage.k8s.io", "v1", "csinodes") {
                 strategy: &storage::CSI_REPORT,
                 defaults: None,

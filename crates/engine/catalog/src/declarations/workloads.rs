@@ -230,6 +230,15 @@ macro_rules! declared_workloads_kinds {
                 hooks: None,
             }
 
+            ("resource.k8s.io", "v1", "devicetaintrules") {
+                strategy: &Kind::DEFAULT,
+                defaults: None,
+                validation: Validation::NONE,
+                warnings: Warnings::NONE,
+                table: None,
+                hooks: None,
+            }
+
             ("resource.k8s.io", "v1", "resourceslices") {
                 strategy: &resource::RESOURCE_SLICE,
                 defaults: None,

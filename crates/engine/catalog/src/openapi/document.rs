@@ -42,15 +42,13 @@ pub(super) fn paths(catalog: &Catalog) -> Vec<String> {
 
 /// Returns whether a group is built in. CRD groups have documents for their versions only, not for the group itself.
 fn is_builtin(catalog: &Catalog, group: &str) -> bool {
-    Catalog::for_version(catalog.kubernetes_version())
-        .group(group)
-        .is_some()
+    catalog.builtin().group(group).is_some()
 }
 
 /// Returns whether the document at `path` covers only custom resources.
 pub(super) fn is_custom(catalog: &Catalog, path: &str) -> bool {
     matches!(path.split('/').collect::<Vec<_>>().as_slice(), ["apis", group, version]
-        if Catalog::for_version(catalog.kubernetes_version()).group_version(group, version).is_none())
+        if catalog.builtin().group_version(group, version).is_none())
 }
 
 /// Returns the path items of the document at `path`.

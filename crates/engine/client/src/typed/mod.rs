@@ -14,6 +14,7 @@
 //!
 //! An object is never dropped from a list or a watch, so no client mistakes it for deleted.
 
+pub mod beta;
 pub mod embedded;
 mod kinds;
 mod partial;
@@ -43,7 +44,11 @@ pub use partial::{metadata, metadata_with_managed_fields, without_managed_fields
 /// # Errors
 /// Fails if the bytes are not a JSON object of that kind.
 pub fn from_slice<T: Resource + DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_slice(&readable(json, struct_schemas().by_kind(T::GROUP, T::VERSION, T::KIND)))
+    let json = beta::as_stable::<T>(json)?;
+    serde_json::from_slice(&readable(
+        &json,
+        struct_schemas().by_kind(T::GROUP, T::VERSION, T::KIND),
+    ))
 }
 
 /// Decodes part of an object, given the name of its definition, such as `io.k8s.api.core.v1.PodTemplateSpec`.

@@ -1,6 +1,7 @@
 //! Typed API client. It acts as one of upstream's controllers and is fenced by the leader term.
 
 use engenho_client::Payload;
+use engenho_client::typed::beta;
 use engenho_features::Features;
 use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -77,64 +78,64 @@ impl TypedClient {
 
     /// Creates an object in the namespace given by its metadata.
     pub async fn create<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
-        let path = collection::<T>(object.metadata());
-        self.exchange(Method::POST, &path, json_of(object)?).await
+        let path = self.served::<T>(collection::<T>(object.metadata()));
+        self.exchange(Method::POST, &path, self.json_of(object)?).await
     }
 
     /// Like [`create`](Self::create), but decodes only the metadata of the response.
     pub async fn create_for_metadata<T: Kind>(&self, object: &T) -> Result<ObjectMeta, ControlError> {
-        let path = collection::<T>(object.metadata());
+        let path = self.served::<T>(collection::<T>(object.metadata()));
         let response = self
             .client
-            .exchange(Method::POST, &path, Some(json_of(object)?))
+            .exchange(Method::POST, &path, Some(self.json_of(object)?))
             .await?;
         engenho_client::typed::metadata(&response).map_err(unreadable(&path))
     }
 
     /// Replaces an object. Its resourceVersion, if set, is a precondition.
     pub async fn replace<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
-        let path = path_of::<T>(&Key::of(object), "");
-        self.exchange(Method::PUT, &path, json_of(object)?).await
+        let path = self.served::<T>(path_of::<T>(&Key::of(object), ""));
+        self.exchange(Method::PUT, &path, self.json_of(object)?).await
     }
 
     /// Replaces the status of an object.
     pub async fn replace_status<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
-        let path = path_of::<T>(&Key::of(object), "/status");
-        self.exchange(Method::PUT, &path, json_of(object)?).await
+        let path = self.served::<T>(path_of::<T>(&Key::of(object), "/status"));
+        self.exchange(Method::PUT, &path, self.json_of(object)?).await
     }
 
     /// Like [`replace_status`](Self::replace_status), but does not decode the response.
     pub async fn set_status<T: Kind>(&self, object: &T) -> Result<(), ControlError> {
-        let path = path_of::<T>(&Key::of(object), "/status");
+        let path = self.served::<T>(path_of::<T>(&Key::of(object), "/status"));
         self.client
-            .exchange(Method::PUT, &path, Some(json_of(object)?))
+            .exchange(Method::PUT, &path, Some(self.json_of(object)?))
             .await
             .map(drop)
     }
 
     /// Applies a JSON merge patch (RFC 7396) to `subresource`, or to the object itself if `subresource` is empty.
     pub async fn merge<T: Kind>(&self, key: &Key, subresource: &str, patch: &Value) -> Result<T, ControlError> {
-        let path = path_below::<T>(key, subresource);
+        let path = self.served::<T>(path_below::<T>(key, subresource));
         self.exchange(Method::PATCH, &path, Payload::Merge(patch.to_string()))
             .await
     }
 
     /// Applies a strategic merge patch to an object or its subresource. Lists with a merge key are merged by that key.
     pub async fn strategic<T: Kind>(&self, key: &Key, subresource: &str, patch: &Value) -> Result<T, ControlError> {
-        let path = path_below::<T>(key, subresource);
+        let path = self.served::<T>(path_below::<T>(key, subresource));
         self.exchange(Method::PATCH, &path, Payload::Strategic(patch.to_string()))
             .await
     }
 
     /// POSTs an object of another kind, such as a Binding or an Eviction, to a subresource.
     pub async fn post_to<T: Kind>(&self, key: &Key, subresource: &str, payload: &Value) -> Result<Value, ControlError> {
-        let path = path_below::<T>(key, subresource);
+        let path = self.served::<T>(path_below::<T>(key, subresource));
         self.client.create(&path, payload).await
     }
 
     /// Gets an object from the API server, bypassing the cache.
     pub async fn get<T: Kind>(&self, key: &Key) -> Result<Option<T>, ControlError> {
-        let path = path_of::<T>(key, "");
+        let path = self.served::<T>(path_of::<T>(key, ""));
         match self.client.exchange(Method::GET, &path, None).await {
             Ok(found) => T::from_json(&found).map(Some).map_err(unreadable(&path)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -144,22 +145,32 @@ impl TypedClient {
 
     /// Deletes an object. NotFound is not an error.
     pub async fn delete<T: Kind>(&self, key: &Key, how: &Delete<'_>) -> Result<(), ControlError> {
-        self.client.delete_how(&path_of::<T>(key, ""), how).await
+        let path = self.served::<T>(path_of::<T>(key, ""));
+        self.client.delete_how(&path, how).await
     }
 
     async fn exchange<T: Kind>(&self, method: Method, path: &str, payload: Payload) -> Result<T, ControlError> {
         let response = self.client.exchange(method, path, Some(payload)).await?;
         T::from_json(&response).map_err(unreadable(path))
     }
-}
 
-fn json_of<T: Kind>(object: &T) -> Result<Payload, ControlError> {
-    object
-        .to_json()
-        .map(Payload::Json)
-        .map_err(|error| ControlError::Other {
+    /// Changes a path of `T` to the beta version, if the cluster serves that instead.
+    fn served<T: Kind>(&self, path: String) -> String {
+        match beta::served_instead::<T>(self.features().version()) {
+            Some(api_version) => path.replacen(T::API_VERSION, &api_version, 1),
+            None => path,
+        }
+    }
+
+    fn json_of<T: Kind>(&self, object: &T) -> Result<Payload, ControlError> {
+        let json = match beta::served_instead::<T>(self.features().version()) {
+            Some(_) => beta::to_json(object),
+            None => object.to_json(),
+        };
+        json.map(Payload::Json).map_err(|error| ControlError::Other {
             what: format!("failed to encode {} {} as JSON: {error}", T::KIND, Key::of(object)),
         })
+    }
 }
 
 fn base<T: Kind>(namespace: &str) -> String {

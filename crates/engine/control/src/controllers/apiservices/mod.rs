@@ -66,7 +66,7 @@ impl ApiServices {
         let mut errors = Vec::new();
         let definitions = self.definitions(&mut errors)?;
         let is_incomplete = !errors.is_empty();
-        let builtin = Catalog::for_version(self.client.features().version());
+        let builtin = Catalog::for_features(self.client.features());
         for write in plan::registrations(builtin, &definitions, services) {
             let written = match write {
                 Write::Create(object) => self.client.create(PATH, &object).await.map(drop),
