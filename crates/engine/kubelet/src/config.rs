@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::{self, Amounts};
+use engenho_podspec::MemoryPolicy;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -98,6 +99,11 @@ struct RawConfig {
     container_log_max_size: Option<Value>,
     container_log_max_files: Option<usize>,
     max_parallel_image_pulls: Option<usize>,
+    serialize_image_pulls: Option<bool>,
+    fail_swap_on: Option<bool>,
+    memory_swap: Option<RawMemorySwap>,
+    memory_throttling_factor: Option<f64>,
+    memory_reservation_policy: Option<String>,
     shutdown_grace_period_by_pod_priority: Option<Vec<RawPriorityGrace>>,
     crash_loop_back_off: Option<RawCrashLoopBackOff>,
     #[serde(rename = "cpuCFSQuotaPeriod")]
@@ -115,6 +121,12 @@ struct RawPriorityGrace {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct RawCrashLoopBackOff {
     max_container_restart_period: Option<kube::core::Duration>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct RawMemorySwap {
+    swap_behavior: Option<String>,
 }
 
 fn invalid(field: &str, reason: impl Into<String>) -> ConfigError {
@@ -145,6 +157,8 @@ impl KubeletConfig {
         config.tuning.shutdown_by_priority = raw.shutdown_by_priority()?;
         config.tuning.restart_delay_max = raw.restart_delay_max()?;
         config.tuning.cpu_period_us = raw.cpu_period_us()?;
+        config.tuning.memory = raw.memory()?;
+        config.tuning.parallel_pulls = raw.parallel_pulls()?.unwrap_or(config.tuning.parallel_pulls);
         if let Some(most) = raw.max_pods {
             config.pods_max = most;
         }
@@ -159,12 +173,7 @@ impl KubeletConfig {
         config.seccomp_default = raw.seccomp_default.unwrap_or_default();
         config.allowed_sysctls = raw.allowed_unsafe_sysctls.unwrap_or_default();
 
-        let Tuning {
-            images,
-            logs,
-            parallel_pulls,
-            ..
-        } = &mut config.tuning;
+        let Tuning { images, logs, .. } = &mut config.tuning;
         let percent = |field: &str, percent: Option<u8>, default: u64| match percent {
             Some(percent @ 0..=100) => Ok(percent.into()),
             Some(_) => Err(invalid(field, "must be between 0 and 100")),
@@ -203,17 +212,47 @@ impl KubeletConfig {
             }
             logs.files_max = files;
         }
-        if let Some(pulls) = raw.max_parallel_image_pulls {
-            if pulls == 0 {
-                return Err(invalid("maxParallelImagePulls", "must be positive"));
-            }
-            *parallel_pulls = pulls;
-        }
         Ok(config)
     }
 }
 
 impl RawConfig {
+    fn parallel_pulls(&self) -> Result<Option<usize>, ConfigError> {
+        const FIELD: &str = "maxParallelImagePulls";
+        match (self.serialize_image_pulls, self.max_parallel_image_pulls) {
+            (_, Some(0)) => Err(invalid(FIELD, "must be positive")),
+            (Some(true), Some(2..)) => Err(invalid(FIELD, "must be 1 unless serializeImagePulls is false")),
+            (Some(true), _) => Ok(Some(1)),
+            (_, pulls) => Ok(pulls),
+        }
+    }
+
+    fn memory(&self) -> Result<MemoryPolicy, ConfigError> {
+        if self.fail_swap_on == Some(true) {
+            let reason = "must be false; without the swapBehavior LimitedSwap, containers get no swap";
+            return Err(invalid("failSwapOn", reason));
+        }
+        let throttling_factor = self.memory_throttling_factor;
+        if throttling_factor.is_some_and(|factor| factor <= 0.0 || factor > 1.0) {
+            return Err(invalid(
+                "memoryThrottlingFactor",
+                "must be greater than 0 and at most 1",
+            ));
+        }
+        let is_second = |field: &str, name: Option<&str>, [first, second]: [&str; 2]| match name.unwrap_or_default() {
+            name if name == second => Ok(true),
+            name if name == first || name.is_empty() => Ok(false),
+            _ => Err(invalid(field, format!("must be {first} or {second}"))),
+        };
+        let behavior = self.memory_swap.as_ref().and_then(|swap| swap.swap_behavior.as_deref());
+        let reservation = self.memory_reservation_policy.as_deref();
+        Ok(MemoryPolicy {
+            allows_swap: is_second("memorySwap.swapBehavior", behavior, ["NoSwap", "LimitedSwap"])?,
+            throttling_factor,
+            protects_requests: is_second("memoryReservationPolicy", reservation, ["None", "TieredReservation"])?,
+        })
+    }
+
     fn pull_verification(&self) -> Result<PullVerification, ConfigError> {
         const POLICY: &str = "imagePullCredentialsVerificationPolicy";
         const ALLOWLIST: &str = "preloadedImagesVerificationAllowlist";
@@ -426,8 +465,47 @@ mod tests {
     }
 
     #[test]
+    fn serialized_pulls_run_one_at_a_time() {
+        for (fields, expected) in [
+            (json!({"serializeImagePulls": true}), 1),
+            (json!({"serializeImagePulls": false}), 4),
+            (json!({"serializeImagePulls": false, "maxParallelImagePulls": 9}), 9),
+        ] {
+            assert_eq!(read(fields).unwrap().tuning.parallel_pulls, expected);
+        }
+    }
+
+    #[test]
+    fn memory_qos_needs_its_gate_but_swap_does_not() {
+        let fields = json!({"failSwapOn": false, "memorySwap": {"swapBehavior": "LimitedSwap"},
+            "memoryThrottlingFactor": 0.8, "memoryReservationPolicy": "TieredReservation"});
+        let mut tuning = read(fields).unwrap().tuning;
+        let features = Features::for_version(KubernetesVersion::V1_36);
+        for is_on in [true, false] {
+            tuning.drop_disabled(features.with(engenho_features::Feature::MemoryQoS, is_on));
+            let expected = MemoryPolicy {
+                allows_swap: true,
+                throttling_factor: is_on.then_some(0.8),
+                protects_requests: is_on,
+            };
+            assert_eq!(tuning.memory, expected);
+        }
+        assert_eq!(read(json!({"memorySwap": {}})), Ok(KubeletConfig::default()));
+    }
+
+    #[test]
     fn errors_name_the_field() {
         for (fields, expected) in [
+            (json!({"failSwapOn": true}), "failSwapOn: must be false"),
+            (json!({"memoryThrottlingFactor": 0}), "memoryThrottlingFactor: must be"),
+            (
+                json!({"memorySwap": {"swapBehavior": "UnlimitedSwap"}}),
+                "memorySwap.swapBehavior: must be NoSwap or LimitedSwap",
+            ),
+            (
+                json!({"serializeImagePulls": true, "maxParallelImagePulls": 2}),
+                "maxParallelImagePulls: must be 1",
+            ),
             (json!({"kind": "Kubelet"}), "kind: must be KubeletConfiguration"),
             (json!({"cpuCFSQuotaPeriod": "2s"}), "cpuCFSQuotaPeriod: must be between"),
             (

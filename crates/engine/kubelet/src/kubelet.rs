@@ -9,7 +9,7 @@ use engenho_client::Client;
 use engenho_cri::Runtime;
 use engenho_features::Feature;
 use engenho_mounts::{VolumeError, VolumeEvent, Volumes, VolumesSetup};
-use engenho_podspec::CgroupVersion;
+use engenho_podspec::{CgroupVersion, MemoryPolicy};
 use foundation::task;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, mpsc, watch};
@@ -95,6 +95,11 @@ impl Kubelet {
     pub fn start(mut options: KubeletSetup) -> Result<Self, KubeletError> {
         options.tuning.drop_disabled(options.settings.features);
         options.settings.cpu_period_us = options.tuning.cpu_period_us.or(options.settings.cpu_period_us);
+        if options.settings.cgroup_version == CgroupVersion::V1 && options.tuning.memory != MemoryPolicy::default() {
+            tracing::warn!("ignoring the kubelet's settings for swap and memory QoS, which need cgroup v2");
+            options.tuning.memory = MemoryPolicy::default();
+        }
+        options.settings.memory = options.tuning.memory;
         let (tasks, stop) = (TaskTracker::new(), options.stop.clone());
         // The name is part of the on-disk format.
         let dir = options.dir.join("agent");

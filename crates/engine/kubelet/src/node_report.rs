@@ -15,6 +15,8 @@ pub struct NodeStatusReport {
     pub pressure: Pressure,
     /// `nodeInfo.containerRuntimeVersion`, such as `containerd://1.7.2`.
     pub runtime_version: String,
+    /// `nodeInfo.runningInUserNamespace`; `None` if the Kubernetes version or its gates lack the field.
+    pub in_user_namespace: Option<bool>,
     /// `images`.
     pub images: Vec<ContainerImage>,
     /// `volumesInUse`. Call [`KubeletHandle::reported_in_use`](crate::KubeletHandle::reported_in_use) after writing it.

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use engenho_apimachinery::duration::format_truncated;
 use engenho_cri::{Runtime, v1};
-use engenho_mounts::Volumes;
+use engenho_features::{Feature, KubernetesVersion};
+use engenho_mounts::{Volumes, is_in_user_namespace};
 use foundation::ordered::Order;
 use k8s_openapi::api::core::v1::{ContainerImage, NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures};
 use tokio::time::{Instant, sleep_until};
@@ -44,6 +45,10 @@ impl NodeStatusUpdater {
     pub(crate) async fn run(self) {
         let (mut in_use, mut devices) = (self.volumes.in_use(), self.devices.counts());
         let node = &self.node;
+        let features = node.features();
+        if features.version() > KubernetesVersion::V1_36 && features.enabled(Feature::KubeletInUserNamespace) {
+            node.update_status(|report| &mut report.in_user_namespace, Some(is_in_user_namespace()));
+        }
         let mut images_due = Instant::now();
         let _ = tokio::time::timeout(FIRST_RELIST_TIMEOUT, self.last_relist.once()).await;
         let started = Instant::now();

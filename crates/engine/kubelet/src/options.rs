@@ -8,7 +8,7 @@ use std::time::Duration;
 use engenho_client::Client;
 use engenho_cri::Runtime;
 use engenho_features::{Feature, Features};
-use engenho_podspec::NodeSettings;
+use engenho_podspec::{MemoryPolicy, NodeSettings};
 use tokio_util::sync::CancellationToken;
 
 use crate::eviction::Thresholds;
@@ -96,6 +96,8 @@ pub struct Tuning {
     pub restart_delay_max: Option<Duration>,
     /// CFS period of CPU limits in microseconds (`cpuCFSQuotaPeriod`). If set, it overrides the node settings.
     pub cpu_period_us: Option<i64>,
+    /// Swap, throttling and protection of the pods' memory. It replaces that of the node settings.
+    pub memory: MemoryPolicy,
     /// Image credential provider plugins.
     pub credential_providers: Vec<CredentialProvider>,
 }
@@ -113,6 +115,7 @@ impl Default for Tuning {
             shutdown_by_priority: BTreeMap::new(),
             restart_delay_max: None,
             cpu_period_us: None,
+            memory: MemoryPolicy::default(),
             credential_providers: Vec::new(),
         }
     }
@@ -141,6 +144,12 @@ impl Tuning {
         self.images
             .age_ms_max
             .take_if(|_| is_ignored("imageMaximumGCAge", Feature::ImageMaximumGCAge));
+        self.memory
+            .throttling_factor
+            .take_if(|_| is_ignored("memoryThrottlingFactor", Feature::MemoryQoS));
+        if self.memory.protects_requests && is_ignored("memoryReservationPolicy", Feature::MemoryQoS) {
+            self.memory.protects_requests = false;
+        }
         let gate = Feature::KubeletEnsureSecretPulledImages;
         if self.pull_verification != PullVerification::default()
             && is_ignored("imagePullCredentialsVerificationPolicy", gate)

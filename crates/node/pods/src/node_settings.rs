@@ -87,6 +87,7 @@ pub(crate) fn settings(deps: &KubeletDeps, cluster: &ClusterSettings, dns_addres
     ]);
     let addresses = |v6: bool| extra.ips.iter().find(move |ip| ip.is_ipv6() == v6).copied();
     let is_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let system = rustix::system::sysinfo();
     NodeSettings {
         name: deps.name.clone(),
         // The cluster's primary IP family goes first.
@@ -104,6 +105,9 @@ pub(crate) fn settings(deps: &KubeletDeps, cluster: &ClusterSettings, dns_addres
         requires_pids_max: config.pod_pids_max.is_some(),
         huge_page_sizes: pages.iter().map(|(size, _)| *size).collect(),
         limits_swap: is_v2 || Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
+        swap_bytes: whole(system.totalswap.saturating_mul(system.mem_unit.into())).value(),
+        page_bytes: whole(rustix::param::page_size() as u64).value(),
+        memory: config.tuning.memory,
         cluster_domain: cluster.domain.clone(),
         features: cluster.features,
         cluster_dns: vec![dns_address],

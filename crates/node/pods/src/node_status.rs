@@ -129,7 +129,13 @@ fn status(facts: &NodeStatusReport, settings: &NodeSettings) -> Value {
     for (resource, count) in &facts.devices {
         capacity[resource] = count.capacity.to_string().into();
     }
+    let swap = (settings.swap_bytes > 0).then(|| json!({"capacity": settings.swap_bytes}));
+    let mut node_info = json!({"swap": swap});
+    if let Some(is_inside) = facts.in_user_namespace {
+        node_info["runningInUserNamespace"] = is_inside.into();
+    }
     json!({
+        "nodeInfo": node_info,
         "capacity": capacity,
         "allocatable": amounts::written(&allocatable(facts, settings)),
         "images": facts.images,

@@ -61,6 +61,7 @@ mod it;
 pub use bindings::{Hold, record_bindings};
 pub use error::{SetUpError, VolumeError, VolumeFailure};
 pub use kept_empty_dirs::KeptEmptyDirs;
+pub use mounting::is_in_user_namespace;
 pub use options::{VolumeEvent, VolumesSetup};
 pub use os::awaited;
 pub use plugins::{PluginHandler, PluginInfo};

@@ -44,7 +44,7 @@ pub(crate) fn ensure_mount_point(path: &Path) -> Result<bool, VolumeError> {
 }
 
 /// Returns whether this process is in a user namespace, as in an unprivileged LXC container.
-pub(crate) fn is_in_user_namespace() -> bool {
+pub fn is_in_user_namespace() -> bool {
     let map = std::fs::read_to_string("/proc/self/uid_map");
     map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
 }

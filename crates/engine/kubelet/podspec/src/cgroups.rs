@@ -11,6 +11,7 @@ use engenho_cri::v1::CgroupDriver;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::linux::{PERIOD_US, SHARES_MIN, cpu_shares, page_label, page_size, quota_per_period};
+use crate::memory::{self, MemoryQos, protected_memory};
 use crate::pods;
 use crate::qos::{QosClass, qos_class};
 use crate::requests::{List, amount, limits, of_pod, requests};
@@ -30,6 +31,8 @@ pub struct CgroupValues {
     pub cpu_period_us: Option<i64>,
     /// Memory limit in bytes.
     pub memory_bytes: Option<i64>,
+    /// Protection and throttling of memory, in cgroup v2.
+    pub memory_qos: Option<MemoryQos>,
     /// Maximum number of processes and threads.
     pub pids: Option<i64>,
     /// Huge page limits in bytes, by page size. Kernels without huge pages lack the files.
@@ -48,7 +51,8 @@ pub struct Setting {
 }
 
 impl CgroupValues {
-    /// Returns these values with no CPU quota or memory limit below the `current` one: the first step of a resize.
+    /// Returns these values with no CPU quota or memory limit below the `current` one, and without throttling: the first
+    /// step of a resize.
     #[must_use]
     pub fn raised_over(&self, current: &Self) -> Self {
         let higher = |desired: Option<i64>, current: Option<i64>| match (desired?, current) {
@@ -58,6 +62,10 @@ impl CgroupValues {
         Self {
             cpu_quota_us: higher(self.cpu_quota_us, current.cpu_quota_us),
             memory_bytes: higher(self.memory_bytes, current.memory_bytes),
+            memory_qos: self.memory_qos.map(|qos| MemoryQos {
+                high_bytes: None,
+                ..qos
+            }),
             ..self.clone()
         }
     }
@@ -97,6 +105,9 @@ impl CgroupValues {
                 if let Some(bytes) = self.memory_bytes {
                     set("memory", "memory.max".to_owned(), bounded(bytes));
                 }
+                for (file, value) in self.memory_qos.into_iter().flat_map(MemoryQos::files) {
+                    set("memory", file.to_owned(), value);
+                }
             }
         }
         if let Some(pids) = self.pids {
@@ -127,6 +138,9 @@ impl CgroupValues {
             ("CPUQuotaPerSecUSec", self.cpu_quota_us.map(per_second)),
             ("CPUQuotaPeriodUSec", self.cpu_quota_us.and(self.cpu_period_us)),
             ("MemoryMax", self.memory_bytes),
+            ("MemoryMin", self.memory_qos.map(|qos| qos.min_bytes)),
+            ("MemoryLow", self.memory_qos.map(|qos| qos.low_bytes)),
+            ("MemoryHigh", self.memory_qos.map(|qos| qos.high_bytes.unwrap_or(-1))),
             ("TasksMax", self.pids),
         ];
         let given = |(name, value): (_, Option<i64>)| Some((name, u64::try_from(value?).unwrap_or(u64::MAX)));
@@ -195,6 +209,7 @@ pub fn pod_values(pod: &Pod, node: &NodeSettings) -> CgroupValues {
         cpu_shares: Some(shares),
         cpu_period_us: node.cpu_period_us,
         pids: node.pod_pids_max,
+        memory_qos: memory::of_pod_cgroup(pod, node),
         huge_pages: pages(&asked),
         ..CgroupValues::default()
     };
@@ -254,8 +269,16 @@ fn pages(amounts: &Amounts) -> BTreeMap<u64, i64> {
 }
 
 /// Returns the `kubepods` and QoS-level cgroups with their limits. They must exist before the first pod starts. The
-/// Burstable CPU shares depend on the `active` pods and change with them.
+/// Burstable CPU shares and the protected memory depend on the `active` pods and change with them.
 pub fn tiers<'p>(active: impl IntoIterator<Item = &'p Pod>, node: &NodeSettings) -> Vec<(String, CgroupValues)> {
+    let active = Vec::from_iter(active);
+    let protected = protected_memory(active.iter().copied(), node);
+    // The kernel protects no more of a cgroup than of its parent.
+    let covering = |min_bytes: i64| {
+        let qos = MemoryQos { min_bytes, ..protected };
+        (node.cgroup_version == CgroupVersion::V2).then_some(qos)
+    };
+    let of_all_pods = covering(protected.min_bytes.saturating_add(protected.low_bytes));
     let burstable = active.into_iter().filter(|pod| qos_class(pod) == QosClass::Burstable);
     let asked = burstable.map(|pod| amount(&requests(pod), "cpu").milli_value());
     let asked = asked.fold(0_i64, i64::saturating_add);
@@ -264,19 +287,34 @@ pub fn tiers<'p>(active: impl IntoIterator<Item = &'p Pod>, node: &NodeSettings)
     let all = CgroupValues {
         cpu_shares: for_pods.get("cpu").map(|cpu| cpu_shares(cpu.milli_value())),
         memory_bytes: for_pods.get("memory").map(|memory| memory.value()),
+        memory_qos: of_all_pods,
         huge_pages: unbounded.clone(),
         ..CgroupValues::default()
     };
-    let of = |shares: i64| CgroupValues {
+    let of = |shares: i64, memory_qos: Option<MemoryQos>| CgroupValues {
         cpu_shares: Some(shares),
+        memory_qos,
         huge_pages: unbounded.clone(),
         ..CgroupValues::default()
     };
-    vec![
-        (in_tier(node, QosClass::Guaranteed, None), all),
-        (in_tier(node, QosClass::Burstable, None), of(cpu_shares(asked))),
-        (in_tier(node, QosClass::BestEffort, None), of(SHARES_MIN)),
-    ]
+    let top = in_tier(node, QosClass::Guaranteed, None);
+    let mut tiers = vec![
+        (top.clone(), all),
+        (
+            in_tier(node, QosClass::Burstable, None),
+            of(cpu_shares(asked), covering(0)),
+        ),
+        (in_tier(node, QosClass::BestEffort, None), of(SHARES_MIN, None)),
+    ];
+    if node.memory.protects_requests {
+        let values = CgroupValues {
+            memory_qos: of_all_pods,
+            ..CgroupValues::default()
+        };
+        let ancestors = top.match_indices('/').skip(1);
+        tiers.extend(ancestors.map(|(end, _)| (top[..end].to_owned(), values.clone())));
+    }
+    tiers
 }
 
 #[cfg(test)]

@@ -102,6 +102,9 @@ fn guaranteed_pod_cgroup_has_all_limits() {
             "cpu/cpu.weight=59",
             "cpu/cpu.max=150000 100000",
             "memory/memory.max=1073741824",
+            "memory/memory.min=0",
+            "memory/memory.low=0",
+            "memory/memory.high=max",
             "pids/pids.max=4096"
         ]
     );

@@ -5,6 +5,7 @@ use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1::{HugepageLimit, LinuxContainerResources};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
+use crate::memory;
 use crate::qos::oom_score_adj;
 use crate::requests::{List, amount, of_containers, of_pod, overhead};
 use crate::settings::{CgroupVersion, NodeSettings};
@@ -81,13 +82,15 @@ pub fn container_resources(pod: &Pod, container: &Container, node: &NodeSettings
     let mut made = basic(node, request, limit("cpu"), limit("memory"));
     made.oom_score_adj = oom_score_adj(pod, container, node.memory_bytes());
     made.hugepage_limits = huge_pages(node, &[&shared, &limits]);
-    if node.limits_swap {
-        // Containers never swap: the memory+swap limit equals the memory limit.
-        match node.cgroup_version {
-            CgroupVersion::V1 => made.memory_swap_limit_in_bytes = made.memory_limit_in_bytes,
-            CgroupVersion::V2 => {
-                made.unified.insert("memory.swap.max".to_owned(), "0".to_owned());
-            }
+    match node.cgroup_version {
+        // The limit of memory and swap together equals the memory limit.
+        CgroupVersion::V1 if node.limits_swap => made.memory_swap_limit_in_bytes = made.memory_limit_in_bytes,
+        CgroupVersion::V1 => {}
+        CgroupVersion::V2 => {
+            let swap = ("memory.swap.max", memory::swap_bytes(pod, container, node).to_string());
+            let files = memory::of_container(pod, container, node).files().into_iter();
+            let files = files.chain(node.limits_swap.then_some(swap));
+            made.unified.extend(files.map(|(file, value)| (file.to_owned(), value)));
         }
     }
     made
@@ -189,7 +192,9 @@ mod tests {
             .collect();
         assert_eq!(pages, [("2MB", 8 << 20), ("1GB", 0)]);
         let unified = made(spec, CgroupVersion::V2).unified;
-        assert_eq!(json!(unified), json!({"memory.oom.group": "1", "memory.swap.max": "0"}));
+        let expected = json!({"memory.oom.group": "1", "memory.swap.max": "0",
+            "memory.min": "0", "memory.low": "0", "memory.high": "max"});
+        assert_eq!(json!(unified), expected);
     }
 
     #[test]

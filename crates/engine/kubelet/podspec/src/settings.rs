@@ -7,6 +7,8 @@ use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1;
 use engenho_features::Features;
 
+use crate::memory::MemoryPolicy;
+
 /// The host's cgroup version. Hybrid mode, with all controllers in v1, counts as `V1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CgroupVersion {
@@ -45,6 +47,12 @@ pub struct NodeSettings {
     pub cpu_period_us: Option<i64>,
     /// True if the kernel supports cgroup swap limits.
     pub limits_swap: bool,
+    /// Size of the host's swap space in bytes.
+    pub swap_bytes: i64,
+    /// Size of a memory page in bytes.
+    pub page_bytes: i64,
+    /// Swap, throttling and protection of the pods' memory.
+    pub memory: MemoryPolicy,
     /// Huge page sizes that the kernel supports, in bytes.
     pub huge_page_sizes: Vec<u64>,
     /// Cluster DNS domain, without a trailing dot.
@@ -90,6 +98,9 @@ impl NodeSettings {
             requires_pids_max: false,
             cpu_period_us: None,
             limits_swap: false,
+            swap_bytes: 0,
+            page_bytes: 4_096,
+            memory: MemoryPolicy::default(),
             huge_page_sizes: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             cluster_dns: Vec::new(),

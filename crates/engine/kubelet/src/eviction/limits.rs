@@ -93,6 +93,7 @@ mod tests {
             start_time: clock::time(0),
             cpu: None,
             memory: None,
+            swap: None,
             rootfs: Some(fs(layer)),
             logs: None,
         };
@@ -106,6 +107,7 @@ mod tests {
             containers: vec![container],
             cpu: None,
             memory: None,
+            swap: None,
             network: None,
             volumes: vec![VolumeStats {
                 fs: fs(volume),

@@ -62,7 +62,13 @@ pub(super) fn handle(settings: &NodeSettings, tuning: &Tuning) -> Result<Respons
         "containerLogMaxFiles": tuning.logs.files_max,
         "maxParallelImagePulls": tuning.parallel_pulls,
         "serializeImagePulls": tuning.parallel_pulls == 1,
+        "failSwapOn": false,
+        "memorySwap": {"swapBehavior": if settings.memory.allows_swap { "LimitedSwap" } else { "NoSwap" }},
+        "memoryReservationPolicy": if settings.memory.protects_requests { "TieredReservation" } else { "None" },
     });
+    if let Some(factor) = settings.memory.throttling_factor {
+        config["memoryThrottlingFactor"] = json!(factor);
+    }
     if settings.features.enabled(Feature::KubeletEnsureSecretPulledImages) {
         let policy = &tuning.pull_verification;
         config["imagePullCredentialsVerificationPolicy"] = json!(policy.name());

@@ -8,7 +8,7 @@ use procfs::{Current, CurrentSI, KernelStats, LoadAverage, Meminfo, net};
 
 use super::container;
 use super::provider::CpuRates;
-use super::{CpuStats, FsStats, InterfaceStats, MemoryStats, NetworkStats, NodeStats, RlimitStats};
+use super::{CpuStats, FsStats, InterfaceStats, MemoryStats, NetworkStats, NodeStats, RlimitStats, SwapStats};
 use crate::clock;
 use crate::disk;
 
@@ -33,11 +33,17 @@ pub(super) fn fs(path: &Path, used: Option<(u64, u64)>) -> Option<FsStats> {
 /// Returns the stats that eviction signals need: memory, disk and PIDs.
 pub(super) fn brief(settings: &NodeSettings, dir: &Path) -> NodeStats {
     let now_ms = clock::now_ms();
+    let host = Meminfo::current().ok();
     NodeStats {
         node_name: settings.name.clone(),
         start_time: clock::time(now_ms),
         cpu: None,
-        memory: Meminfo::current().ok().map(|host| {
+        swap: host.as_ref().map(|host| SwapStats {
+            time: clock::time(now_ms),
+            swap_available_bytes: Some(host.swap_free),
+            swap_usage_bytes: host.swap_total.saturating_sub(host.swap_free),
+        }),
+        memory: host.map(|host| {
             container::memory(Path::new(container::ROOT), host.mem_total).map_or_else(|| memory(&host), limited_memory)
         }),
         network: None,

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::{
     ClaimReference, ContainerStats, CpuStats, FsStats, InterfaceStats, MemoryStats, NetworkStats, NodeStats,
-    PodReference, PodStats, ProcessStats, RuntimeStats, Summary, VolumeStats, node,
+    PodReference, PodStats, ProcessStats, RuntimeStats, Summary, SwapStats, VolumeStats, node,
 };
 use crate::blocking;
 use crate::clock;
@@ -282,6 +282,7 @@ impl StatsProvider {
             memory: whole
                 .and_then(|stats| memory(stats.memory.as_ref()))
                 .or_else(|| sum_memory(&containers)),
+            swap: sum_swap(&containers),
             network,
             ephemeral_storage: ephemeral(&self.dir, &containers, &disk_usage.volumes),
             volumes: disk_usage
@@ -325,6 +326,7 @@ impl StatsProvider {
             start_time: started.unwrap_or_else(|| clock::time(0)),
             cpu: self.cpu(&run.id, stats.cpu.as_ref()),
             memory: memory(stats.memory.as_ref()),
+            swap: stats.swap.as_ref().and_then(swap),
             rootfs: layer.and_then(|used| node::fs(&self.dir, Some(used))),
             logs: logs.and_then(|usage| node::fs(&log_root, Some((usage.bytes, usage.inodes)))),
         })
@@ -377,6 +379,14 @@ fn memory(usage: Option<&v1::MemoryUsage>) -> Option<MemoryStats> {
     })
 }
 
+fn swap(usage: &v1::SwapUsage) -> Option<SwapStats> {
+    Some(SwapStats {
+        time: clock::time(u64::try_from(usage.timestamp / 1_000_000).unwrap_or_default()),
+        swap_available_bytes: value(&usage.swap_available_bytes),
+        swap_usage_bytes: value(&usage.swap_usage_bytes)?,
+    })
+}
+
 fn network(usage: &v1::NetworkUsage) -> Option<NetworkStats> {
     let interface = |one: &v1::NetworkInterfaceUsage| InterfaceStats {
         name: one.name.clone(),
@@ -403,6 +413,15 @@ fn sum_cpu(containers: &[ContainerStats]) -> Option<CpuStats> {
         time: all().next()?.time.clone(),
         usage_nano_cores: sum(all().map(|cpu| cpu.usage_nano_cores)),
         usage_core_nano_seconds: sum(all().map(|cpu| cpu.usage_core_nano_seconds)),
+    })
+}
+
+fn sum_swap(containers: &[ContainerStats]) -> Option<SwapStats> {
+    let all = || containers.iter().filter_map(|container| container.swap.as_ref());
+    Some(SwapStats {
+        time: all().next()?.time.clone(),
+        swap_available_bytes: None,
+        swap_usage_bytes: sum(all().map(|swap| Some(swap.swap_usage_bytes)))?,
     })
 }
 

@@ -28,6 +28,9 @@ pub struct NodeStats {
     /// Memory usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryStats>,
+    /// Swap usage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swap: Option<SwapStats>,
     /// Traffic on the interface of the default route.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkStats>,
@@ -94,6 +97,9 @@ pub struct PodStats {
     /// Memory usage of the whole pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryStats>,
+    /// Swap usage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swap: Option<SwapStats>,
     /// Traffic of the pod's network namespace, if it has its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkStats>,
@@ -129,6 +135,9 @@ pub struct ContainerStats {
     /// Memory usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryStats>,
+    /// Swap usage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swap: Option<SwapStats>,
     /// Usage of the writable layer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rootfs: Option<FsStats>,
@@ -175,6 +184,19 @@ pub struct MemoryStats {
     /// Major page faults, which read from disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub major_page_faults: Option<u64>,
+}
+
+/// Swap in bytes.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SwapStats {
+    /// Time of the sample.
+    pub time: Time,
+    /// Swap left below the limit, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swap_available_bytes: Option<u64>,
+    /// Swap in use.
+    pub swap_usage_bytes: u64,
 }
 
 /// Network traffic of the default interface and of all interfaces.

@@ -64,6 +64,10 @@ pub(super) const NODE: Kind = Kind {
         Gate::withdrawn(&["spec.configSource"]),
         Gate::withdrawn(&["status.config"]),
         Gate::new(Feature::NodeDeclaredFeatures, &["status.declaredFeatures"]),
+        Gate::new(
+            Feature::KubeletInUserNamespace,
+            &["status.nodeInfo.runningInUserNamespace"],
+        ),
     ],
     selectable: Selectable::of(&["spec.unschedulable"]),
     ..Kind::WITH_STATUS

@@ -138,8 +138,11 @@ impl SettingsBuilder<'_> {
         for (file, value) in &limits.unified {
             // Accept only plain file names, which cannot escape the cgroup.
             if !file.contains('/') {
-                // The kubelet sets these two for every container, also on hosts without the memory controller.
-                let optional = ["memory.swap.max", "memory.oom.group"].contains(&file.as_str());
+                // The kubelet sets these for every container, also on hosts without the memory controller.
+                let optional = matches!(
+                    file.strip_prefix("memory."),
+                    Some("swap.max" | "oom.group" | "min" | "low" | "high")
+                );
                 self.set("unified", file, value, optional);
             }
         }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use engenho_podspec::{CgroupVersion, is_static};
+use engenho_features::Feature;
+use engenho_podspec::{CgroupVersion, is_static, protected_memory};
 use prometheus::proto::MetricFamily;
 
 use super::family::Families;
@@ -40,6 +41,19 @@ pub(super) fn state(kubelet: &KubeletHandle, summary: &Summary) -> Vec<MetricFam
         for (label, wanted) in [("", false), ("true", true)] {
             let count = views.iter().filter(|view| is_static(&view.pod) == wanted).count();
             families.add(metric, &[("static", label)], Some(count as f64), None);
+        }
+    }
+    let settings = kubelet.settings();
+    if settings.features.enabled(Feature::MemoryQoS) {
+        let active = kubelet.pod_cache.active();
+        let protected = protected_memory(active.iter().map(|view| &*view.allocated), &settings);
+        #[rustfmt::skip]
+        let samples = [
+            ("kubelet_memory_qos_node_memory_min_bytes", "Sum of the Guaranteed pods' memory.min", protected.min_bytes),
+            ("kubelet_memory_qos_node_memory_low_bytes", "Sum of the Burstable pods' memory.low", protected.low_bytes),
+        ];
+        for (name, help, bytes) in samples {
+            families.add((name, help), &[], Some(bytes as f64), None);
         }
     }
     for pod in &summary.pods {

@@ -13,13 +13,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
 
-use self::family::{Family, Labels, complete};
+use self::family::{Families, Family, Labels, complete};
 use super::Inner;
 use super::response::{Body, RequestError, json, text};
 use super::route::Kind;
 use crate::clock;
 use crate::handle::KubeletHandle;
-use crate::stats::{CpuStats, MemoryStats, Summary};
+use crate::stats::{CpuStats, MemoryStats, Summary, SwapStats};
 
 /// Name prefix of the metrics that `/metrics/probes` serves.
 const PROBES: &str = "prober_";
@@ -72,7 +72,10 @@ impl Inner {
                 let all = self.kubelet.metrics().gather().into_iter();
                 all.filter(|family| family.name().starts_with(PROBES)).collect()
             }
-            Kind::Resource => resource(&*self.kubelet.statistics().await),
+            Kind::Resource => {
+                let summary = self.kubelet.statistics().await;
+                [resource(&summary), swap(&summary)].concat()
+            }
             Kind::Cadvisor => {
                 let (kubelet, summary) = (self.kubelet.clone(), self.kubelet.statistics().await);
                 let gathered = tokio::task::spawn_blocking(move || cadvisor::gather(&kubelet, &summary)).await;
@@ -172,6 +175,36 @@ fn resource(summary: &Summary) -> Vec<MetricFamily> {
     ])
 }
 
+fn swap(summary: &Summary) -> Vec<MetricFamily> {
+    let mut families = Families::default();
+    let mut add = |metric, labels: Labels<'_>, swap: Option<&SwapStats>, value: fn(&SwapStats) -> Option<u64>| {
+        families.add(
+            metric,
+            labels,
+            number(swap.and_then(value)),
+            swap.map(|swap| &swap.time),
+        );
+    };
+    let usage = |swap: &SwapStats| Some(swap.swap_usage_bytes);
+    let limit = |swap: &SwapStats| Some(swap.swap_available_bytes?.saturating_add(swap.swap_usage_bytes));
+    let metric = ("node_swap_usage_bytes", "Swap usage of the node in bytes");
+    add(metric, &[], summary.node.swap.as_ref(), usage);
+    for pod in &summary.pods {
+        let namespace = ("namespace", pod.pod_ref.namespace.as_str());
+        let name = ("pod", pod.pod_ref.name.as_str());
+        let metric = ("pod_swap_usage_bytes", "Swap usage of the pod in bytes");
+        add(metric, &[namespace, name], pod.swap.as_ref(), usage);
+        for container in &pod.containers {
+            let labels = [("container", container.name.as_str()), namespace, name];
+            let metric = ("container_swap_usage_bytes", "Swap usage of the container in bytes");
+            add(metric, &labels, container.swap.as_ref(), usage);
+            let metric = ("container_swap_limit_bytes", "Swap limit of the container in bytes");
+            add(metric, &labels, container.swap.as_ref(), limit);
+        }
+    }
+    families.complete()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,6 +223,7 @@ mod tests {
             start_time: time.clone(),
             cpu: cpu.clone(),
             memory: None,
+            swap: None,
             network: None,
             fs: None,
             runtime: None,
@@ -204,22 +238,30 @@ mod tests {
             start_time: time.clone(),
             containers: vec![ContainerStats {
                 name: "c".to_owned(),
-                start_time: time,
+                start_time: time.clone(),
                 cpu,
                 memory: None,
+                swap: Some(SwapStats {
+                    time,
+                    swap_available_bytes: Some(5),
+                    swap_usage_bytes: 3,
+                }),
                 rootfs: None,
                 logs: None,
             }],
             cpu: None,
             memory: None,
+            swap: None,
             network: None,
             volumes: Vec::new(),
             ephemeral_storage: None,
             process_stats: None,
         };
         let summary = Summary { node, pods: vec![pod] };
-        let text = TextEncoder::new().encode_to_string(&resource(&summary)).unwrap();
+        let families = [resource(&summary), swap(&summary)].concat();
+        let text = TextEncoder::new().encode_to_string(&families).unwrap();
         for line in [
+            "container_swap_limit_bytes{container=\"c\",namespace=\"n\",pod=\"p\"} 8 1000500",
             "container_cpu_usage_seconds_total{container=\"c\",namespace=\"n\",pod=\"p\"} 1.5 1000500",
             "container_start_time_seconds{container=\"c\",namespace=\"n\",pod=\"p\"} 1000.5",
             "node_cpu_usage_seconds_total 1.5 1000500",
