@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{BYTES_MAX, Document, Signature, SignatureFormat};
+use super::{BYTES_MAX, Document, ENVELOPE, SIMPLE_SIGNING, Signature, SignatureFormat};
 use crate::digest::Digest;
 
 /// Larger blobs are not taken for manifests. A legacy keyless signature adds about 8 KiB of annotations.
@@ -53,6 +53,30 @@ impl LayoutSignatures {
     }
 }
 
+impl Signature {
+    /// Returns the blobs with which an OCI layout carries it: its layer, and a manifest that refers to the signed
+    /// document. An import finds them without an entry in `index.json`.
+    pub fn to_blobs(&self, subject: &Digest, subject_type: &str, subject_bytes: usize) -> [Vec<u8>; 2] {
+        let media_type = match self.format {
+            SignatureFormat::Bundle => "application/vnd.dev.sigstore.bundle.v0.3+json",
+            SignatureFormat::SimpleSigning => SIMPLE_SIGNING,
+            SignatureFormat::Envelope => ENVELOPE,
+        };
+        let content = self.content.as_bytes();
+        let manifest = json!({
+            "schemaVersion": 2,
+            "layers": [{
+                "mediaType": media_type,
+                "digest": Digest::of(content),
+                "size": content.len(),
+                "annotations": self.annotations,
+            }],
+            "subject": {"mediaType": subject_type, "digest": subject, "size": subject_bytes},
+        });
+        [content.to_vec(), manifest.to_string().into_bytes()]
+    }
+}
+
 /// Returns the digest in the payload of a legacy signature, whose manifest has no subject.
 fn claimed_subject(signature: &Signature) -> Option<Digest> {
     let content: Value = serde_json::from_str(&signature.content).ok()?;
@@ -69,4 +93,29 @@ fn claimed_subject(signature: &Signature) -> Option<Digest> {
     format!("sha256:{}", statement["subject"][0]["digest"]["sha256"].as_str()?)
         .parse()
         .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_signature_is_found_unchanged() {
+        let subject = Digest::of(b"manifest");
+        for format in [
+            SignatureFormat::Bundle,
+            SignatureFormat::SimpleSigning,
+            SignatureFormat::Envelope,
+        ] {
+            let signature = Signature {
+                format,
+                annotations: [("dev.cosignproject.cosign/signature".to_owned(), "MEUC".to_owned())].into(),
+                content: "{}".to_owned(),
+            };
+            let blobs = signature.to_blobs(&subject, "application/vnd.oci.image.manifest.v1+json", 8);
+            let blobs = BTreeMap::from(blobs.map(|blob| (Digest::of(&blob), blob)));
+            let found = LayoutSignatures::find(blobs.keys().cloned(), |digest, _| blobs.get(digest).cloned());
+            assert_eq!(found.by_subject, BTreeMap::from([(subject.clone(), vec![signature])]));
+        }
+    }
 }

@@ -26,6 +26,9 @@ const SIGNATURES_MAX: usize = 64;
 const BYTES_MAX: usize = 16 << 20;
 /// Maximum size of the signatures that a member sends to a peer: they must fit in one frame.
 const SHARED_BYTES_MAX: usize = 500 << 10;
+/// The media types of legacy signatures and attestations.
+const SIMPLE_SIGNING: &str = "application/vnd.dev.cosign.simplesigning.v1+json";
+const ENVELOPE: &str = "application/vnd.dsse.envelope.v1+json";
 
 /// The encoding of a signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,8 +85,8 @@ impl Document {
 impl Entry {
     fn format(&self) -> Option<SignatureFormat> {
         match self.media_type.as_str() {
-            "application/vnd.dev.cosign.simplesigning.v1+json" => Some(SignatureFormat::SimpleSigning),
-            "application/vnd.dsse.envelope.v1+json" => Some(SignatureFormat::Envelope),
+            SIMPLE_SIGNING => Some(SignatureFormat::SimpleSigning),
+            ENVELOPE => Some(SignatureFormat::Envelope),
             other => other
                 .starts_with("application/vnd.dev.sigstore.bundle")
                 .then_some(SignatureFormat::Bundle),
