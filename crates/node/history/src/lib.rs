@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`api`], `request` | The two URLs |
 //! | `entries`, `objects`, `access`, `diff`, `read` | The timeline and past objects, as far as the user may see them |
+//! | `placements` | The nodes that ran pods |
 //! | `upkeep` | Gaps, key rotations, findings, and removal with the replica |
 //! | `recorder`, `churn` | The queue behind the store, and what it leaves out |
 //! | `log`, `segment`, `cipher`, `plan` | The files, their limits and their encryption |
@@ -19,6 +20,7 @@ mod diff;
 mod entries;
 mod log;
 mod objects;
+mod placements;
 mod plan;
 mod read;
 mod recorder;
@@ -49,6 +51,7 @@ pub use self::access::refuse_node;
 use self::api::{ENTRIES_PATH, OBJECTS_PATH, Page, Past, Unavailable};
 use self::cipher::Cipher;
 pub use self::log::Limits;
+pub use self::placements::{Confirmed, Placement};
 use self::recorder::{Recorder, Shared};
 pub use self::upkeep::register_calls;
 

@@ -10,8 +10,11 @@ mod last_logs;
 mod plan;
 mod timeline;
 
+use std::sync::Arc;
+
 use engenho_apiserver::extension::{Handler, Loopback, RequestInfo};
 use engenho_apiserver::{Body, Identity, Status, body};
+use engenho_history::History;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
 use revoada::Member;
@@ -38,6 +41,8 @@ pub type SettingChanges = Box<dyn Fn() -> BoxFuture<'static, Result<Vec<SettingC
 pub struct TimelineHandler {
     /// The source of the chain.
     pub member: Member,
+    /// The source of the nodes that ran deleted pods.
+    pub history: Arc<History>,
     /// The source of the settings' changes.
     pub settings: SettingChanges,
 }
@@ -61,7 +66,11 @@ impl Handler for TimelineHandler {
             serde_json::to_vec(&self.timeline(server, user, query).await?)
         } else {
             let namespace = parameter("namespace").ok_or_else(|| Status::bad_request("namespace is missing"))?;
-            serde_json::to_vec(&last_logs::find(server, user, &namespace, parameter("pod").as_deref()).await?)
+            serde_json::to_vec(
+                &self
+                    .last_logs(server, user, &namespace, parameter("pod").as_deref())
+                    .await?,
+            )
         };
         let mut response = Response::new(body::full(json.map_err(Status::internal)?));
         let content_type = HeaderValue::from_static("application/json");

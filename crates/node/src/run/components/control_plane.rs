@@ -230,6 +230,7 @@ fn timeline(cx: &Context<'_>) -> TimelineHandler {
     let settings = Arc::downgrade(&cx.settings);
     TimelineHandler {
         member: cx.member.clone(),
+        history: Arc::clone(&cx.history),
         settings: Box::new(move || {
             let settings = settings.upgrade();
             Box::pin(async move {
