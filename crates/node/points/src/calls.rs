@@ -33,8 +33,8 @@ call!(GetProgress => Progress, Route::get("/v1/backup/rounds", Reach::Cluster));
 /// The state of the rounds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Progress {
-    /// The number of the running round, of its finished claims, and of all its claims.
-    pub running: Option<(u64, usize, usize)>,
+    /// The number of the running round, and the step for which it waits.
+    pub running: Option<(u64, String)>,
     /// The number of the last round that has ended, with its point's ID or its error.
     pub ended: Option<(u64, Result<String, String>)>,
 }

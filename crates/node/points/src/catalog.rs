@@ -40,7 +40,7 @@ pub(crate) fn tags(point: &Point, version: u64, state_bytes: u64) -> Vec<String>
 }
 
 /// Returns `None` for a snapshot that is not a point of `cluster`.
-pub(crate) fn summary_of(snapshot: &Snapshot, cluster: &str) -> Option<Summary> {
+pub fn summary_of(snapshot: &Snapshot, cluster: &str) -> Option<Summary> {
     let number = |key: &str| tag(snapshot, key)?.parse().ok();
     if !snapshot.tags.iter().any(|tag| tag == POINT_TAG) || tag(snapshot, "cluster") != Some(cluster) {
         return None;

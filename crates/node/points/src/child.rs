@@ -18,7 +18,7 @@ use crate::calls::ForgetPoint;
 use crate::destination::{Access, read_point};
 use crate::retention::Policy;
 pub use crate::writer::Absence;
-use crate::writer::{self, Listing};
+use crate::writer::{self, KnownImages, Listing};
 use crate::{Kit, Point};
 
 /// The hidden subcommand.
@@ -43,7 +43,7 @@ pub(crate) enum Task {
     Probe(Absence),
     /// The repository's ID.
     TakeOver(Writer),
-    /// The repository's ID, and its [`writer::StoredImage`]s.
+    /// The repository's ID, and its [`KnownImages`].
     Begin(Writer),
     /// The [`writer::StoredImage`].
     StoreImage {
@@ -52,7 +52,7 @@ pub(crate) enum Task {
         key: String,
         image: String,
     },
-    /// The point's [`Summary`](crate::Summary), and what it lacks.
+    /// The point's [`Summary`](crate::Summary), and the stored [`Point`].
     Write {
         writer: Writer,
         dir: PathBuf,
@@ -116,7 +116,9 @@ fn perform(kit: &Kit, task: Task) -> Result<Value> {
         Task::Begin(writer) => {
             let repository = open(Absence::of(kit))?.context("the backup repository is missing")?;
             writer.hold(&repository)?;
-            json!((repository.id(), writer::intact_images(&repository, &writer.cluster)?))
+            // A frozen disk may answer reads, and every claim would then wait for it in turn.
+            repository.probe()?;
+            json!((repository.id(), KnownImages::read(&repository, &writer.cluster)?))
         }
         Task::StoreImage {
             writer,

@@ -68,6 +68,11 @@ impl Access {
 }
 
 impl Kit {
+    /// Calls `read` with a file of the kit's S3 variables, as `s3-credentials-file` takes it. A directory has none.
+    pub fn with_credentials_file<T>(&self, read: impl FnOnce(Option<&Path>) -> T) -> Result<T> {
+        Ok(read(Access::new(self)?.credentials_file.as_deref()))
+    }
+
     /// Makes this process use the kit's secrets until it ends, and returns the address of the repository.
     pub fn install(&self) -> Result<RepositoryConfig> {
         let access = Box::leak(Box::new(Access::new(self)?));

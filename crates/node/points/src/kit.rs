@@ -107,7 +107,7 @@ impl Kit {
     }
 
     /// Returns the destination with its S3 endpoint.
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         let endpoint = self.s3.as_ref().and_then(|s3| {
             let of_file = s3.variables.get("AWS_ENDPOINT_URL");
             s3.endpoint.as_ref().or(of_file)

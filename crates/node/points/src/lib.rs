@@ -21,7 +21,7 @@ mod writer;
 
 pub use engenho_admin::api::PointSummary as Summary;
 
-pub use self::catalog::Catalog;
+pub use self::catalog::{Catalog, summary_of};
 pub use self::destination::Destination;
 pub use self::kit::{Kit, S3Access};
 pub use self::point::{ClaimPart, Content, ImagePart, Point, Stored};

@@ -58,6 +58,9 @@ pub struct ImagePart {
     pub platform: String,
     /// Its OCI image layout.
     pub content: Content,
+    /// True if no member had it any more, so that its content is that of the previous point.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lost: bool,
 }
 
 /// The data of a part, or the reason why the point has none.
@@ -123,6 +126,19 @@ impl Point {
         claims
             .map(|part| (format!("claim {}", part.claim), &part.content))
             .chain(images.map(|part| (format!("image {}", part.name()), &part.content)))
+    }
+
+    /// Returns the images that only the repository has, each as `NAME in snapshot ID`.
+    pub(crate) fn lost_images(&self) -> Vec<String> {
+        let lost = self.images.iter().filter(|image| image.is_lost);
+        let describe = |image: &ImagePart| {
+            Some(format!(
+                "{} in snapshot {:.8}",
+                image.name(),
+                image.content.stored()?.id
+            ))
+        };
+        lost.filter_map(describe).collect()
     }
 
     /// Returns the parts that are missing although they did not opt out, each as `PART: REASON`.

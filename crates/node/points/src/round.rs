@@ -18,11 +18,11 @@ use revoada::calls::Deferred;
 use tokio::task::spawn_blocking;
 
 use crate::child::{self, Task};
-use crate::images::Wanted;
+use crate::images::{Wanted, carried_forward};
 use crate::point::STATE_FILE;
 use crate::retention::Policy;
 use crate::state::{Fingerprint, State, abridged};
-use crate::writer::StoredImage;
+use crate::writer::{KnownImages, StoredImage};
 use crate::{ClaimPart, Content, ImagePart, Kit, Point, RecoveryPoints, Stored, Summary};
 
 /// The directory in the data directory that has the temporary files of a round.
@@ -37,8 +37,7 @@ pub(crate) struct Begun {
     state: Manifest,
     /// The hash of the passphrase of the state.
     passphrase_hash: u32,
-    /// The images in the repository, oldest first.
-    images: Vec<StoredImage>,
+    images: KnownImages,
 }
 
 struct Rounds(Deferred<RecoveryPoints>);
@@ -155,12 +154,12 @@ impl RecoveryPoints {
                 "failed to remove the temporary files of a recovery point"
             );
         }
-        let (summary, lacks) = written?;
+        let (summary, point) = written?;
         tracing::info!(id = summary.id, lacking = summary.lacking, "stored a recovery point");
         let store = self.store()?;
         let record = |state: &mut State| {
-            state.last = Some(summary.clone());
-            state.lacks = abridged(&lacks);
+            state.set_last(&summary, &point);
+            state.lost_images = abridged(&point.lost_images());
         };
         State::update(&store, record).await?;
 
@@ -182,11 +181,11 @@ impl RecoveryPoints {
         Ok(summary.id)
     }
 
-    async fn write(&self, begun: &Begun, round: Round, claims: Vec<ClaimOutcome>) -> Result<(Summary, Vec<String>)> {
+    async fn write(&self, begun: &Begun, round: Round, claims: Vec<ClaimOutcome>) -> Result<(Summary, Point)> {
         let census = self.collector.census().await;
         let mut images = Vec::new();
-        for image in census.wanted {
-            let content = match self.store_image(begun, &image).await {
+        for mut image in census.wanted {
+            let content = match self.store_image(begun, &mut image).await {
                 Ok(stored) => Content::Stored(Stored {
                     shortfall: image.shortfall,
                     ..stored
@@ -198,11 +197,12 @@ impl RecoveryPoints {
                 references: image.held.references,
                 platform: image.held.platform,
                 content,
+                is_lost: false,
             });
         }
         for image in census.unreachable {
             let wanted = tagged_id(&image.id, &image.references);
-            let earlier = begun.images.iter().rfind(|stored| stored.image == wanted);
+            let earlier = begun.images.intact.iter().rfind(|stored| stored.image == wanted);
             images.push(ImagePart {
                 content: match earlier {
                     Some(earlier) => Content::Stored(earlier.stored.clone()),
@@ -211,8 +211,11 @@ impl RecoveryPoints {
                 id: image.id,
                 references: image.references,
                 platform: image.platform,
+                is_lost: false,
             });
         }
+        let lost = carried_forward(&begun.images.previous, &images, &census.removed, census.is_complete);
+        images.extend(lost);
         let point = Point {
             id: String::new(),
             scheduled: !round.is_requested,
@@ -232,9 +235,10 @@ impl RecoveryPoints {
     }
 
     /// Stores an image, unless the repository has it.
-    async fn store_image(&self, begun: &Begun, image: &Wanted) -> Result<Stored> {
-        let key = image.held.key();
-        if let Some(known) = begun.images.iter().rfind(|stored| stored.key == key) {
+    async fn store_image(&self, begun: &Begun, image: &mut Wanted) -> Result<Stored> {
+        Box::pin(self.collector.add_signatures(image)).await?;
+        let key = image.key();
+        if let Some(known) = begun.images.intact.iter().rfind(|stored| stored.key == key) {
             return Ok(known.stored.clone());
         }
         // It is also removed if the leader's term ends meanwhile.

@@ -32,8 +32,8 @@ use crate::calls::{
 use crate::child::{self, Absence, Task};
 use crate::images::{self, Collector};
 use crate::round::{Begun, SCRATCH_DIR};
-use crate::state::{Situation, State};
-use crate::{Kit, Summary};
+use crate::state::{Situation, State, step};
+use crate::{Kit, Point, Summary};
 
 /// Time limits of a command's child, and of its forwarded call. The admin API has a longer one.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(100);
@@ -177,6 +177,18 @@ impl RecoveryPoints {
         State::update(&self.store()?, enter).await
     }
 
+    /// Records the point from which `kit` has restored the cluster. Its own state knows only the point before it.
+    pub async fn record_restored(&self, kit: &Kit, summary: &Summary, point: &Point) -> Result<()> {
+        let now_ms = self.setup.member.clock().unix_ms();
+        let record = |state: &mut State| {
+            state.enter(&kit.address(), &kit.repository_id, now_ms);
+            state.set_last(summary, point);
+            // The restore imports them.
+            state.lost_images.clear();
+        };
+        State::update(&self.store()?, record).await
+    }
+
     /// Returns this member as a writer of the repository.
     pub async fn writer(&self) -> Result<Writer> {
         let data_dir = self.setup.data_dir.clone();
@@ -225,6 +237,7 @@ impl RecoveryPoints {
             kit: &kit,
             interval: self.schedule().ok()?.interval,
             error: ended.as_ref().and_then(|ended| ended.error.as_deref()),
+            running: status.running.as_ref().filter(|_| status.location == kit.destination),
             started_ms: self.started_ms,
             now_ms: self.setup.member.clock().unix_ms(),
         }))
@@ -246,6 +259,7 @@ impl RecoveryPoints {
                     if state.last.as_ref().is_some_and(|last| last.id == forgotten.id) {
                         state.last.clone_from(&newest);
                         state.lacks.clear();
+                        state.lost_images.clear();
                     }
                 };
                 State::update(&self.store()?, replace).await?;
@@ -305,7 +319,7 @@ impl RecoveryPoints {
         self.require_control().and(self.schedule()).map_err(as_failure)?;
         let status = rounds::status(&self.setup.api).await.map_err(as_failure)?;
         Ok(Progress {
-            running: status.running.map(|it| (it.round.number, it.done, it.total)),
+            running: status.running.map(|it| (it.round.number, step(&it, &status.location))),
             ended: (status.last).map(|it| (it.round.number, it.point.ok_or(it.error.unwrap_or_default()))),
         })
     }
@@ -336,7 +350,7 @@ impl RecoveryPoints {
         self.dispatch(Command::List).await
     }
 
-    async fn read(&self, request: ReadPoint) -> Result<crate::Point, Failure> {
+    async fn read(&self, request: ReadPoint) -> Result<Point, Failure> {
         self.dispatch(Command::Read(request.0)).await
     }
 

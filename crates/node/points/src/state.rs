@@ -5,13 +5,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use engenho_apimachinery::storage_key;
 use engenho_store::{Compare, Op, Store, StoreClient, Txn};
+use engenho_volume_backup::cluster::rounds::Running;
 use foundation::finding::Finding;
 use foundation::human;
 use foundation::versioned::Format;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{Kit, Summary};
+use crate::{Kit, Point, Summary};
 
 const FORMAT: Format = Format { version: 1 };
 /// The key below the store's root. It has no further slash, so that no CRD can make it an object of the API.
@@ -25,6 +26,8 @@ const TEXT_CHARS_MAX: usize = 400;
 const GRACE_MS_MIN: u64 = 5 * 60_000;
 /// A larger CA bundle is that of a host, which differs between members and with each update.
 const OWN_CA_BYTES_MAX: usize = 32 << 10;
+/// Time after which the findings mention an unfinished round.
+const SLOW_MS: u64 = 15_000;
 const SAVE_KIT: &str = "run `engenho backup kit --out FILE`, and keep that file off the cluster's machines";
 
 /// Short hashes of the parts of a kit. They are too short to confirm a guessed secret.
@@ -93,6 +96,9 @@ pub(crate) struct State {
     pub last: Option<Summary>,
     /// The first parts that `last` lacks.
     pub lacks: Vec<String>,
+    /// The first images that only `last` has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_images: Vec<String>,
     /// The first failures of the last retention.
     pub warnings: Vec<String>,
     /// The kit that was saved last.
@@ -106,6 +112,8 @@ pub(crate) struct Situation<'a> {
     pub interval: Option<Duration>,
     /// The error of the last round.
     pub error: Option<&'a str>,
+    /// The unfinished round.
+    pub running: Option<&'a Running>,
     /// Stands for `since_ms` until a repository is used.
     pub started_ms: u64,
     pub now_ms: u64,
@@ -119,6 +127,19 @@ fn key() -> String {
 pub(crate) fn abridged(texts: &[String]) -> Vec<String> {
     let first = texts.iter().take(TEXTS_MAX);
     first.map(|text| text.chars().take(TEXT_CHARS_MAX).collect()).collect()
+}
+
+/// Returns the step for which a round waits, as a participle clause.
+pub(crate) fn step(running: &Running, destination: &str) -> String {
+    match running {
+        Running { is_open: false, .. } => {
+            format!("waiting for {destination} to answer, for up to 2 minutes, and then saving the cluster's state")
+        }
+        Running { done, total, .. } if done < total => {
+            format!("backing up claims to {destination}, {done} of {total} done")
+        }
+        _ => format!("writing the images and the point to {destination}"),
+    }
 }
 
 impl State {
@@ -176,6 +197,11 @@ impl State {
         address.clone_into(&mut self.address);
     }
 
+    pub(crate) fn set_last(&mut self, summary: &Summary, point: &Point) {
+        self.last = Some(summary.clone());
+        self.lacks = abridged(&point.lacks());
+    }
+
     pub(crate) fn findings(&self, now: &Situation<'_>) -> Vec<Finding> {
         let mut findings = Vec::new();
         let again = "remove the cause, and run `engenho backup now`";
@@ -194,6 +220,31 @@ impl State {
         if let Some(error) = now.error {
             let message = format!("failed to make a recovery point ({error})");
             findings.push(Finding::warning("RecoveryPointFailed", message, again));
+        }
+        let is_slow = |running: &&Running| now.now_ms.saturating_sub(running.round.started_ms) >= SLOW_MS;
+        if let Some(running) = now.running.filter(is_slow) {
+            let message = format!(
+                "a recovery point has been in progress since {}, and is {}",
+                human::rfc3339(running.round.started_ms),
+                step(running, &now.kit.destination)
+            );
+            // Only the transfer of data may take long.
+            findings.push(match running.is_open {
+                true => Finding::notice("RecoveryPointRunning", message, ""),
+                false => Finding::warning(
+                    "RecoveryPointStalled",
+                    message,
+                    "check the destination's disk or server",
+                ),
+            });
+        }
+        if !self.lost_images.is_empty() {
+            let message = format!(
+                "no member has some imported images any more, and the recovery points keep them ({})",
+                self.lost_images.join("; ")
+            );
+            let remedy = "import each again, if need be from the folder that `restic restore` makes of its snapshot";
+            findings.push(Finding::notice("ImageOnlyInBackup", message, remedy));
         }
         if let Some(last) = self.last.as_ref().filter(|last| last.lacking > 0) {
             let mut parts = self.lacks.clone();
@@ -227,10 +278,15 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     fn messages(state: &State, kit: &Kit, now_ms: u64) -> Vec<String> {
+        messages_during(None, state, kit, now_ms)
+    }
+
+    fn messages_during(running: Option<&Running>, state: &State, kit: &Kit, now_ms: u64) -> Vec<String> {
         let situation = Situation {
             kit,
             interval: Some(Duration::from_millis(24 * HOUR_MS)),
             error: None,
+            running,
             started_ms: 0,
             now_ms,
         };
@@ -267,6 +323,45 @@ mod tests {
         assert!(after(|kit| kit.s3.as_mut().unwrap().variables.clear()).contains("credentials"));
         assert!(after(|kit| kit.passphrase.push('2')).contains("the passphrase"));
         assert!(after(|kit| kit.snapshot_passphrases.insert(0, "new".into())).contains("rotation"));
+    }
+
+    #[test]
+    fn slow_round_is_reported_with_its_step() {
+        let found = |is_open, done, now_ms| {
+            let running = Running {
+                is_open,
+                done,
+                total: 2,
+                ..Running::default()
+            };
+            messages_during(Some(&running), &saved(), &kit(), now_ms).concat()
+        };
+        assert_eq!(found(false, 0, SLOW_MS - 1), "");
+        for (is_open, done, code, words) in [
+            (false, 0, "RecoveryPointStalled", "to answer"),
+            (true, 1, "RecoveryPointRunning", "1 of 2"),
+            (true, 2, "RecoveryPointRunning", "the images"),
+        ] {
+            let message = found(is_open, done, SLOW_MS);
+            assert!(message.starts_with(code) && message.contains(words), "{message}");
+            assert!(message.contains(&kit().destination), "{message}");
+        }
+    }
+
+    #[test]
+    fn image_that_only_the_point_has_is_named() {
+        let mut point = crate::point::tests::point();
+        assert_eq!(point.lost_images(), [""; 0]);
+        point.images[0].is_lost = true;
+        let state = State {
+            lost_images: point.lost_images(),
+            ..saved()
+        };
+        let message = messages(&state, &kit(), 0).concat();
+        assert!(
+            message.starts_with("ImageOnlyInBackup") && message.contains("shop:1 in"),
+            "{message}"
+        );
     }
 
     #[test]

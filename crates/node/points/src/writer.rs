@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::ForgetPoint;
 use crate::catalog::{self, Catalog, summary_of, tag};
-use crate::destination::Access;
-use crate::point::{Content, FORMAT, POINT_FILE, Point, STATE_FILE, Stored};
+use crate::destination::{Access, read_point};
+use crate::point::{Content, FORMAT, ImagePart, POINT_FILE, Point, STATE_FILE, Stored};
 use crate::retention::{self, Policy};
 use crate::{Kit, Summary};
 
@@ -91,26 +91,29 @@ impl Listing {
 /// Opens the repository of a kit. It must have the kit's repository ID, if there is one.
 pub(crate) fn open(kit: &Kit, access: &Access, absence: Absence) -> Result<Option<Repository>> {
     let location = access.location()?;
-    if let Location::Directory(path) = &location {
-        engenho_volume_backup::require_mounted(path)?;
-    }
     let opening = access.location()?;
     let passphrase = kit.passphrase.clone();
-    let opened = Repository::open_with_deadlines(&location, move || match absence {
-        Absence::Creates => Repository::open_or_create(opening, &passphrase),
-        Absence::Fails | Absence::Passes => Repository::open(opening, &passphrase),
+    let opened = Repository::open_with_deadlines(&location, move || {
+        // It resolves the path, and so hangs with a dead share.
+        if let Location::Directory(path) = &opening {
+            engenho_volume_backup::require_mounted(path)?;
+        }
+        anyhow::Ok(match absence {
+            Absence::Creates => Repository::open_or_create(opening, &passphrase)?,
+            Absence::Fails | Absence::Passes => Repository::open(opening, &passphrase)?,
+        })
     });
     let (place, expected) = (&kit.destination, &kit.repository_id);
     let advice = "check that every control member mounts its disk, or replace a lost repository with \
                   `engenho backup now --new-repository`";
-    let repository = match opened {
-        Err(Error::NoRepository { .. }) if absence == Absence::Passes => return Ok(None),
-        Err(Error::NoRepository { .. }) => bail!("there is no backup repository at {place}: {advice}"),
-        Err(Error::WrongPassphrase { .. }) => bail!(
+    let repository = match opened.as_ref().err().and_then(|error| error.downcast_ref()) {
+        Some(Error::NoRepository { .. }) if absence == Absence::Passes => return Ok(None),
+        Some(Error::NoRepository { .. }) => bail!("there is no backup repository at {place}: {advice}"),
+        Some(Error::WrongPassphrase { .. }) => bail!(
             "{place} has a repository with another passphrase: set volume-backup-passphrase-file to that one, or use an \
              empty destination"
         ),
-        opened => opened?,
+        _ => opened?,
     };
     ensure!(
         expected.is_empty() || repository.id() == expected,
@@ -120,15 +123,46 @@ pub(crate) fn open(kit: &Kit, access: &Access, absence: Absence) -> Result<Optio
     Ok(Some(repository.with_lock_wait(LOCK_WAIT)))
 }
 
-/// Returns the stored images that a new point can name, oldest first.
-pub(crate) fn intact_images(repository: &Repository, cluster: &str) -> Result<Vec<StoredImage>> {
-    let snapshots = repository.list_reporting(drop)?;
-    let mut images = Vec::from_iter(snapshots.iter().filter_map(|one| StoredImage::of(one, cluster)));
-    if !images.is_empty() {
-        let damaged = repository.damaged_among(&Vec::from_iter(images.iter().map(|one| one.stored.id.clone())))?;
-        images.retain(|image| !damaged.contains(&image.stored.id));
+/// The images from which a new point starts.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct KnownImages {
+    /// The stored images that it can name, oldest first.
+    pub intact: Vec<StoredImage>,
+    /// Those of the newest point that can be read. One whose data is damaged is missing.
+    pub previous: Vec<ImagePart>,
+}
+
+impl KnownImages {
+    pub(crate) fn read(repository: &Repository, cluster: &str) -> Result<Self> {
+        let listing = Listing::read(repository, cluster)?;
+        let mut intact = Vec::from_iter(listing.snapshots.iter().filter_map(|one| StoredImage::of(one, cluster)));
+        if !intact.is_empty() {
+            let damaged = repository.damaged_among(&Vec::from_iter(intact.iter().map(|one| one.stored.id.clone())))?;
+            intact.retain(|image| !damaged.contains(&image.stored.id));
+        }
+        let mut previous = previous_images(repository, &listing.catalog)?;
+        let is_gone = |stored: &Stored| intact.iter().all(|image| image.stored.id != stored.id);
+        for part in previous
+            .iter_mut()
+            .filter(|part| part.content.stored().is_some_and(is_gone))
+        {
+            part.content = Content::Missing("its backup is damaged or missing".to_owned());
+            part.is_lost = false;
+        }
+        Ok(Self { intact, previous })
     }
-    Ok(images)
+}
+
+fn previous_images(repository: &Repository, catalog: &Catalog) -> Result<Vec<ImagePart>> {
+    for summary in catalog.points.iter().rev().filter(|point| !point.is_damaged) {
+        match read_point(repository, &summary.id) {
+            Ok(point) => return Ok(point.images),
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Storage(_))) => return Err(error),
+            // A damaged point must not prevent the next.
+            Err(_) => {}
+        }
+    }
+    Ok(Vec::new())
 }
 
 fn back_up(repository: &Repository, writer: &Writer, dir: &Path, name: &str, tags: Vec<String>) -> Result<Snapshot> {
@@ -160,14 +194,14 @@ pub(crate) fn store_image(
     StoredImage::of(&snapshot, &writer.cluster).context("the image's snapshot has lost its tags")
 }
 
-/// Stores a point with the cluster's state in `dir`. Returns its summary, and what it lacks.
+/// Stores a point with the cluster's state in `dir`. Returns its summary, and the point as it is stored.
 pub(crate) fn write_point(
     repository: &Repository,
     writer: &Writer,
     dir: &Path,
     mut point: Point,
     passphrase_hash: u32,
-) -> Result<(Summary, Vec<String>)> {
+) -> Result<(Summary, Point)> {
     let listing = Listing::read(repository, &writer.cluster)?;
     let present = BTreeMap::from_iter(listing.snapshots.iter().map(|one| (one.id.as_str(), one)));
     let claims = point
@@ -193,7 +227,7 @@ pub(crate) fn write_point(
     tags.push(retention::passphrase_tag(passphrase_hash));
     let snapshot = back_up(repository, writer, dir, "point", tags)?;
     let summary = summary_of(&snapshot, &writer.cluster).context("the point's snapshot has lost its tags")?;
-    Ok((summary, point.lacks()))
+    Ok((summary, point))
 }
 
 /// Applies the retention policy to points, images and claims. Returns warnings.
@@ -305,9 +339,9 @@ mod tests {
         let [used, _unused] = ["a", "b"].map(|key| store_image(&repository, &writer, &layout, key, "id").unwrap());
         point.images[0].content = Content::Stored(used.stored);
 
-        let (summary, lacks) = write_point(&repository, &writer, &state, point, 0).unwrap();
+        let (summary, written) = write_point(&repository, &writer, &state, point, 0).unwrap();
         assert_eq!(
-            lacks[0],
+            written.lacks()[0],
             "claim shop/data: its backup e9436a51 is not in the repository"
         );
         assert_eq!((summary.claims, summary.images, summary.lacking), (0, 1, 3));
@@ -323,8 +357,9 @@ mod tests {
             .unwrap(),
             [""; 0]
         );
-        let kept = intact_images(&repository, &kit.cluster_id).unwrap();
-        assert_eq!(Vec::from_iter(kept.iter().map(|image| &image.key)), ["a"]);
+        let known = KnownImages::read(&repository, &kit.cluster_id).unwrap();
+        assert_eq!(Vec::from_iter(known.intact.iter().map(|image| &image.key)), ["a"]);
+        assert_eq!(known.previous[0].content.stored(), Some(&known.intact[0].stored));
 
         kit.repository_id = "other".to_owned();
         assert!(open(&kit, &access, Absence::of(&kit)).is_err() && Destination::open(kit.clone()).is_err());

@@ -1,6 +1,7 @@
 //! The setting `backup`: its generated passphrase, the edits that it forbids, and the test of a new destination.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -21,8 +22,8 @@ use super::document::{Document, MemoryFiles};
 use super::follower::Settings;
 use super::keys::{BACKUP, PASSPHRASE, REPOSITORY, S3_CREDENTIALS, S3_ENDPOINT};
 use super::merge::Base;
-use super::record::{Author, Edits, Record, Stamp};
-use super::{failed, failure};
+use super::record::{Author, Edits, Record, Stamp, Value};
+use super::{failed, failure, keys};
 
 /// The settings that open the destination.
 const ACCESS_KEYS: [&str; 5] = [BACKUP, PASSPHRASE, S3_CREDENTIALS, S3_ENDPOINT, "s3-region"];
@@ -90,7 +91,44 @@ fn kit_of(base: &Base, record: &Record) -> Result<Kit> {
     Kit::of_settings(&schedule.repository, credentials_file)
 }
 
+/// Returns the edits that give the cluster the destination of a kit, with its S3 settings. Blocks.
+fn edits_of(kit: &Kit) -> Result<Edits> {
+    let value = |name: &str, text: Option<&String>| -> Result<(String, Option<Value>)> {
+        let key = keys::require(name)?;
+        let value = text.map(|text| Value::read(key, std::slice::from_ref(text)));
+        Ok((name.to_owned(), value.transpose()?))
+    };
+    let mut edits = Edits::from([value(BACKUP, Some(&kit.destination))?, value(REPOSITORY, None)?]);
+    if let Some(s3) = &kit.s3 {
+        let credentials = kit.with_credentials_file(|path| {
+            value(S3_CREDENTIALS, path.map(|path| path.display().to_string()).as_ref())
+        })?;
+        edits.extend([
+            credentials?,
+            value(S3_ENDPOINT, s3.endpoint.as_ref())?,
+            value("s3-region", s3.region.as_ref())?,
+        ]);
+    }
+    Ok(edits)
+}
+
 impl Settings {
+    /// Stores the destination of the kit that has restored the cluster, if the backups have moved there. It is not
+    /// tested, because the restore has read it, and it may not take writes yet.
+    pub async fn store_destination(self: Arc<Self>, kit: Kit) -> Result<(), Failure> {
+        let (record, _) = self.replicas.read().await?;
+        let base = self.started.base.clone();
+        let edits = tokio::task::spawn_blocking(move || {
+            let has_moved = !kit_of(&base, &record).is_ok_and(|own| own.address() == kit.address());
+            has_moved.then(|| edits_of(&kit)).transpose()
+        });
+        let edits = edits.await.map_err(failed)?;
+        if let Some(edits) = edits.map_err(|error| failure(FailureKind::Usage, format!("{error:#}")))? {
+            self.replicas.write(edits, "engenho restore --kit", false).await?;
+        }
+        Ok(())
+    }
+
     /// Refuses edits after which the destination would not open on every replica that answers. It creates the
     /// repository of a new destination, except in a dry run.
     pub(super) async fn check_destination(&self, before: &Record, edits: &Edits, dry_run: bool) -> Result<(), Failure> {
@@ -145,7 +183,6 @@ mod tests {
     use revoada_core::{Class, MemberId};
 
     use super::*;
-    use crate::record::Value;
 
     const MEMBER: MemberId = MemberId([1; 32]);
 
@@ -197,6 +234,28 @@ mod tests {
             assert!(!part.contains(&passphrase.file.as_ref().unwrap().text));
             assert_eq!(part.contains("\"/a\""), class == Class::Node);
         }
+    }
+
+    #[test]
+    fn kit_in_s3_gives_the_settings_that_open_it() {
+        let s3 = engenho_points::S3Access {
+            endpoint: Some("https://moved.example.org".to_owned()),
+            variables: [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+            ..Default::default()
+        };
+        let kit = Kit {
+            destination: "s3://moved".to_owned(),
+            s3: Some(s3),
+            ..Kit::default()
+        };
+        let edits = edits_of(&kit).unwrap();
+        let value = |key: &str| edits[key].as_ref().unwrap();
+        assert_eq!(value(BACKUP).values, ["s3://moved"]);
+        assert_eq!(value(S3_ENDPOINT).values, ["https://moved.example.org"]);
+        assert!(value(S3_CREDENTIALS).file.as_ref().unwrap().text.contains("secret"));
+        assert_eq!((&edits["s3-region"], &edits[REPOSITORY]), (&None, &None));
     }
 
     #[test]

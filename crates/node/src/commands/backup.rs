@@ -22,6 +22,8 @@ use crate::output::{CommandError, clean, note, print, table};
 const POLL: Duration = Duration::from_millis(100);
 /// Time for which no round may run, or the member may not answer. It covers a failover and a restart.
 const STALL: Duration = Duration::from_secs(60);
+/// Time after which a step that has not ended is named again.
+const REMINDER: Duration = Duration::from_secs(15);
 const AGAIN: &str = "remove the cause, and run `engenho backup now` again";
 
 /// Make and list recovery points of the cluster's state, claims and images
@@ -139,6 +141,8 @@ async fn now(client: &Client, output: Output) -> Result<(), CommandError> {
 async fn wait(client: &Client, round: u64) -> Result<String, CommandError> {
     let mut shown = String::new();
     let mut seen_at = Instant::now();
+    let mut shown_at = seen_at;
+    let mut reminders = 0;
     loop {
         let progress = match client.call(&GetProgress).await {
             Err(ClientError::Failed(failure)) if failure.kind == FailureKind::Refused => return Err(failure.into()),
@@ -148,16 +152,19 @@ async fn wait(client: &Client, round: u64) -> Result<String, CommandError> {
         if let Some((_, result)) = progress.ended.filter(|(number, _)| *number >= round) {
             return result.map_err(|error| CommandError::from(anyhow::anyhow!(error)).or_hint(AGAIN));
         }
-        if let Some((number, done, total)) = progress.running {
+        if let Some((number, mut step)) = progress.running {
             seen_at = Instant::now();
-            let step = match total {
-                _ if number < round => "waiting for the recovery point that is being made".to_owned(),
-                0 => "saving the cluster's state and images".to_owned(),
-                _ => format!("backed up {done} of {}", plural(total, "claim")),
-            };
+            if number < round {
+                step.insert_str(0, "an earlier recovery point is ");
+            }
             if step != shown {
-                note(&step);
+                note(&clean(&step));
                 shown = step;
+                shown_at = seen_at;
+                reminders = 0;
+            } else if shown_at.elapsed() >= REMINDER * (reminders + 1) {
+                reminders += 1;
+                note(&clean(&format!("after {} s: {step}", shown_at.elapsed().as_secs())));
             }
         } else if seen_at.elapsed() > STALL {
             return Err(CommandError::failed(

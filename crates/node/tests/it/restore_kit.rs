@@ -9,7 +9,7 @@ use crate::support::{READY, binary, cli_json, create, set_config, side_by_side, 
 const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
 
 #[test]
-fn kit_restores_the_cluster_and_leaves_the_repository_to_a_recent_original() {
+fn kit_restores_the_cluster_from_a_moved_backup_and_leaves_the_repository_to_a_recent_original() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let [backups, kit] = ["backups", "kit"].map(|name| format!("{}/{name}", cluster.root().display()));
@@ -22,14 +22,17 @@ fn kit_restores_the_cluster_and_leaves_the_repository_to_a_recent_original() {
         create(&old.api()?, "kept").await?;
         let saved = value(&old.api()?, "kept").await?;
         set_config(old, &[&format!("backup={backups}")]).await?;
-        eventually("a recovery point", READY, async || {
-            old.cli(&["backup", "now"]).await?.ok()
+        let point = eventually("a recovery point", READY, async || {
+            cli_json(old, &["backup", "now"]).await
         })
         .await?;
         old.cli(&["backup", "kit", "--out", &kit]).await?.ok()?;
         let refusal = old.cli(&["restore", "--kit", &kit, "--yes"]).await?.refused(4)?;
         assert!(refusal.contains("is not empty"), "{refusal}");
         cluster.kill_all().await?;
+        let moved = format!("{backups}-moved");
+        std::fs::rename(&backups, &moved)?;
+        std::fs::write(&kit, std::fs::read_to_string(&kit)?.replace(&backups, &moved))?;
 
         let mut new = MemberProcess::new(binary(), cluster.root(), "new");
         for _repetition in 0..2 {
@@ -38,7 +41,11 @@ fn kit_restores_the_cluster_and_leaves_the_repository_to_a_recent_original() {
         new.up()?;
         new.ready(READY).await?;
         eventually("the end of the restore", READY, async || {
-            let findings = cli_json(&new, &["status"]).await?["findings"].to_string();
+            let status = cli_json(&new, &["status"]).await?;
+            // A member shows only a point at the destination in its settings.
+            ensure!(status["recoveryPoint"]["id"] == point["id"], "{status}");
+            ensure!(new.cli(&["config", "get", "backup"]).await?.ok()?.contains(&moved));
+            let findings = status["findings"].to_string();
             let expected = ["RestoreFinished", "RestoreJobsHeld", "RestoreBackupsPaused"];
             ensure!(expected.iter().all(|code| findings.contains(code)), "{findings}");
             Ok(())

@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
-pub(crate) use self::plan::Wanted;
 use self::plan::{Held, Offer};
+pub(crate) use self::plan::{Wanted, carried_forward};
 use crate::RecoveryPoints;
 
 const CHUNK_BYTES: u64 = 2 * MIB;
@@ -36,7 +36,15 @@ const MANIFEST_BYTES_MAX: u64 = 4 * MIB;
 #[derive(Serialize, Deserialize)]
 struct ListImported;
 
-mesh_call!(ListImported as Json => Vec<Held> as Json<LIST_BYTES_MAX>, "points-images", Callers::Control);
+/// The reply to [`ListImported`].
+#[derive(Serialize, Deserialize)]
+struct Imported {
+    held: Vec<Held>,
+    /// The IDs of the images that were removed from the cluster on that member.
+    removed: Vec<Digest>,
+}
+
+mesh_call!(ListImported as Json => Imported as Json<LIST_BYTES_MAX>, "points-images", Callers::Control);
 
 /// Reads the chunk of a blob that begins at an offset.
 #[derive(Serialize, Deserialize)]
@@ -65,6 +73,10 @@ pub(crate) struct Census {
     pub unreachable: Vec<ImportedImage>,
     /// The names of the unreachable members whose images are not known.
     pub unknown: Vec<String>,
+    /// The IDs of the images that were removed on purpose.
+    pub removed: BTreeSet<String>,
+    /// True if every member has answered.
+    pub is_complete: bool,
 }
 
 /// Reads the images of this member and of the others.
@@ -74,9 +86,10 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    async fn own(&self) -> Result<Vec<Held>> {
+    async fn own(&self) -> Result<Imported> {
         let images = self.service.images().await?;
-        let held = images.inventory().images.into_iter().filter_map(|(id, entry)| {
+        let inventory = images.inventory();
+        let held = inventory.images.into_iter().filter_map(|(id, entry)| {
             let image = images.find(&id.to_string())?;
             Some(Held {
                 id,
@@ -89,7 +102,10 @@ impl Collector {
                 is_vouched: entry.is_vouched,
             })
         });
-        Ok(held.collect())
+        Ok(Imported {
+            held: held.collect(),
+            removed: inventory.tombstones.into_iter().map(|(id, _)| id).collect(),
+        })
     }
 
     async fn read(&self, ReadBlob(digest, offset): ReadBlob) -> Result<Vec<u8>> {
@@ -104,7 +120,7 @@ impl Collector {
         spawn_blocking(read).await?
     }
 
-    async fn list(&self, member: MemberId) -> Option<Vec<Held>> {
+    async fn list(&self, member: MemberId) -> Option<Imported> {
         if member == self.member.id() {
             return self.own().await.ok();
         }
@@ -118,10 +134,12 @@ impl Collector {
         members.retain(|id| view.chain().class(id) != Some(Class::Witness));
         let lists = join_all(members.iter().map(|id| self.list(*id))).await;
         let (mut offers, mut silent) = (Vec::new(), BTreeSet::new());
+        let mut removed = BTreeSet::new();
         for (member, list) in members.into_iter().zip(lists) {
             let is_control = view.chain().class(&member) == Some(Class::Control);
+            removed.extend(list.iter().flat_map(|list| &list.removed).map(Digest::to_string));
             match list {
-                Some(list) => offers.extend(list.into_iter().map(|held| Offer {
+                Some(list) => offers.extend(list.held.into_iter().map(|held| Offer {
                     member,
                     is_control,
                     held,
@@ -146,7 +164,22 @@ impl Collector {
             unknown: unknown.map(|id| member_name(&self.member, id)).collect(),
             unreachable,
             wanted,
+            removed,
+            is_complete: silent.is_empty(),
         }
+    }
+
+    /// Gives an image the signatures that this member and the others have for it.
+    pub(crate) async fn add_signatures(&self, image: &mut Wanted) -> Result<()> {
+        let images = self.service.images().await?;
+        for subject in image.subjects() {
+            let (mut all, of_peers) = tokio::join!(images.signatures(&subject), images.peer_signatures(&subject));
+            all.extend(of_peers);
+            all.sort_by_cached_key(|signature| json!(signature).to_string());
+            all.dedup();
+            image.signatures.extend((!all.is_empty()).then_some((subject, all)));
+        }
+        Ok(())
     }
 
     /// Writes the OCI layout of an image into a new directory.
@@ -167,8 +200,9 @@ impl Collector {
             }
             result?;
         }
-        let (held, target) = (image.held.clone(), dir.to_owned());
-        spawn_blocking(move || write_index(&held, &target)).await?
+        let image = image.clone();
+        let target = dir.to_owned();
+        spawn_blocking(move || write_index(&image, &target)).await?
     }
 
     async fn copy(&self, holder: MemberId, digest: &Digest, bytes: u64, path: PathBuf) -> Result<()> {
@@ -218,7 +252,18 @@ fn require_room(held: &Held, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn write_index(held: &Held, dir: &Path) -> Result<()> {
+fn media_type(document: &Value) -> &str {
+    document["mediaType"]
+        .as_str()
+        .unwrap_or(match document.get("manifests") {
+            Some(_) => "application/vnd.oci.image.index.v1+json",
+            None => "application/vnd.oci.image.manifest.v1+json",
+        })
+}
+
+/// Completes a layout that has the image's blobs: adds its signatures and its index.
+fn write_index(image: &Wanted, dir: &Path) -> Result<()> {
+    let held = &image.held;
     let read = |digest: &Digest| -> Result<(Value, usize)> {
         let raw = input::read(blob_path(dir, digest), MANIFEST_BYTES_MAX)?;
         Ok((serde_json::from_slice(&raw)?, raw.len()))
@@ -228,15 +273,20 @@ fn write_index(held: &Held, dir: &Path) -> Result<()> {
         read(&held.manifest)?.0["config"]["digest"] == held.id.to_string(),
         "its manifest is that of another image: import the image again"
     );
+    for (subject, signatures) in &image.signatures {
+        let (document, size) = read(subject)?;
+        for signature in signatures {
+            for blob in signature.to_blobs(subject, media_type(&document), size) {
+                let path = blob_path(dir, &Digest::of(&blob));
+                path.parent().map(fs::create_dir_all).transpose()?;
+                fs::write(path, blob)?;
+            }
+        }
+    }
     let mut manifests = Vec::new();
-    for (digest, annotations) in held.entries() {
+    for (digest, annotations) in image.entries() {
         let (document, size) = read(&digest)?;
-        let media_type = document["mediaType"]
-            .as_str()
-            .unwrap_or(match document.get("manifests") {
-                Some(_) => "application/vnd.oci.image.index.v1+json",
-                None => "application/vnd.oci.image.manifest.v1+json",
-            });
+        let media_type = media_type(&document);
         manifests.push(json!({"mediaType": media_type, "digest": digest, "size": size, "annotations": annotations}));
     }
     let index = json!({"schemaVersion": 2, "manifests": manifests});

@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_content::{Carried, Digest, Reference, Version};
+use engenho_content::{Carried, Digest, Reference, Signature, Version};
 use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::{Content, ImagePart};
+
 /// A restore imports on a control member, which would give the tag an authority that it does not have now.
 const UNVOUCHED: &str = "its tag is left out, because only a member of the class node has imported it: import it on a \
                          control member";
+const NOWHERE: &str = "no member and no backup has it any more: import it again";
 
 /// An imported image on one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,11 +46,16 @@ impl Offer {
 }
 
 /// An image that a point should have.
+#[derive(Clone)]
 pub(crate) struct Wanted {
     /// It has only the references that a restore may give to it.
     pub held: Held,
     pub holders: Vec<MemberId>,
     pub shortfall: Option<String>,
+    /// True if a control member has listed its blobs, so that any index among them leads to this image.
+    is_trusted: bool,
+    /// The unverified signatures of its [subjects](Self::subjects), in a stable order.
+    pub signatures: BTreeMap<Digest, Vec<Signature>>,
 }
 
 fn digest_of(reference: &str) -> Option<Digest> {
@@ -69,6 +77,8 @@ pub(crate) fn merge(mut offers: Vec<Offer>, is_vouched: impl Fn(&str, &Digest) -
             },
             holders: Vec::new(),
             shortfall: None,
+            is_trusted: offer.is_trusted(),
+            signatures: BTreeMap::new(),
         });
         image.holders.push(offer.member);
         if offer.is_trusted() {
@@ -96,22 +106,73 @@ pub(crate) fn merge(mut offers: Vec<Offer>, is_vouched: impl Fn(&str, &Digest) -
     named.collect()
 }
 
-impl Held {
+/// Returns the images of the previous point that would otherwise expire with it, because no member lists them.
+///
+/// An image ends if it was removed, or if another has taken one of its names, which a restore would give back to it.
+/// `is_certain` is false while a member has not answered.
+pub(crate) fn carried_forward(
+    previous: &[ImagePart],
+    present: &[ImagePart],
+    removed: &BTreeSet<String>,
+    is_certain: bool,
+) -> Vec<ImagePart> {
+    let is_superseded = |old: &ImagePart| {
+        let mut rivals = present.iter().filter(|new| new.platform == old.platform);
+        rivals.any(|new| new.id == old.id || !new.references.is_disjoint(&old.references))
+    };
+    let is_owed = |old: &ImagePart| match &old.content {
+        // A node's own image has no tag in a point, and its removal leaves no tombstone.
+        Content::Stored(stored) => stored.shortfall.is_none(),
+        // One point says that it is gone, so that later ones can be complete.
+        Content::Missing(_) => !old.is_lost,
+        Content::Excluded(_) => false,
+    };
+    let lost = previous
+        .iter()
+        .filter(|old| is_owed(old) && !removed.contains(&old.id) && !is_superseded(old));
+    let carry = |old: &ImagePart| ImagePart {
+        is_lost: old.is_lost || is_certain,
+        content: match &old.content {
+            Content::Missing(_) if is_certain => Content::Missing(NOWHERE.to_owned()),
+            content => content.clone(),
+        },
+        ..old.clone()
+    };
+    lost.map(carry).collect()
+}
+
+impl Wanted {
     /// Returns a text that is equal for equal layouts.
     pub(crate) fn key(&self) -> String {
-        let content = json!([self.id, self.manifest, self.references, self.namespaces]);
+        let held = &self.held;
+        let content = json!([
+            held.id,
+            held.manifest,
+            held.references,
+            held.namespaces,
+            self.signatures
+        ]);
         blake3::hash(content.to_string().as_bytes()).to_hex()[..32].to_owned()
+    }
+
+    /// Returns the manifests and indexes that a signature can cover.
+    pub(crate) fn subjects(&self) -> BTreeSet<Digest> {
+        let named = self.held.references.iter().filter_map(|reference| digest_of(reference));
+        named.chain([self.held.manifest.clone()]).collect()
     }
 
     /// Returns the manifest or index that each reference names, with the annotations of its entry in `index.json`.
     pub(crate) fn entries(&self) -> Vec<(Digest, Value)> {
-        let references = self.references.iter().filter_map(|text| text.parse::<Reference>().ok());
+        let held = &self.held;
+        let references = held.references.iter().filter_map(|text| text.parse::<Reference>().ok());
         let entry = |name: Reference| {
+            // Admission resolves a tag to the top of its entry, which for a multi-platform image is the signed index.
+            let is_top = |signed: &&Digest| self.is_trusted && held.references.contains(&name.at(signed).to_string());
             let digest = match name.version() {
                 Version::Digest(digest) => digest.clone(),
-                Version::Tag(_) => self.manifest.clone(),
+                Version::Tag(_) => self.signatures.keys().find(is_top).unwrap_or(&held.manifest).clone(),
             };
-            let annotations = match self.namespaces.clone() {
+            let annotations = match held.namespaces.clone() {
                 Some(namespaces) => json!(
                     Carried {
                         namespaces,
@@ -171,6 +232,59 @@ mod tests {
             panic!("the rival must be left out");
         };
         assert_eq!((image.holders.len(), &image.shortfall), (3, &None));
-        assert_eq!(image.held.entries()[0].1["io.engenho.carried.namespaces"], "bank,shop");
+        assert_eq!(image.entries()[0].1["io.engenho.carried.namespaces"], "bank,shop");
+    }
+
+    #[test]
+    fn new_signature_makes_a_new_layout_whose_tag_names_the_signed_index() {
+        let index = Digest::of(b"index");
+        for is_control in [true, false] {
+            let mut offer = offer(1, is_control, "a", None);
+            offer.held.blobs.insert(index.clone(), 1);
+            offer.held.references.insert(format!("docker.io/library/shop@{index}"));
+            let mut image = merge(vec![offer], |_, _| true).remove(0);
+            assert!(image.subjects().contains(&index));
+            let unsigned = image.key();
+            let signature = Signature {
+                format: engenho_content::SignatureFormat::Bundle,
+                annotations: BTreeMap::new(),
+                content: "{}".to_owned(),
+            };
+            image.signatures.insert(index.clone(), vec![signature]);
+            assert_ne!(image.key(), unsigned);
+            let (top, annotations) = image.entries().remove(0);
+            assert_eq!(annotations["io.containerd.image.name"], TAG);
+            assert_eq!(top == index, is_control, "a node's index may lead to another image");
+        }
+    }
+
+    #[test]
+    fn lost_image_stays_until_it_is_removed_or_superseded() {
+        let previous = crate::point::tests::point().images;
+        let none = BTreeSet::new();
+        let carried = carried_forward(&previous, &[], &none, true);
+        assert_eq!((&carried[0].content, carried[0].is_lost), (&previous[0].content, true));
+        assert_eq!(carried_forward(&carried, &[], &none, true), carried);
+        assert_eq!(carried_forward(&previous, &[], &none, false), previous);
+
+        let successor = ImagePart {
+            id: "other".to_owned(),
+            ..previous[0].clone()
+        };
+        assert_eq!(carried_forward(&carried, &previous, &none, true), []);
+        assert_eq!(carried_forward(&carried, &[successor], &none, true), []);
+        assert_eq!(
+            carried_forward(&carried, &[], &[previous[0].id.clone()].into(), true),
+            []
+        );
+    }
+
+    #[test]
+    fn lost_image_without_a_copy_is_missing_from_one_point() {
+        let mut previous = crate::point::tests::point().images;
+        previous[0].content = Content::Missing("the disk is full".to_owned());
+        let next = carried_forward(&previous, &[], &BTreeSet::new(), true);
+        assert_eq!(next[0].content, Content::Missing(NOWHERE.to_owned()));
+        assert_eq!(carried_forward(&next, &[], &BTreeSet::new(), true), []);
     }
 }

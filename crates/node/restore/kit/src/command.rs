@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow};
 use engenho_backup::WrongPassphrase;
 use engenho_backup::offline::{Restore, require_vacant};
 use engenho_member::keys::DataKey;
-use engenho_points::{Destination, Kit, Point};
+use engenho_points::{Destination, Kit, Point, summary_of};
 use foundation::clock::now_ms;
 use foundation::failure::refused;
 use foundation::human::rfc3339;
@@ -51,6 +51,10 @@ impl Plan {
         let snapshots = destination.repository().list_reporting(drop)?;
         let pending = Pending {
             started_ms: 0,
+            summary: snapshots
+                .iter()
+                .find(|snapshot| snapshot.id == point.id)
+                .and_then(|snapshot| summary_of(snapshot, &kit.cluster_id)),
             point,
             repository_id: kit.repository_id.clone(),
             last_write_ms: plan::last_write_ms(&snapshots, &kit.cluster_id),

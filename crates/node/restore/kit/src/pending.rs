@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use engenho_backup::offline::PendingFiles;
 use engenho_backup::pending::DIRECTORY;
-use engenho_points::{Kit, Point};
+use engenho_points::{Kit, Point, Summary};
 use foundation::file;
 use foundation::versioned::Format;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,9 @@ pub(crate) struct Pending {
     /// Start of the restore, in milliseconds since the Unix epoch. It tells this restore from earlier ones.
     pub started_ms: u64,
     pub point: Point,
+    /// Its entry in the list of points.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<Summary>,
     pub repository_id: String,
     /// Time of the cluster's newest backup in the repository, of any kind.
     pub last_write_ms: u64,

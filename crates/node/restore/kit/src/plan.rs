@@ -8,7 +8,7 @@ use engenho_apimachinery::required_nodes;
 use engenho_import_plan::SUSPENDED_BY_RESTORE;
 use engenho_points::{Content, Point};
 use engenho_restic::Snapshot;
-use engenho_volume_api::{TOPOLOGY_KEY, local_path};
+use engenho_volume_api::{DRIVER, TOPOLOGY_KEY, local_path};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 
@@ -98,6 +98,16 @@ pub(crate) fn adapt_volume(volume: &mut Value, point: &Point, is_here: impl Fn(&
         }
     }
     Change::update_if(*volume != before)
+}
+
+/// Returns the names of the Volumes that only a DeletedClaim refers to. A kept directory has no Volume.
+pub(crate) fn kept_volumes(deleted_claims: &[Value], persistent_volumes: &[Value]) -> BTreeSet<String> {
+    let sources = persistent_volumes.iter().map(|volume| &volume["spec"]["csi"]);
+    let sources = sources.filter(|source| source["driver"] == DRIVER);
+    let used = BTreeSet::from_iter(sources.map(|source| text(&source["volumeHandle"])));
+    let images = deleted_claims.iter().filter(|kept| kept["spec"]["path"].is_null());
+    let names = images.map(|kept| text(&kept["metadata"]["name"]));
+    names.filter(|name| !used.contains(name)).map(str::to_owned).collect()
 }
 
 /// Adapts a pod to the loss of all containers. `node` is the restored member, and `claims` are those to restore, as
@@ -226,6 +236,14 @@ mod tests {
         let mut foreign = volume(stored, "m2", None);
         foreign["metadata"] = json!({});
         assert_eq!(adapt_volume(&mut foreign, &pending().point, |_, _| false), Change::Keep);
+    }
+
+    #[test]
+    fn kept_volume_goes_unless_it_was_being_brought_back() {
+        let deleted = [("kept", None), ("returning", None), ("directory", Some("/v"))];
+        let deleted = deleted.map(|(name, path)| json!({"metadata": {"name": name}, "spec": {"path": path}}));
+        let bound = json!({"spec": {"csi": {"driver": DRIVER, "volumeHandle": "returning"}}});
+        assert_eq!(Vec::from_iter(kept_volumes(&deleted, &[bound])), ["kept"]);
     }
 
     #[test]

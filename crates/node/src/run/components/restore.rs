@@ -21,6 +21,7 @@ pub(crate) fn start(cx: &Context<'_>, control_plane: &ControlPlane, pods: &Pods,
         kubelet: Arc::clone(&cx.kubelet),
     };
     let schedule = cx.config.volume_backups.schedule.as_ref();
+    let settings = Arc::clone(&cx.settings);
     let restorer = Restorer {
         member: cx.member.clone(),
         name: cx.name.to_owned(),
@@ -37,6 +38,7 @@ pub(crate) fn start(cx: &Context<'_>, control_plane: &ControlPlane, pods: &Pods,
         runs_pods: cx.config.runtime != Runtime::None,
         backup_interval: schedule.and_then(|schedule| schedule.interval),
         epoch: Box::new(move || host.epoch()),
+        store_destination: Box::new(move |kit| Box::pin(Arc::clone(&settings).store_destination(kit))),
         gates: pods.restore.clone(),
     };
     cx.supervise("restore", restorer.run(Arc::clone(&cx.findings)));

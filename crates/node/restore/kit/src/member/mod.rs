@@ -20,6 +20,7 @@ use engenho_volume_backup::Epoch;
 use engenho_volume_backup::cluster::rounds;
 use foundation::Backoff;
 use foundation::clock::now_ms;
+use foundation::failure::{Failure, FailureKind};
 use foundation::finding::{Finding, Findings};
 use futures_util::future::BoxFuture;
 use revoada::{Member, ReplicaPhase};
@@ -28,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::parts::{Attempts, Pass};
 use crate::findings::{Surroundings, findings};
-use crate::pending::Folder;
+use crate::pending::{Folder, Pending};
 use crate::plan;
 use crate::record::{self, Part, Record, State, TakeOver};
 
@@ -89,6 +90,8 @@ pub struct Restorer {
     pub backup_interval: Option<Duration>,
     /// Returns the cluster's epoch.
     pub epoch: Box<dyn Fn() -> Epoch + Send + Sync>,
+    /// Makes the destination of a kit that of the cluster's settings, unless it is.
+    pub store_destination: Box<dyn Fn(Kit) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>,
     /// The gates that it opens.
     pub gates: Gates,
 }
@@ -173,7 +176,11 @@ impl Restorer {
         let folder = Folder::of(&self.data_dir);
         server.storage().linearize().await?;
         if !self.gates.controllers.is_cancelled() {
-            Box::pin(prepare::prepare(server, &folder.read()?, &self.name, (self.epoch)())).await?;
+            let pending = folder.read()?;
+            Box::pin(prepare::prepare(server, &pending, &self.name, (self.epoch)())).await?;
+            if !pending.is_drill {
+                Box::pin(self.adopt_destination(&pending)).await?;
+            }
             self.gates.controllers.cancel();
         }
         let store = &server.storage().client().store;
@@ -242,6 +249,22 @@ impl Restorer {
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
         }
         Ok(false)
+    }
+
+    /// Tells the cluster where its backups are now, and which point it has.
+    async fn adopt_destination(&self, pending: &Pending) -> Result<()> {
+        let kit = self.kit(&pending.repository_id).await?;
+        if let Some(summary) = &pending.summary {
+            self.points.record_restored(&kit, summary, &pending.point).await?;
+        }
+        match (self.store_destination)(kit).await {
+            // It would never be accepted. The restore needs only the kit, and the next backup reports the old setting.
+            Err(error) if matches!(error.kind, FailureKind::Usage | FailureKind::Refused) => {
+                tracing::warn!(%error, "failed to store the kit's destination as the setting backup");
+                Ok(())
+            }
+            stored => stored.context("failed to store the kit's destination"),
+        }
     }
 
     /// Takes the repository over once the original cluster has missed a backup. Returns the time until that is known.

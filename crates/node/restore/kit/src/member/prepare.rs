@@ -13,7 +13,7 @@ use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::object;
 use engenho_import_plan::hold_job;
 use engenho_store::{KeyRange, Op, Txn};
-use engenho_volume_api::TOPOLOGY_KEY;
+use engenho_volume_api::{GROUP, TOPOLOGY_KEY};
 use engenho_volume_backup::Epoch;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -54,6 +54,7 @@ pub(super) async fn prepare(server: &Loopback, pending: &Pending, node: &str, ep
     let is_here = |name: &str, directory: &str| name == host && Path::new(directory).exists();
     let adapt = |_: &str, volume: &mut Value| plan::adapt_volume(volume, &pending.point, is_here);
     commit(server, changes(server, ("", "persistentvolumes"), None, adapt)?).await?;
+    forget_kept_volumes(server).await?;
     let claims = BTreeSet::from_iter(parts.iter().filter(|part| !part.is_image()).map(|part| part.title().1));
     let adapt = |_: &str, pod: &mut Value| plan::adapt_pod(pod, node, &claims);
     commit(server, changes(server, ("", "pods"), None, adapt)?).await?;
@@ -82,6 +83,22 @@ pub(super) async fn prepare(server: &Loopback, pending: &Pending, node: &str, ep
     store(server, &record, &parts).await
 }
 
+/// Removes the Volumes of deleted claims, whose data is in no point. A replica that has survived becomes an orphan.
+async fn forget_kept_volumes(server: &Loopback) -> Result<()> {
+    let read = |prefix: &str| server.list(prefix)?.collect::<Result<Vec<Value>, _>>();
+    let deleted = read(&storage_key::resource(GROUP, "deletedclaims"))?;
+    let kept = plan::kept_volumes(&deleted, &read(storage_key::PERSISTENT_VOLUMES)?);
+    // The DeletedClaims go last, because they tell a repeated step which Volumes are meant.
+    for plural in ["volumes", "deletedclaims"] {
+        let adapt = |_: &str, found: &mut Value| match kept.contains(object::name(found)) {
+            true => Change::Remove,
+            false => Change::Keep,
+        };
+        commit(server, changes(server, (GROUP, plural), None, adapt)?).await?;
+    }
+    Ok(())
+}
+
 /// Replaces the state of any earlier restore. The record comes last, because it marks the step as done.
 async fn store(server: &Loopback, record: &Record, parts: &[Part]) -> Result<()> {
     let storage = server.storage();
@@ -103,7 +120,7 @@ async fn store(server: &Loopback, record: &Record, parts: &[Part]) -> Result<()>
     record::require_change(storage, &key, 0, record::put(key.clone(), record)?).await
 }
 
-/// Returns the writes that change the objects of a resource of version `v1`, in one namespace or in all. `adapt` gets each with its key.
+/// Returns the writes that change the objects of a resource, in one namespace or in all. `adapt` gets each with its key.
 pub(super) fn changes(
     server: &Loopback,
     (group, plural): (&str, &str),
@@ -111,7 +128,7 @@ pub(super) fn changes(
     mut adapt: impl FnMut(&str, &mut Value) -> Change,
 ) -> Result<Vec<Write>> {
     let catalog = server.catalog();
-    let resource = catalog.resource(group, "v1", plural);
+    let resource = catalog.preferred(group, plural);
     let resource = resource.with_context(|| format!("the API server does not serve {plural}"))?;
     let mut writes = Vec::new();
     for stored in server.list(&storage_key::object(group, plural, namespace, ""))? {
