@@ -326,7 +326,7 @@ impl<'a> Planner<'a> {
             false => Some(journal.began_ms),
         };
         let claims = self
-            .claims(planned.claims, &journal, wants_newest_data, founded_ms)
+            .claims(planned.claims, &journal, wants_newest_data, at.is_some(), founded_ms)
             .await?;
         let is_namespaced = self.selector().namespace.is_some();
         Ok(Restore {
@@ -606,6 +606,7 @@ impl<'a> Planner<'a> {
         claims: Vec<Value>,
         journal: &Journal,
         wants_newest: bool,
+        is_time_named: bool,
         founded_ms: u64,
     ) -> Result<Option<engenho_restore_claims::Plan>> {
         if claims.is_empty() || journal.has_data {
@@ -620,6 +621,7 @@ impl<'a> Planner<'a> {
                 Source::Deletion { .. } => None,
                 source => Some(source.time_ms()),
             },
+            is_time_named,
             founded_ms,
             began_ms: journal.began_ms,
         };

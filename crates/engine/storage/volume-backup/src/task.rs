@@ -99,7 +99,7 @@ pub(crate) struct Incarnation {
 
 impl Incarnation {
     /// Returns whether a backup of this cluster is of this namespace. One that has recorded no UID goes by its time.
-    fn owns(&self, backup: &Backup, recorded_uid: Option<&str>) -> bool {
+    pub(crate) fn owns(&self, backup: &Backup, recorded_uid: Option<&str>) -> bool {
         recorded_uid.map_or(backup.time_ms >= self.created_ms, |uid| uid == self.uid)
     }
 }

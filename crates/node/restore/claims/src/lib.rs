@@ -34,6 +34,8 @@ pub struct Request {
     pub claims: Vec<Value>,
     /// The time of the data in Unix milliseconds; `None` for the newest.
     pub at_ms: Option<u64>,
+    /// True if the user has named the time. Otherwise it is that of the newest recovery point.
+    pub is_time_named: bool,
     /// The creation of the namespace, if it has no data of an earlier one of its name; else 0.
     pub founded_ms: u64,
     /// The time that undoes this restore.

@@ -11,7 +11,26 @@ use serde_json::{Value, json};
 use crate::{Origin, Request, Source, choice};
 
 const GROUP: &str = engenho_volume_backup::cluster::GROUP;
+/// The annotation of a claim that has got kept data. Its value is a [`Taken`] as JSON.
+pub(crate) const TAKEN: &str = "backup.engenho.io/kept-source";
 const NAME_BYTES_MAX: usize = 253;
+
+/// The kept data that a claim has taken. It has then left the list of sources, where only older backups may remain.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Taken {
+    /// A later claim may have a copy of the annotation.
+    pub claim_uid: String,
+    pub source: Source,
+}
+
+impl Taken {
+    fn by(claim: &Value) -> Option<Source> {
+        let metadata = &claim["metadata"];
+        let taken: Self = serde_json::from_str(text(&metadata["annotations"][TAKEN])).ok()?;
+        (metadata["uid"] == taken.claim_uid).then_some(taken.source)
+    }
+}
 
 /// The objects of the target namespace.
 #[derive(Default)]
@@ -244,11 +263,12 @@ fn decide_claim(request: &Request, sources: &Sources, present: &Present, old: &V
 
     let mut versions = Vec::from_iter(sources.sources.iter().filter(|it| it.claim == name && !it.is_withheld));
     // The claim has taken that data, and a repeated command must not put an older backup in its place.
-    versions.extend(
-        earlier_source
-            .iter()
-            .filter(|it| is_done && matches!(it.origin, Origin::Kept(_))),
-    );
+    let taken = earlier_source
+        .clone()
+        .filter(|_| is_done)
+        .or_else(|| claim.and_then(Taken::by));
+    let taken = taken.filter(|it| matches!(it.origin, Origin::Kept(_)));
+    versions.extend(&taken);
     let was_unbound = request.at_ms.is_some() && text(&old["spec"]["volumeName"]).is_empty();
     // An administrator also sees the data of earlier namespaces of the name, which may have been someone else's.
     versions.retain(|it| {
@@ -269,6 +289,18 @@ fn decide_claim(request: &Request, sources: &Sources, present: &Present, old: &V
     choice::require_intact(source, &versions)?;
     plan.source = Some(source.clone());
     plan.notes = notes(request, &versions, source, uid);
+    if let Some(taken) = taken
+        .as_ref()
+        .filter(|it| it.replaced_ms.is_none() && source.time_ms < it.time_ms)
+    {
+        let newer = format!("has the kept data of {}, which is newer", rfc3339(taken.time_ms));
+        ensure!(
+            request.is_time_named,
+            "the claim {name} {newer} than its backup: pass --at {} to go back to that",
+            rfc3339(request.at_ms.unwrap_or(source.time_ms))
+        );
+        plan.notes.push(format!("it {newer}"));
+    }
 
     let waits = |claim: &Value| {
         text(&claim["spec"]["volumeName"]).is_empty() && claim["spec"]["dataSourceRef"]["name"] == own_name
@@ -277,7 +309,7 @@ fn decide_claim(request: &Request, sources: &Sources, present: &Present, old: &V
     let is_same = earlier_source
         .as_ref()
         .is_some_and(|earlier| earlier.origin == source.origin);
-    if is_same && is_done {
+    if is_same && is_done || taken.as_ref() == Some(source) {
         plan.steps.superseded = None;
         return Ok(plan);
     }
@@ -347,7 +379,7 @@ fn notes(request: &Request, versions: &[&Source], source: &Source, uid: &str) ->
                 request.namespace
             ));
         }
-        let backup = choice::newest_backup(versions, request.at_ms).filter(|_| request.at_ms.is_some());
+        let backup = choice::newest_backup(versions, request.at_ms);
         notes.extend(backup.map(|it| format!("--at {} gets the backup before it", rfc3339(it.time_ms))));
         return notes;
     }
@@ -392,7 +424,7 @@ fn new_restore(request: &Request, sources: &Sources, source: &Source, replaces: 
 fn new_claim(request: &Request, old: &Value, source: Option<&Source>) -> Value {
     let own = &old["metadata"];
     let mut annotations = own["annotations"].as_object().cloned().unwrap_or_default();
-    annotations.retain(|key, _| !is_binding_annotation(key));
+    annotations.retain(|key, _| !is_binding_annotation(key) && key != TAKEN);
     let mut spec = old["spec"].as_object().cloned().unwrap_or_default();
     // A claim without a class has its volume from an administrator.
     let is_static =
@@ -490,6 +522,43 @@ mod tests {
         assert!(claim["spec"]["volumeName"].is_null());
         assert_eq!(claim["metadata"]["annotations"], json!({"team": "a"}));
         assert_eq!(restore["spec"], json!({"claimName": "data", "snapshotId": "b1"}));
+    }
+
+    #[test]
+    fn finished_restore_of_kept_data_yields_to_an_older_backup_only_on_request() {
+        let taken = Taken {
+            claim_uid: "new".into(),
+            source: kept(9, "u"),
+        };
+        let present = |uid| {
+            let mut present = with_claim(uid);
+            present.claims[0]["metadata"]["annotations"][TAKEN] = json!(taken).to_string().into();
+            present
+        };
+        for (uid, backup_seconds, at_seconds, is_time_named, expected) in [
+            ("new", 1, None, false, Some((Action::Leave, 9))),
+            ("new", 1, Some(8), true, Some((Action::Leave, 9))),
+            ("new", 1, Some(1), false, None),
+            ("new", 1, Some(1), true, Some((Action::Replace, 1))),
+            ("new", 20, None, false, Some((Action::Replace, 20))),
+            ("copy", 1, None, false, Some((Action::Replace, 1))),
+        ] {
+            let request = Request {
+                claims: vec![claim("u")],
+                at_ms: at_seconds.map(|seconds: u64| seconds * 1000),
+                is_time_named,
+                ..Request::default()
+            };
+            let sources = Sources {
+                sources: vec![backup(backup_seconds)],
+                ..Sources::default()
+            };
+            let plan = decide(&request, &sources, &present(uid))
+                .ok()
+                .map(|mut plan| plan.claims.remove(0));
+            let found = plan.map(|plan| (plan.action, plan.source.unwrap().time_ms / 1000));
+            assert_eq!(found, expected, "{uid} {backup_seconds} {at_seconds:?}");
+        }
     }
 
     #[test]

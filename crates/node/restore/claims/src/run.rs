@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_apimachinery::claims::named_in;
+use engenho_apimachinery::json::uid;
 use engenho_client::{Api, Client, Patch, only_uid};
 use engenho_volume_backup::restore::request::{self, Pause, Phase};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::plan::Progress;
-use crate::{Action, ClaimPlan, Plan, call, core_path, list};
+use crate::plan::{Progress, TAKEN, Taken};
+use crate::{Action, ClaimPlan, Origin, Plan, call, core_path, list};
 
 const POLL: Duration = Duration::from_millis(250);
 /// Time without progress after which the command gives up, unless a node is transferring data.
@@ -81,6 +82,7 @@ impl Plan {
         Box::pin(run.wait(&self.with_action(&[Action::Replace, Action::Create]), &|_| false)).await?;
         // Until here, they tell a repeated command what is done.
         for claim in self.claims.iter().filter(|claim| claim.source.is_some()) {
+            run.record_taken(claim).await?;
             run.delete(claim, None).await?;
         }
         Ok(())
@@ -90,6 +92,25 @@ impl Plan {
 impl Run<'_> {
     fn restores(&self) -> Api<Value> {
         self.client.dynamic(&request::path(self.namespace))
+    }
+
+    fn claims(&self) -> Api<Value> {
+        self.client
+            .dynamic(&core_path(self.namespace, "persistentvolumeclaims"))
+    }
+
+    /// Marks a claim that has got kept data.
+    async fn record_taken(&self, claim: &ClaimPlan) -> Result<()> {
+        let Some(source) = claim.source.clone().filter(|it| matches!(it.origin, Origin::Kept(_))) else {
+            return Ok(());
+        };
+        let action = format!("record the source of the claim {}", claim.name);
+        let claim_uid = uid(&call(&action, self.claims().get(&claim.name)).await?).to_owned();
+        let taken = json!(Taken { claim_uid, source }).to_string();
+        let patch = json!({"metadata": {"annotations": {TAKEN: taken}}});
+        call(&action, self.claims().patch(&claim.name, Patch::Merge(&patch)))
+            .await
+            .map(drop)
     }
 
     async fn delete(&self, claim: &ClaimPlan, uid: Option<String>) -> Result<()> {
@@ -113,10 +134,11 @@ impl Run<'_> {
             call(&action, self.restores().create(restore)).await?;
         }
         if let Some(object) = &steps.claim {
-            let claims = self
-                .client
-                .dynamic(&core_path(self.namespace, "persistentvolumeclaims"));
-            call(&format!("create the claim {}", claim.name), claims.create(object)).await?;
+            call(
+                &format!("create the claim {}", claim.name),
+                self.claims().create(object),
+            )
+            .await?;
         }
         Ok(())
     }

@@ -86,6 +86,8 @@ struct Subject {
     labels: serde_json::Value,
     /// `None` for an administrator.
     incarnation: Option<Incarnation>,
+    /// `None` if it does not exist.
+    present: Option<Incarnation>,
 }
 
 /// The name of a BackupRepository, or `None` for the destination, with its order or the reason for none.
@@ -167,14 +169,15 @@ fn subject(server: &Loopback, name: &str, is_administrator: bool) -> Result<Subj
         let message = "only a cluster administrator can restore the data of a deleted namespace";
         return Err(Status::forbidden(RESOURCE, SOURCES, message));
     }
-    let namespace = namespace.unwrap_or_default();
+    let present = namespace.as_ref().map(|namespace| Incarnation {
+        uid: namespace.uid().unwrap_or_default(),
+        created_ms: unix_ms(namespace.metadata.creation_timestamp.as_ref()),
+    });
     Ok(Subject {
         name: name.to_owned(),
-        labels: json!(namespace.labels()),
-        incarnation: (!is_administrator).then(|| Incarnation {
-            uid: namespace.uid().unwrap_or_default(),
-            created_ms: unix_ms(namespace.metadata.creation_timestamp.as_ref()),
-        }),
+        labels: json!(namespace.unwrap_or_default().labels()),
+        incarnation: present.clone().filter(|_| !is_administrator),
+        present,
     })
 }
 
@@ -247,7 +250,9 @@ impl Queries {
     fn readings(&self, server: &Loopback, subject: &Subject) -> Result<Vec<Reading>, Status> {
         let order = |place, incarnation, repository| Order {
             place,
-            scope: Scope::new(&self.cluster, &subject.name).narrow(incarnation, repository),
+            scope: Scope::new(&self.cluster, &subject.name)
+                .narrow(incarnation, repository)
+                .beside(subject.present.clone()),
             file: None,
         };
         let mut readings = Vec::new();

@@ -18,6 +18,8 @@ use crate::task::{Access, Choice, Incarnation};
 
 /// Number of names that the error for a wrong path lists.
 const NEAR_MAX: usize = 20;
+/// The caveat of a backup that only an administrator usually gets.
+const EARLIER: &str = "is of an earlier namespace of this name";
 
 /// The backups that a user may read.
 #[derive(Serialize, Deserialize)]
@@ -26,6 +28,8 @@ pub struct Scope {
     namespace: String,
     /// `None` for the backups of all namespaces that had the name.
     incarnation: Option<Incarnation>,
+    /// The namespace that has the name now, if that is known.
+    present: Option<Incarnation>,
     /// Name of the BackupRepository, and whether it offers the backups of other clusters.
     repository: Option<(String, bool)>,
 }
@@ -37,6 +41,7 @@ impl Scope {
             cluster: cluster.to_owned(),
             namespace: namespace.to_owned(),
             incarnation: None,
+            present: None,
             repository: None,
         }
     }
@@ -47,6 +52,27 @@ impl Scope {
             repository,
             ..self
         }
+    }
+
+    pub(crate) fn beside(self, present: Option<Incarnation>) -> Self {
+        Self { present, ..self }
+    }
+
+    /// Returns the present namespace, or else that of the newest backup.
+    fn latest(&self, snapshots: &[Snapshot]) -> Option<Incarnation> {
+        let is_own = |snapshot: &&Snapshot| Backup::of(snapshot).is_some_and(|backup| self.is_of_name(&backup));
+        self.present.clone().or_else(|| {
+            let newest = snapshots.iter().filter(is_own).max_by_key(|snapshot| snapshot.time)?;
+            Some(Incarnation {
+                uid: catalog::namespace_uid(newest)?.to_owned(),
+                created_ms: 0,
+            })
+        })
+    }
+
+    /// Returns whether a backup is of a namespace of this name in this cluster.
+    fn is_of_name(&self, Backup { source, .. }: &Backup) -> bool {
+        (&source.cluster, &source.claim.namespace) == (&self.cluster, &self.namespace)
     }
 
     /// It asks the rule of a Restore.
@@ -68,6 +94,7 @@ impl Scope {
         let all = Catalog::of(snapshots.iter().filter_map(Backup::of).collect(), unreadable);
         let points_ms = first_points(&snapshots);
         let by_id = BTreeMap::from_iter(snapshots.iter().map(|snapshot| (snapshot.id.as_str(), snapshot)));
+        let latest = self.latest(&snapshots);
         for backup in &all.backups {
             let snapshot = by_id.get(backup.id.as_str()).copied();
             let of = &backup.source;
@@ -82,6 +109,10 @@ impl Scope {
                     true => Some("is damaged or missing"),
                     false => unknown.map(|_| "has the format of a newer release"),
                 };
+                let is_foreign = |latest: &Incarnation| !latest.owns(backup, snapshot.and_then(catalog::namespace_uid));
+                let is_earlier = self.is_of_name(backup) && latest.as_ref().is_some_and(is_foreign);
+                let caveats = [is_earlier.then_some(EARLIER), snapshot.and_then(catalog::caveat)];
+                let caveat = Vec::from_iter(caveats.into_iter().flatten()).join(", and ");
                 source = Source {
                     origin: Origin::Backup {
                         repository: self.repository.as_ref().map(|(name, _)| name.clone()),
@@ -95,11 +126,11 @@ impl Scope {
                     storage_class: of.storage_class.clone(),
                     is_block: of.block,
                     problem: problem.map(str::to_owned),
-                    caveat: snapshot.and_then(catalog::caveat).map(str::to_owned),
+                    caveat: Some(caveat).filter(|caveat| !caveat.is_empty()),
                     is_withheld: false,
                     ..source
                 };
-            } else if (&of.cluster, &of.claim.namespace) != (&self.cluster, &self.namespace) {
+            } else if !self.is_of_name(backup) {
                 continue;
             }
             receive(Record::Source(Box::new(source)), &[])?;

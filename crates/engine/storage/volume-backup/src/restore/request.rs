@@ -137,7 +137,7 @@ pub struct Source {
     /// The reason why it cannot be restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The end of a sentence that says why it may be inconsistent.
+    /// The end of a sentence that says why it may be inconsistent, or not the data that was meant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub caveat: Option<String>,
     /// True if it is of an earlier namespace of that name, so that the user cannot have it. Only its claim is set.

@@ -281,5 +281,25 @@ mod tests {
             let error = restore(claim, path).unwrap_err().to_string();
             assert!(error.contains(words), "{error}");
         }
+
+        let warnings = |claim: &str| {
+            backups
+                .plan(&claim.parse().unwrap(), "/", &at("out"), None, 7)
+                .unwrap()
+                .warnings
+        };
+        for (claim, namespace_uid) in [("shop/old", "earlier"), ("shop/new", "later")] {
+            let mut request = request.clone();
+            request.tags.retain(|tag| !tag.starts_with("claim="));
+            request
+                .tags
+                .extend([format!("claim={claim}"), format!("namespace-uid={namespace_uid}")]);
+            repository.backup(&at("in"), &request).unwrap();
+        }
+        assert_eq!(
+            warnings("shop/old"),
+            ["the backup is of an earlier namespace of this name"]
+        );
+        assert_eq!(warnings("shop/new"), [""; 0]);
     }
 }
