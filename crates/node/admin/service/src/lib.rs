@@ -328,6 +328,9 @@ impl AdminService {
         let published = volume_backups::published(&self.member, &self.stores);
         let mut records = latest_by_claim([(self.volume_backups)(), published].concat());
         self.backup_report().amend(&mut records);
+        if let Some(store) = self.stores.current() {
+            volume_backups::drop_deleted(&mut records, |key| store.get(key.as_bytes()).is_some());
+        }
         records
     }
 

@@ -71,6 +71,18 @@ pub(super) fn published(member: &Member, stores: &Stores) -> Vec<VolumeBackup> {
     found
 }
 
+/// Drops the records of deleted claims. A node keeps them until it next looks, or for as long as it is down.
+pub(super) fn drop_deleted(records: &mut Vec<VolumeBackup>, has_key: impl Fn(&str) -> bool) {
+    records.retain(|record| {
+        let (namespace, name) = record.claim.split_once('/').unwrap_or_default();
+        has_key(&storage_key::namespaced(
+            storage_key::PERSISTENT_VOLUME_CLAIMS,
+            namespace,
+            name,
+        ))
+    });
+}
+
 /// Returns the latest verification of each claim's backups that the members have published.
 pub(super) fn verifications(member: &Member, stores: &Stores, report: &Report) -> Vec<BackupVerification> {
     let mut found = Vec::from_iter(report.verifications().cloned());
@@ -82,4 +94,21 @@ pub(super) fn verifications(member: &Member, stores: &Stores, report: &Report) -
     found.sort_by(|a, b| a.claim.cmp(&b.claim).then(b.time_ms.cmp(&a.time_ms)));
     found.dedup_by(|a, b| a.claim == b.claim);
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_of_a_deleted_claim_is_dropped() {
+        let record = |claim: &str| VolumeBackup {
+            claim: claim.to_owned(),
+            interval_seconds: 60,
+            ..VolumeBackup::default()
+        };
+        let mut records = vec![record("gone/data"), record("shop/data")];
+        drop_deleted(&mut records, |key| key.ends_with("persistentvolumeclaims/shop/data"));
+        assert_eq!(records, [record("shop/data")]);
+    }
 }

@@ -122,7 +122,8 @@ impl Service {
                 self.changed.notify_one();
                 continue;
             }
-            let Ok(volumes) = self.held().await else { continue };
+            let Ok(mut volumes) = self.held().await else { continue };
+            volumes.retain(|held| !held.is_kept());
             let has_old_leader = self.node.host.has_old_leader();
             self.update(|state| {
                 state

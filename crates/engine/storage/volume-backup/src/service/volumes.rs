@@ -35,6 +35,13 @@ pub(super) struct Held {
     pub storage: Storage,
 }
 
+impl Held {
+    /// Returns whether it is the kept data of a deleted claim.
+    pub(super) fn is_kept(&self) -> bool {
+        matches!(&self.storage, Storage::Replica(volume) if volume.is_kept())
+    }
+}
+
 pub(super) enum Storage {
     Directory(PathBuf),
     Replica(Box<Volume>),
