@@ -1,13 +1,15 @@
 //! `engenho volume backup`, `backups`, `restore` and `forget`.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
 use clap::Args;
 use engenho_admin::api::{FullStatus, GetStatus};
-use engenho_admin::{Client, Target};
+use engenho_admin::{Client, ClientError, Target};
 use engenho_cli::output::note;
 use engenho_client::KubeContext;
 use engenho_mounts::local_path::Inventory;
@@ -20,6 +22,7 @@ use engenho_volume_backup::restore::{Kept, Recovery, is_damage, later_record};
 use engenho_volume_backup::transfer::{self, Transfer};
 use engenho_volume_backup::{ClaimName, RepositoryConfig, relay, retention, verify};
 use foundation::disposal::Consent;
+use foundation::failure::FailureKind;
 use serde_json::json;
 
 use super::{block_on, confirm, now_ms, print_json};
@@ -392,19 +395,25 @@ fn identify(status: &FullStatus) -> Result<(String, String), CommandError> {
     Ok((status.cluster_id.to_string(), member.name.clone()))
 }
 
+/// Returns the credentials of a command that uses the Kubernetes API. It fails as the admin socket would.
 pub(super) fn kubeconfig(target: &Target) -> Result<KubeContext, CommandError> {
-    match target {
-        Target::Cluster(context) => Ok(context.clone()),
-        Target::Member(data_dir) => match data_dir.join("admin.kubeconfig") {
-            path if path.exists() => Ok(KubeContext { path, name: None }),
-            path => Err(CommandError::usage(
-                format!(
-                    "this command needs an administrator's credentials, which this member does not have: {} is missing or unreadable",
-                    path.display()
-                ),
-                "pass --kubeconfig with a file from `engenho kubeconfig` on a control member",
-            )),
-        },
+    let data_dir = match target {
+        Target::Cluster(context) => return Ok(context.clone()),
+        Target::Member(data_dir) => data_dir.clone(),
+    };
+    let path = data_dir.join("admin.kubeconfig");
+    match File::open(&path).map_err(|error| error.kind()) {
+        Err(ErrorKind::PermissionDenied) => Err(ClientError::NoPermission { data_dir }.into()),
+        Err(ErrorKind::NotFound) if !data_dir.exists() => Err(ClientError::NoDataDir { data_dir }.into()),
+        Err(ErrorKind::NotFound) => Err(CommandError::new(
+            FailureKind::Refused,
+            format!(
+                "this command needs an administrator's credentials, which this member does not have: {} is missing",
+                path.display()
+            ),
+            "pass --kubeconfig with a file from `engenho kubeconfig` on a control member",
+        )),
+        _ => Ok(KubeContext { path, name: None }),
     }
 }
 
@@ -491,6 +500,20 @@ mod tests {
     use engenho_volume_api::backups::LastBackup;
 
     use super::*;
+
+    #[test]
+    fn missing_credentials_are_no_usage_error() {
+        let home = tempfile::tempdir().unwrap();
+        let kind = |data_dir: &Path| {
+            kubeconfig(&Target::Member(data_dir.to_owned()))
+                .err()
+                .map(|error| error.kind)
+        };
+        assert_eq!(kind(&home.path().join("missing")), Some(FailureKind::Failed));
+        assert_eq!(kind(home.path()), Some(FailureKind::Refused));
+        File::create(home.path().join("admin.kubeconfig")).unwrap();
+        assert_eq!(kind(home.path()), None);
+    }
 
     #[test]
     fn volume_without_a_record_is_not_shown_as_never_backed_up() {
