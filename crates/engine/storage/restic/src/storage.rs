@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ring::digest::{SHA256, digest};
 use rustic_core::{FileType, Id};
-use sha2::{Digest, Sha256};
 
 use crate::error::Result;
 
@@ -95,8 +95,11 @@ pub(crate) fn bytes_max(name: &str) -> usize {
     }
 }
 
+/// Returns the SHA-256 of `content`. Unlike the crate sha2, ring has assembly for processors without SHA instructions.
 pub(crate) fn hash(content: &[u8]) -> Id {
-    Id::new(Sha256::digest(content).into())
+    let mut id = [0; 32];
+    id.copy_from_slice(digest(&SHA256, content).as_ref());
+    Id::new(id)
 }
 
 /// Returns the whole ID, which `Display` shortens.
