@@ -114,9 +114,20 @@ fn event_from_core(object: &mut Value) {
 #[cfg(test)]
 mod tests {
     use engenho_catalog::Catalog;
-    use engenho_features::KubernetesVersion;
+    use engenho_features::{Feature, Features, KubernetesVersion};
 
     use super::*;
+
+    #[test]
+    fn pod_certificate_request_loses_its_beta_fields_in_v1() {
+        let stored = json!({"spec": {"podName": "p", "pkixPublicKey": "YQ==", "proofOfPossession": "YQ=="}});
+        for (version, fields) in [(KubernetesVersion::V1_36, 3), (KubernetesVersion::V1_37, 1)] {
+            let features = Features::for_version(version).with(Feature::PodCertificateRequest, true);
+            let resource = Catalog::for_features(features).preferred("certificates.k8s.io", "podcertificaterequests");
+            let served = from_storage(resource.expect("in the catalog"), stored.clone());
+            assert_eq!(served["spec"].as_object().map(Map::len), Some(fields));
+        }
+    }
 
     #[test]
     fn hpa_v1_round_trips_through_the_storage_version() {

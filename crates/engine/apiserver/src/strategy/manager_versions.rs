@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_catalog::{Resource, Schema};
+use engenho_catalog::{Resource, Schema, gated};
 use engenho_crd::Definition;
 use engenho_patch::IndexedSchema;
 use engenho_patch::managed::Conversion;
@@ -112,6 +112,9 @@ impl<'a> Versions<'a> {
     fn builtin(&self, api_version: &str) -> Option<&'a Resource> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let requested = &self.context.resource;
+        // The entries from before an upgrade name the beta version of a gated kind, which has the same fields.
+        let was_served = gated::find(group, &requested.plural).is_some_and(|kind| kind.beta == version);
+        let version = if was_served { &*requested.version } else { version };
         let found: &Resource = self.context.catalog.resource(group, version, &requested.plural)?;
         (found.group == requested.group).then_some(found)
     }

@@ -1,7 +1,7 @@
 //! Differences in the served API between Kubernetes versions.
 
 use engenho_apiserver::{ApiServer, bootstrap};
-use engenho_features::{Features, KubernetesVersion};
+use engenho_features::{Feature, Features, KubernetesVersion};
 use engenho_protobuf::Codec;
 use engenho_store::StoreClient;
 use http_body_util::BodyExt as _;
@@ -148,4 +148,75 @@ async fn label_errors_in_selectors_and_embedded_metadata_follow_the_version() {
             assert!(status.to_string().contains(limit), "{status}");
         }
     }
+}
+
+/// Replaces the world's server with one of 1.37, as an upgrade does.
+fn raise_to_1_37(w: &mut World) {
+    let options = engenho_apiserver::Options::new(Features::for_version(KubernetesVersion::V1_37));
+    w.api = ApiServer::new(deps(StoreClient::new(w.store.clone(), w.consensus.clone()), options));
+}
+
+#[tokio::test]
+async fn beta_object_is_served_as_v1_after_the_upgrade_and_keeps_its_managers() {
+    let path = |version: &str| format!("/apis/resource.k8s.io/{version}/devicetaintrules/r");
+    let apply = async |w: &World, version: &str, manager: &str, value: &str| {
+        let rule = json!({"apiVersion": format!("resource.k8s.io/{version}"), "kind": "DeviceTaintRule",
+            "metadata": {"name": "r"}, "spec": {"taint": {"key": "example.com/k", "value": value, "effect": "None"}}});
+        let path = format!("{}?fieldManager={manager}", path(version));
+        w.call_typed("PATCH", &path, "application/apply-patch+yaml", Some(rule))
+            .await
+    };
+    assert_eq!(
+        apply(&World::at(KubernetesVersion::V1_36).await, "v1beta2", "a", "x")
+            .await
+            .0,
+        404
+    );
+
+    let features = Features::for_version(KubernetesVersion::V1_36).with(Feature::DRADeviceTaintRules, true);
+    let mut w = World::with_features(features).await;
+    let (code, created) = apply(&w, "v1beta2", "a", "x").await;
+    assert_eq!(
+        (code, &created["apiVersion"]),
+        (201, &json!("resource.k8s.io/v1beta2")),
+        "{created}"
+    );
+    assert_eq!(w.call("GET", &path("v1"), None).await.0, 404);
+    let (_, document) = w.call("GET", "/openapi/v3/apis/resource.k8s.io/v1beta2", None).await;
+    assert!(document["components"]["schemas"]["io.k8s.api.resource.v1beta2.DeviceTaintRule"].is_object());
+
+    raise_to_1_37(&mut w);
+    assert_eq!(w.call("GET", &path("v1beta2"), None).await.0, 404);
+    let (_, served) = w.call("GET", &path("v1"), None).await;
+    assert_eq!(served["apiVersion"], "resource.k8s.io/v1");
+    assert_eq!(served["spec"], created["spec"]);
+    assert_eq!(apply(&w, "v1", "b", "y").await.0, 409);
+    assert_eq!(apply(&w, "v1", "a", "y").await.0, 200);
+}
+
+#[tokio::test]
+async fn null_items_and_alpha_fields_are_not_stored_at_1_37() {
+    let w = World::at(KubernetesVersion::V1_37).await;
+    let container = json!({"name": "c", "image": "i", "args": [null]});
+    let job = json!({"metadata": {"name": "j", "labels": {"a": null}}, "spec": {"scheduling": {},
+        "template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}});
+    let (code, job) = w
+        .call("POST", "/apis/batch/v1/namespaces/default/jobs", Some(job))
+        .await;
+    assert_eq!(code, 201, "{job}");
+    assert_eq!(job["metadata"]["labels"]["a"], "");
+    assert_eq!(job["spec"]["template"]["spec"]["containers"][0]["args"], json!([""]));
+    assert!(job["spec"].get("scheduling").is_none());
+}
+
+#[tokio::test]
+async fn csi_node_from_before_the_upgrade_gets_a_status_without_alpha_fields() {
+    let mut w = World::at(KubernetesVersion::V1_36).await;
+    let nodes = "/apis/storage.k8s.io/v1/csinodes";
+    let node = json!({"metadata": {"name": "n"}, "spec": {"drivers": []}});
+    assert_eq!(w.call("POST", nodes, Some(node)).await.0, 201);
+    raise_to_1_37(&mut w);
+    let health = json!({"status": {"storageHealth": [{"name": "d"}]}});
+    let (code, node) = merge_patch(&w, &format!("{nodes}/n/status"), health).await;
+    assert_eq!((code, &node["status"]), (200, &json!({})), "{node}");
 }

@@ -8,6 +8,7 @@ use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{label_value, qualified};
 use crate::shared::Errors;
+use crate::versions::since_1_37;
 use crate::{FieldError, Path};
 
 const PATH_AND_VERB: Shape = Shape::Maybe(&Shape::Struct(&[
@@ -16,22 +17,22 @@ const PATH_AND_VERB: Shape = Shape::Maybe(&Shape::Struct(&[
 ]));
 
 /// Validates a SelfSubjectAccessReview.
-pub(crate) fn create_self_access(object: &Value, _features: Features) -> Errors {
-    let mut errors = attributes(object, false);
+pub(crate) fn create_self_access(object: &Value, features: Features) -> Errors {
+    let mut errors = attributes(object, false, features);
     errors.extend(no_metadata(object, &[], "must be empty"));
     errors
 }
 
 /// Validates a SubjectAccessReview.
-pub(crate) fn create_access(object: &Value, _features: Features) -> Errors {
-    let mut errors = attributes(object, true);
+pub(crate) fn create_access(object: &Value, features: Features) -> Errors {
+    let mut errors = attributes(object, true, features);
     errors.extend(no_metadata(object, &[], "must be empty"));
     errors
 }
 
 /// Validates a LocalSubjectAccessReview.
-pub(crate) fn create_local_access(object: &Value, _features: Features) -> Errors {
-    let mut errors = attributes(object, true);
+pub(crate) fn create_local_access(object: &Value, features: Features) -> Errors {
+    let mut errors = attributes(object, true, features);
     errors.extend(no_metadata(
         object,
         &["namespace"],
@@ -56,12 +57,16 @@ pub(crate) fn create_local_access(object: &Value, _features: Features) -> Errors
     errors
 }
 
-fn attributes(object: &Value, needs_subject: bool) -> Errors {
+fn attributes(object: &Value, needs_subject: bool, features: Features) -> Errors {
+    const EXACTLY_ONE: &str = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
     let mut errors = Errors::new();
     let (resource, other) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     match (given(resource), given(other)) {
+        (true, true) | (false, false) if since_1_37(features) => {
+            errors.push(gojson::invalid("spec", &PATH_AND_VERB, other, EXACTLY_ONE));
+        }
         (true, true) => {
             let detail = "cannot be specified in combination with resourceAttributes";
             errors.push(gojson::invalid(
@@ -72,11 +77,10 @@ fn attributes(object: &Value, needs_subject: bool) -> Errors {
             ));
         }
         (false, false) => {
-            let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
             errors.push(FieldError::invalid(
                 path.child("resourceAttributes"),
                 Value::Null,
-                detail,
+                EXACTLY_ONE,
             ));
         }
         _ => {}

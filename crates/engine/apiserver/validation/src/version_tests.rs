@@ -1,4 +1,4 @@
-//! Tests of the rules that differ between Kubernetes 1.34 and 1.36.
+//! Tests of the rules that differ between Kubernetes versions.
 
 use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
@@ -205,4 +205,75 @@ fn label_limits_are_reported_in_bytes() {
     let errors = v1_36().create("", "v1", "pods", &pod);
     assert!(errors[0].message.ends_with("63 bytes"), "{errors:?}");
     assert!(errors[1].message.ends_with("63 characters"), "{errors:?}");
+}
+
+/// Returns the fields that 1.36 and 1.37 refuse.
+fn refused_by_version(check: impl Fn(Validator) -> Vec<crate::FieldError>) -> [Vec<String>; 2] {
+    [KubernetesVersion::V1_36, KubernetesVersion::V1_37]
+        .map(|version| fields(check(Validator::new(Features::for_version(version)))))
+}
+
+#[test]
+fn image_volume_of_a_new_template_needs_a_reference_from_1_37() {
+    let volumes = json!([{"name": "v", "image": {"pullPolicy": "Always"}}]);
+    let spec = pod(json!({"volumes": volumes}), json!({}))["spec"].take();
+    let template = json!({"metadata": {"name": "t", "namespace": "n"}, "template": {"spec": spec}});
+    assert_eq!(
+        refused_by_version(|validator| validator.create("", "v1", "podtemplates", &template)),
+        [vec![], vec!["template.spec.volumes[0].image.reference"]]
+    );
+    let updated = refused_by_version(|validator| validator.update("", "v1", "podtemplates", &template, &template));
+    assert!(updated.iter().all(Vec::is_empty), "{updated:?}");
+}
+
+#[test]
+fn binding_needs_a_valid_node_name_from_1_37() {
+    let binding = json!({"target": {"name": "Node_1"}});
+    assert_eq!(
+        refused_by_version(|validator| validator.update_subresource(
+            "",
+            "v1",
+            "pods",
+            "binding",
+            &binding,
+            &Value::Null
+        )),
+        [vec![], vec!["target.name"]]
+    );
+}
+
+#[test]
+fn changed_field_of_a_stateful_set_is_named_from_1_37() {
+    let [new, old] = ["a", "b"].map(|name| json!({"spec": {"serviceName": name}}));
+    let [before, after] = refused_by_version(|validator| validator.update("apps", "v1", "statefulsets", &new, &old));
+    assert_eq!(before.last().unwrap(), "spec");
+    assert_eq!(after.last().unwrap(), "spec.serviceName");
+}
+
+#[test]
+fn container_with_a_claim_can_be_resized_from_1_37() {
+    let [new, old] = ["2", "1"].map(|cpu| {
+        pod(
+            json!({"resourceClaims": [{"name": "r", "resourceClaimName": "r"}]}),
+            json!({"resources": {"requests": {"cpu": cpu}, "claims": [{"name": "r"}]}}),
+        )
+    });
+    assert_eq!(
+        refused_by_version(|validator| validator.update_subresource("", "v1", "pods", "resize", &new, &old)),
+        [vec!["spec"], vec![]]
+    );
+}
+
+#[test]
+fn cost_of_a_rule_on_the_name_is_bounded_from_1_37() {
+    let rule = json!({"rule": "self.metadata.name.contains(self.metadata.generateName)"});
+    let schema = json!({"type": "object", "x-kubernetes-validations": [rule]});
+    let definition = json!({"metadata": {"name": "as.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",
+        "names": {"plural": "as", "singular": "a", "kind": "A", "listKind": "AList"}, "conversion": {"strategy": "None"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]}});
+    let group = "apiextensions.k8s.io";
+    let [before, after] =
+        refused_by_version(|validator| validator.create(group, "v1", "customresourcedefinitions", &definition));
+    assert!(!before.is_empty());
+    assert!(after.is_empty(), "{after:?}");
 }

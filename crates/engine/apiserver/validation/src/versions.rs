@@ -33,6 +33,11 @@ pub(crate) fn since_1_36(features: Features) -> bool {
     features.version() >= KubernetesVersion::V1_36
 }
 
+/// Returns true for Kubernetes 1.37 and later.
+pub(crate) fn since_1_37(features: Features) -> bool {
+    features.version() >= KubernetesVersion::V1_37
+}
+
 /// Converts an error about a label key or value to the wording of Kubernetes 1.36.
 pub(crate) fn reword_label_error(error: &mut FieldError) {
     for (old, new) in KEY_MESSAGES {

@@ -7,6 +7,7 @@
 mod calls;
 mod sizes;
 
+use engenho_features::Features;
 use serde_json::Value as Json;
 
 use self::calls::Operands;
@@ -23,13 +24,13 @@ impl Program {
     /// Returns the worst-case cost, given the schema of `self` and `oldSelf`. Values of unknown size count as
     /// unbounded.
     pub fn max_cost(&self, schema: &Json) -> u64 {
-        self.max_cost_at(schema, SchemaNode::of(schema).resource)
+        self.max_cost_at(schema, SchemaNode::of(schema).resource, Features::V1_34)
     }
 
     /// Like [`Program::max_cost`]. `resource` marks the schema of a whole resource, which has `apiVersion`, `kind` and
     /// `metadata` even if the schema does not declare them.
-    pub fn max_cost_at(&self, schema: &Json, resource: bool) -> u64 {
-        self.estimate(&|path| SchemaNode { schema, resource }.max_size(path))
+    pub fn max_cost_at(&self, schema: &Json, resource: bool, features: Features) -> u64 {
+        self.estimate(&|path| SchemaNode { schema, resource }.max_size(path, features))
     }
 
     /// Returns the worst-case cost, given the maximum size of the value at each path.

@@ -2,12 +2,16 @@
 
 use std::sync::LazyLock;
 
+use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value as Json, json};
 
 use crate::schema::{escape, unescape};
 
 /// Maximum size of a request body.
 const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
+
+/// Maximum lengths of the names in [`IDENTITY`], since Kubernetes 1.37.
+const NAME_LENGTHS_MAX: [(&str, u64); 2] = [("name", 253), ("generateName", 252)];
 
 /// The fields that a resource has in CEL, unless its schema declares all of them itself.
 static IDENTITY: LazyLock<Json> = LazyLock::new(|| {
@@ -94,7 +98,7 @@ impl<'s> SchemaNode<'s> {
     }
 
     /// Returns the maximum size of the value at a path. Like upstream, this treats any first step as `self`.
-    pub(super) fn max_size(self, path: &[Step<'_>]) -> Option<u64> {
+    pub(super) fn max_size(self, path: &[Step<'_>], features: Features) -> Option<u64> {
         let mut here = self;
         let mut steps = path.get(1..)?.iter();
         while let Some(step) = steps.next() {
@@ -110,6 +114,12 @@ impl<'s> SchemaNode<'s> {
                     here.property(&property)?
                 }
             };
+        }
+        let is_here = |name: &str| std::ptr::eq(&raw const IDENTITY["metadata"]["properties"][name], here.schema);
+        if features.version() >= KubernetesVersion::V1_37
+            && let Some((_, length)) = NAME_LENGTHS_MAX.iter().find(|(name, _)| is_here(name))
+        {
+            return Some(max_elements(&json!({"type": "string", "maxLength": length})));
         }
         Some(max_elements(here.schema))
     }

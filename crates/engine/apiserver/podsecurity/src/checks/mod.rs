@@ -113,6 +113,7 @@ const BASELINE: [Check; 12] = [
             (27, sysctls::allowed_1_27),
             (29, sysctls::allowed_1_29),
             (32, sysctls::allowed_1_32),
+            (37, sysctls::allowed_1_37),
         ],
     ),
     check("windowsHostProcess", &[(0, host::windows_process)]),

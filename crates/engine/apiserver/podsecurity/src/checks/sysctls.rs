@@ -6,7 +6,7 @@ use super::Violation;
 use super::pod::Pod;
 
 /// The safe sysctls, each with the minor version from which it is allowed.
-const SAFE: [(u64, &str); 12] = [
+const SAFE: [(u64, &str); 14] = [
     (0, "kernel.shm_rmid_forced"),
     (0, "net.ipv4.ip_local_port_range"),
     (0, "net.ipv4.tcp_syncookies"),
@@ -19,6 +19,8 @@ const SAFE: [(u64, &str); 12] = [
     (29, "net.ipv4.tcp_keepalive_probes"),
     (32, "net.ipv4.tcp_rmem"),
     (32, "net.ipv4.tcp_wmem"),
+    (37, "net.ipv4.tcp_slow_start_after_idle"),
+    (37, "net.ipv4.tcp_notsent_lowat"),
 ];
 
 pub(crate) fn allowed_1_0(pod: &Pod<'_>) -> Option<Violation> {
@@ -35,6 +37,10 @@ pub(crate) fn allowed_1_29(pod: &Pod<'_>) -> Option<Violation> {
 
 pub(crate) fn allowed_1_32(pod: &Pod<'_>) -> Option<Violation> {
     allowed_at(pod, 32)
+}
+
+pub(crate) fn allowed_1_37(pod: &Pod<'_>) -> Option<Violation> {
+    allowed_at(pod, 37)
 }
 
 fn allowed_at(pod: &Pod<'_>, minor: u64) -> Option<Violation> {

@@ -1,9 +1,11 @@
 //! Strategies of Jobs and CronJobs.
 
+use engenho_features::Feature;
 use engenho_patch::meta;
 use serde_json::Value;
 
 use super::apps::WORKLOAD;
+use crate::gate::Gate;
 use crate::json;
 use crate::kind::{Deletion, GcPolicy, Kind};
 use crate::selectable::Selectable;
@@ -12,10 +14,15 @@ const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
 
 pub(super) const CRON_JOB: Kind = Kind {
     pod_spec: Some("spec.jobTemplate.spec.template.spec"),
+    gates: &[Gate::new(
+        Feature::WorkloadWithJob,
+        &["spec.jobTemplate.spec.scheduling"],
+    )],
     ..WORKLOAD
 };
 
 pub(super) const JOB: Kind = Kind {
+    gates: &[Gate::new(Feature::WorkloadWithJob, &["spec.scheduling"])],
     on_create: Some(|job, _| {
         if job["spec"]["manualSelector"] != true {
             generate_selector(job);

@@ -63,6 +63,10 @@ pub(super) const NODE: Kind = Kind {
         // DynamicKubeletConfig.
         Gate::withdrawn(&["spec.configSource"]),
         Gate::withdrawn(&["status.config"]),
+        Gate::new(
+            Feature::InPlacePodVerticalScalingSchedulerPreemption,
+            &["spec.podPreemptionPolicy"],
+        ),
         Gate::new(Feature::NodeDeclaredFeatures, &["status.declaredFeatures"]),
         Gate::new(
             Feature::KubeletInUserNamespace,

@@ -1,8 +1,9 @@
-//! Strategies of PersistentVolumes, PersistentVolumeClaims and the kinds in `storage.k8s.io`.
+//! Strategies of PersistentVolumes, PersistentVolumeClaims and the kinds in `storage.k8s.io` and
+//! `storagemigration.k8s.io`.
 
 use engenho_apimachinery::json::{given, text};
 use engenho_defaults::Defaulter;
-use engenho_features::{Feature, Features};
+use engenho_features::{Feature, Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use crate::gate::Gate;
@@ -40,6 +41,7 @@ fn stamp_phase_transition(new: &mut Value, old: &Value, request: &Request<'_>) {
 
 pub(super) const PERSISTENT_VOLUME_CLAIM: Kind = Kind {
     status: PENDING,
+    gates: &[Gate::new(Feature::CSIVolumeHealth, &["status.healthStatus"])],
     on_write: Some(prepare_data_sources),
     ..Kind::WITH_STATUS
 };
@@ -80,7 +82,19 @@ pub(super) const CSI_DRIVER: Kind = Kind {
     ..Kind::DEFAULT
 };
 
-/// CSINodes and CSIStorageCapacities.
+pub(super) const CSI_NODE: Kind = Kind {
+    variant: Some(|features| (features.version() >= KubernetesVersion::V1_37).then_some(&CSI_NODE_1_37)),
+    ..CSI_REPORT
+};
+
+const CSI_NODE_1_37: Kind = Kind {
+    status: Status::EMPTY,
+    gates: &[Gate::new(Feature::CSIVolumeHealth, &["status.storageHealth"])],
+    subresources: &[Subresource::STATUS_ONLY],
+    ..CSI_REPORT
+};
+
+/// CSIStorageCapacities, and CSINodes without a status.
 pub(super) const CSI_REPORT: Kind = Kind {
     unconditional_update: false,
     ..Kind::DEFAULT
@@ -101,4 +115,10 @@ pub(super) const VOLUME_ATTACHMENT: Kind = Kind {
     subresources: &[Subresource::STATUS_ONLY],
     unconditional_update: false,
     ..Kind::DEFAULT
+};
+
+pub(super) const VERSION_MIGRATION: Kind = Kind {
+    subresources: &[Subresource::STATUS_ONLY],
+    unconditional_update: false,
+    ..Kind::WITH_STATUS
 };

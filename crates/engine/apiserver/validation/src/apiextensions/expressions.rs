@@ -145,7 +145,9 @@ impl RuleChecker {
             let compiled = CompiledRule::of(rule, &scope);
             let cost = compiled.program.as_ref().map_or(0, |program| {
                 let often = cel.cardinality.unwrap_or_else(|| max_cardinality(schema));
-                program.max_cost_at(schema, cel.root).saturating_mul(often)
+                program
+                    .max_cost_at(schema, cel.root, self.features)
+                    .saturating_mul(often)
             });
             self.spend(cost, "estimated rule cost", &field);
             if let Some(error) = &compiled.error {
@@ -155,7 +157,7 @@ impl RuleChecker {
             if let Some(error) = &compiled.message_error {
                 self.errors.push(gojson::invalid(field, &RULE, rule, error));
             } else if let Some(message) = &compiled.message {
-                let cost = message.max_cost_at(schema, cel.root);
+                let cost = message.max_cost_at(schema, cel.root, self.features);
                 self.spend(cost, "estimated messageExpression cost", &field);
             }
             let optional = &rule["optionalOldSelf"];

@@ -15,6 +15,7 @@ use crate::core::replication::not_more_than;
 use crate::errors::Errors;
 use crate::names::dns_label;
 use crate::scalars::timing::{int_or_percent_value, non_negative_int_or_percent};
+use crate::versions::since_1_37;
 use crate::{FieldError, Path, shapes};
 
 /// The mutable fields of the spec.
@@ -153,6 +154,22 @@ pub(crate) fn create(set: &Value, features: Features) -> Vec<FieldError> {
     Errors::with(features, |errors| spec(set, Options::new(false), Skip::Nothing, errors))
 }
 
+/// Reports each changed field by itself, as Kubernetes does since 1.37.
+fn immutable_fields(new: &Value, old: &Value, has_same_claims: bool, errors: &mut Errors) {
+    const DETAIL: &str = "field is immutable";
+    let path = Path::Root.child("spec");
+    if !same(&new["selector"], &old["selector"]) {
+        errors.invalid_selector(path.child("selector"), &new["selector"], DETAIL);
+    }
+    if !has_same_claims {
+        let claims = "volumeClaimTemplates";
+        errors.invalid(path.child(claims), new[claims].clone(), DETAIL);
+    }
+    for field in ["serviceName", "podManagementPolicy"] {
+        errors.immutable(&new[field], &old[field], &path.child(field));
+    }
+}
+
 /// Validates a StatefulSet update. Only `MUTABLE_FIELDS` may change.
 pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     const DETAIL: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
@@ -174,7 +191,9 @@ pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldE
             spec
         };
         let claims = claim::same_templates(&new["spec"][CLAIMS], &old["spec"][CLAIMS]);
-        if !same(&kept(new), &kept(old)) || !claims {
+        if since_1_37(features) {
+            immutable_fields(&new["spec"], &old["spec"], claims, errors);
+        } else if !same(&kept(new), &kept(old)) || !claims {
             errors.forbidden("spec", DETAIL);
         }
     })

@@ -21,6 +21,8 @@ use engenho_features::Features;
 use serde_json::Value;
 
 use crate::errors::Errors;
+use crate::names::dns_subdomain;
+use crate::versions::since_1_37;
 use crate::{FieldError, Path};
 
 const TOKEN_SECONDS_MIN: i64 = 600;
@@ -43,6 +45,12 @@ pub(crate) fn scale(scale: &Value, _old: &Value, features: Features) -> Vec<Fiel
 pub(crate) fn token(request: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
     Errors::with(features, |errors| {
+        // Only a token for an admission webhook has attestations, and its feature gate is off.
+        let attestations = &request["spec"]["attestations"];
+        if attestations.as_object().is_some_and(|map| !map.is_empty()) {
+            let detail = "attestations may only be specified with a webhook bound object reference";
+            return errors.invalid(spec.child("attestations"), attestations.clone(), detail);
+        }
         token_seconds(
             &request["spec"]["expirationSeconds"],
             &spec.child("expirationSeconds"),
@@ -72,6 +80,12 @@ pub(crate) fn bind(binding: &Value, _old: &Value, features: Features) -> Vec<Fie
         }
         if text(&target["name"]).is_empty() {
             errors.required("target.name", "");
+        } else if since_1_37(features) && errors.is_empty() {
+            errors.check(
+                dns_subdomain,
+                text(&target["name"]),
+                &Path::Root.child("target").child("name"),
+            );
         }
     })
 }

@@ -14,6 +14,7 @@ use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
 use crate::scalars::addresses::cidr_check;
 use crate::scalars::formats::config_key;
+use crate::versions::since_1_37;
 use crate::{FieldError, Path, shapes};
 
 const FEATURE_BYTES_MAX: usize = 253;
@@ -188,7 +189,15 @@ fn immutable_once_set(new: &Value, old: &Value, path: &Path, errors: &mut Errors
         errors.forbidden(path.child("podCIDRs"), detail);
     }
     let provider = text(&old["spec"]["providerID"]);
-    if !provider.is_empty() && provider != text(&new["spec"]["providerID"]) {
+    let new_provider = text(&new["spec"]["providerID"]);
+    if provider.is_empty() || provider == new_provider {
+        return;
+    }
+    if since_1_37(errors.features()) {
+        let change = if new_provider.is_empty() { "cleared" } else { "modified" };
+        let detail = format!("field cannot be {change} once set");
+        errors.invalid(path.child("providerID"), Value::Null, &detail);
+    } else {
         let detail = "node updates may not change providerID except from \"\" to valid";
         errors.forbidden(path.child("providerID"), detail);
     }

@@ -1,6 +1,7 @@
 //! Sysctl allowlist: the safe sysctls, plus the unsafe ones that the node allows.
 
 use engenho_apimachinery::quote::go_quoted;
+use engenho_features::KubernetesVersion;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::AdmissionError;
@@ -21,6 +22,12 @@ const SAFE: [(&str, (u32, u32)); 12] = [
     ("net.ipv4.tcp_keepalive_probes", (4, 5)),
     ("net.ipv4.tcp_rmem", (4, 15)),
     ("net.ipv4.tcp_wmem", (4, 15)),
+];
+
+/// Like [`SAFE`], since Kubernetes 1.37.
+const SAFE_1_37: [(&str, (u32, u32)); 2] = [
+    ("net.ipv4.tcp_slow_start_after_idle", (4, 15)),
+    ("net.ipv4.tcp_notsent_lowat", (4, 6)),
 ];
 
 /// Linux namespace of a sysctl. Sysctls in neither are host-wide and cannot be allowed.
@@ -92,8 +99,10 @@ fn with_host(name: &str, namespace: &str) -> String {
 
 /// Returns the sysctl's namespace if pods may set it.
 fn allowed(name: &str, settings: &NodeSettings) -> Option<Namespace> {
+    let is_1_37 = settings.features.version() >= KubernetesVersion::V1_37;
     let is_safe = SAFE
         .iter()
+        .chain(SAFE_1_37.iter().filter(|_| is_1_37))
         .any(|(safe, since)| *safe == name && *since <= settings.kernel);
     let mut patterns = settings.allowed_sysctls.iter().map(|pattern| normal(pattern));
     let is_allowed = is_safe

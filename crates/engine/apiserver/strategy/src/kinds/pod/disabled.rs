@@ -9,6 +9,7 @@ use crate::json;
 const CONTAINERS: &str = "containers|initContainers|ephemeralContainers.*";
 
 pub(super) const STATUS_GATES: &[Gate] = &[
+    Gate::new(Feature::CSIVolumeHealth, &["status.volumeHealth"]),
     Gate::new(Feature::DRAExtendedResource, &["status.extendedResourceClaimStatus"]),
     Gate::new(
         Feature::DRANodeAllocatableResources,
@@ -35,7 +36,7 @@ pub(super) const STATUS_GATES: &[Gate] = &[
     ),
 ];
 
-const SPEC_GATES: [Gate; 5] = [
+const SPEC_GATES: &[Gate] = &[
     Gate::new(
         Feature::ClusterTrustBundleProjection,
         &["volumes.*.projected.sources.*.clusterTrustBundle"],
@@ -50,6 +51,32 @@ const SPEC_GATES: [Gate; 5] = [
         &["containers|initContainers|ephemeralContainers.*.env.*.valueFrom.fileKeyRef"],
     ),
     Gate::new(Feature::GenericWorkload, &["schedulingGroup"]),
+    Gate::new(Feature::EvictionRequestAPI, &["evictionResponders"]),
+    Gate::new(Feature::EmptyDirVolumeMode, &["volumes.*.emptyDir.mode"]),
+    Gate::new(
+        Feature::AtomicWriteVolumeUserFields,
+        &[
+            "volumes.*.configMap|secret|downwardAPI|projected.defaultUser",
+            "volumes.*.configMap|secret|downwardAPI.items.*.user",
+            "volumes.*.projected.sources.*.configMap|secret|downwardAPI.items.*.user",
+            "volumes.*.projected.sources.*.serviceAccountToken|clusterTrustBundle|podCertificate.user",
+        ],
+    ),
+    Gate::new(
+        Feature::VolumeBindMountOptions,
+        &["containers|initContainers|ephemeralContainers.*.volumeMounts.*.bindMountOptions"],
+    ),
+    Gate::new(
+        Feature::GRPCContainerProbeTLS,
+        &["containers|initContainers|ephemeralContainers.*.livenessProbe|readinessProbe|startupProbe.grpc.mode"],
+    ),
+    Gate::new(
+        Feature::H2CContainerProbe,
+        &[
+            "containers|initContainers|ephemeralContainers.*.livenessProbe|readinessProbe|startupProbe.httpGet.protocol",
+            "containers|initContainers|ephemeralContainers.*.lifecycle.postStart|preStop.httpGet.protocol",
+        ],
+    ),
 ];
 const STOP_SIGNALS: Gate = Gate::new(
     Feature::ContainerStopSignals,
@@ -66,7 +93,7 @@ const RESTART_RULES: Gate = Gate::new(
 
 /// Drops the disabled fields of a pod spec, except for features that `old` already uses.
 pub(crate) fn drop_disabled_fields(spec: &mut Value, old: &Value, features: Features) {
-    gate::apply_all(&SPEC_GATES, spec, old, features);
+    gate::apply_all(SPEC_GATES, spec, old, features);
     if !STOP_SIGNALS.allows(old, features) {
         json::for_each(spec, CONTAINERS, &mut |container| {
             if !container["lifecycle"]["stopSignal"].is_null() {
@@ -93,6 +120,40 @@ mod tests {
     use super::*;
     use engenho_features::KubernetesVersion;
     use serde_json::json;
+
+    #[test]
+    fn alpha_fields_of_1_37_are_dropped() {
+        let spec = |extra: bool| {
+            let with = |mut object: Value, field: &str| {
+                if extra {
+                    object[field] = json!(1);
+                }
+                object
+            };
+            let keys = json!({"items": [with(json!({"key": "k"}), "user")]});
+            let token = with(json!({"path": "p"}), "user");
+            let projected = json!({"sources": [{"secret": keys}, {"serviceAccountToken": token}]});
+            let get = json!({"httpGet": with(json!({"port": 1}), "protocol")});
+            let container = json!({
+                "volumeMounts": [with(json!({"name": "v"}), "bindMountOptions")],
+                "livenessProbe": {"grpc": with(json!({"port": 1}), "mode")},
+                "startupProbe": get,
+                "lifecycle": {"preStop": get},
+            });
+            let volumes = json!([
+                {"emptyDir": with(json!({}), "mode")},
+                {"configMap": with(keys, "defaultUser")},
+                {"projected": with(projected, "defaultUser")},
+            ]);
+            with(
+                json!({"containers": [container], "volumes": volumes}),
+                "evictionResponders",
+            )
+        };
+        let mut sent = spec(true);
+        drop_disabled_fields(&mut sent, &Value::Null, Features::for_version(KubernetesVersion::V1_37));
+        assert_eq!(sent, spec(false));
+    }
 
     #[test]
     fn disabled_fields_are_dropped_unless_in_use() {

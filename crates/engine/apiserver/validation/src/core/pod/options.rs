@@ -36,6 +36,8 @@ pub(crate) struct Options {
     pub init_resize_restarts: bool,
     /// Allows ambiguous IP addresses in host aliases and nameservers. Upstream rejects every update of such a pod.
     pub ambiguous_ips: bool,
+    /// Allows image volumes without a reference.
+    pub empty_image_references: bool,
     /// The restart features that are allowed even if their gates are off.
     pub restarts: Restarts,
     /// True for the mirror pod of a static pod.
@@ -85,6 +87,9 @@ impl Options {
             ambiguous_ips: texts(&old["dnsConfig"]["nameservers"])
                 .chain(items(&old["hostAliases"]).iter().map(|alias| text(&alias["ip"])))
                 .any(|ip| !strict_ip(ip).is_empty()),
+            empty_image_references: items(&old["volumes"])
+                .iter()
+                .any(|volume| given(&volume["image"]) && text(&volume["image"]["reference"]).is_empty()),
             restarts: Restarts::used_by(old),
             is_mirror: false,
         }

@@ -8,7 +8,7 @@ use super::annotations::MIRROR;
 use super::containers::is_sidecar;
 use super::update::common;
 use crate::errors::Errors;
-use crate::versions::since_1_36;
+use crate::versions::{since_1_36, since_1_37};
 use crate::{FieldError, Path, shapes};
 use engenho_apimachinery::quantity::Quantity;
 
@@ -136,6 +136,10 @@ fn with_old_resources(new: &Value, old: &Value, features: Features) -> Value {
             resources.insert(list.to_owned(), Value::Object(kept));
         }
     }
+    // Before 1.37 the claims count as changed, so a container that has any cannot be resized.
+    if let Some(claims) = new["resources"].get("claims").filter(|_| since_1_37(features)) {
+        resources.insert("claims".to_owned(), claims.clone());
+    }
     let mut container = new.clone();
     if let Some(fields) = container.as_object_mut() {
         fields.insert("resources".to_owned(), Value::Object(resources));
@@ -187,6 +191,11 @@ fn only_resources(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
         {
             spec.insert(list.to_owned(), Value::Array(containers));
         }
+    }
+    let volumes = |spec: &Value| serde_json::json!({"volumes": spec["volumes"]});
+    if since_1_37(errors.features()) && !shapes::same("PodSpec", &volumes(new), &volumes(old)) {
+        let detail = "volumes are immutable on resize when InPlacePodVerticalScalingMemoryBackedVolumes feature gate is disabled";
+        errors.forbidden(path.child("volumes"), detail);
     }
     if errors.is_empty() && !shapes::same("PodSpec", &shapes::pod_spec(&kept), &shapes::pod_spec(old)) {
         errors.forbidden(path, "only cpu and memory resources are mutable");

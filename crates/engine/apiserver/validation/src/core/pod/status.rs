@@ -14,7 +14,7 @@ use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain, qualified};
 use crate::scalars::addresses::ip_check;
 use crate::scalars::formats::user_or_group;
-use crate::versions::since_1_36;
+use crate::versions::{since_1_36, since_1_37};
 use crate::{FieldError, Path, shapes};
 
 const HEALTH_MESSAGE_BYTES_MAX: usize = 1024;
@@ -250,9 +250,13 @@ fn users(pod: &Value, list: &str, path: &Path, errors: &mut Errors) {
             errors.forbidden(path, "cannot be set for a windows pod");
             continue;
         }
-        for id in ["uid", "gid"] {
-            errors.all(user_or_group(int(&user[id])), int(&user[id]), &path.child(id));
+        let uid = int(&user["uid"]);
+        if !since_1_37(errors.features()) {
+            errors.all(user_or_group(uid), uid, &path.child("uid"));
+        } else if u32::try_from(uid).is_err() {
+            errors.invalid(path.child("uid"), uid, "must be between 0 and 4294967295, inclusive");
         }
+        errors.all(user_or_group(int(&user["gid"])), int(&user["gid"]), &path.child("gid"));
         let groups = path.child("supplementalGroups");
         for (j, group) in items(&user["supplementalGroups"]).iter().enumerate() {
             errors.all(user_or_group(int(group)), int(group), &groups.index(j));

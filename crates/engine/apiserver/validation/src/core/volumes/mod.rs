@@ -15,6 +15,7 @@ use crate::core::pod::mounts::Volumes;
 use crate::core::pod::options::Options;
 use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain};
+use crate::versions::since_1_37;
 use crate::{FieldError, Path, labels};
 use engenho_apimachinery::quantity::Quantity;
 use sources::Source;
@@ -156,7 +157,11 @@ fn one(
         "csi" => csi(value, path, errors),
         "ephemeral" => ephemeral(volume, pod, volume_path, path, errors),
         "image" => {
-            if options.is_pod && text(&value["reference"]).is_empty() {
+            let is_required = match since_1_37(errors.features()) {
+                true => !options.empty_image_references,
+                false => options.is_pod,
+            };
+            if is_required && text(&value["reference"]).is_empty() {
                 errors.required(path.child("reference"), "");
             }
             pull_policy(&value["pullPolicy"], &path.child("pullPolicy"), errors);
