@@ -80,8 +80,9 @@ pub(super) fn choose_version(wanted: Option<&str>) -> Result<KubernetesVersion, 
     let is_any = |part: &str| matches!(part, "x" | "X" | "*");
     let parts: Vec<&str> = text.trim_start_matches(['v', '~']).split('.').collect();
     let found = match parts[..] {
-        ["latest"] => KubernetesVersion::SERVED.last().copied(),
-        ["1", minor] if is_any(minor) => KubernetesVersion::SERVED.last().copied(),
+        // A preview must be named.
+        ["latest"] => Some(KubernetesVersion::DEFAULT),
+        ["1", minor] if is_any(minor) => Some(KubernetesVersion::DEFAULT),
         ["1", minor] => minor.parse().ok().and_then(served),
         ["1", minor, patch] if is_any(patch) || patch.parse::<u32>().is_ok() => minor.parse().ok().and_then(served),
         _ => None,

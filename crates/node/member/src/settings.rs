@@ -23,7 +23,11 @@ const UPGRADED_FROM_KEY: &str = "upgraded-from";
 
 /// Returns the versions that this build serves, for messages.
 pub fn served_versions() -> String {
-    Vec::from_iter(KubernetesVersion::SERVED.iter().map(ToString::to_string)).join(", ")
+    let describe = |version: &KubernetesVersion| match version.is_preview() {
+        true => format!("{version} (preview)"),
+        false => version.to_string(),
+    };
+    Vec::from_iter(KubernetesVersion::SERVED.iter().map(describe)).join(", ")
 }
 
 /// Parses a version that this build serves: a minor version, or the patch release that it reports.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use engenho_admin::Client;
 use engenho_admin::api::GetStatus;
 use engenho_admin::kubernetes::{KubernetesRequest, KubernetesUpgrade, ObjectChange};
+use engenho_features::KubernetesVersion;
 use engenho_upgrade::kubernetes::{is_unreported, stops_pods};
 use foundation::failure::FailureKind;
 use serde_json::json;
@@ -52,7 +53,13 @@ pub(crate) async fn run(
         if !yes && report.from != report.to {
             let question = "The version cannot be lowered, and binaries that do not serve it cannot run in this cluster \
                             afterwards. Pods keep running.";
-            confirm("upgrading Kubernetes", question, "type `yes` to upgrade")?;
+            let is_preview = report.to.parse().is_ok_and(KubernetesVersion::is_preview);
+            let preview = if is_preview { "This version is a preview. " } else { "" };
+            confirm(
+                "upgrading Kubernetes",
+                &format!("{preview}{question}"),
+                "type `yes` to upgrade",
+            )?;
         }
         request.dry_run = false;
         report = client.call(&request).await?;

@@ -3,7 +3,7 @@
 use engenho_admin::kubernetes::ObjectChange;
 use engenho_apimachinery::json::{items, text, texts};
 use engenho_catalog::{Catalog, Resource};
-use engenho_features::{Feature, Features};
+use engenho_features::{Feature, Features, KubernetesVersion};
 use engenho_member::announce::KubeletReport;
 use engenho_member::settings::ClusterSettings;
 use engenho_validation::Validator;
@@ -37,16 +37,36 @@ pub fn is_unreported(change: &ObjectChange) -> bool {
 
 /// Returns the changes to the served kinds and to the operator's feature gates.
 pub(crate) fn on_cluster(old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
-    let [before, after] = [old, new].map(|settings| Catalog::for_version(settings.features.version()));
+    let [before, after] = [old, new].map(|settings| Catalog::for_features(settings.features));
     let mut changes = Vec::new();
+    let version = new.features.version();
+    if version.is_preview() {
+        changes.push(format!(
+            "Kubernetes {version} is a preview: it is less tested than {}, and not known to be conformant",
+            KubernetesVersion::DEFAULT
+        ));
+    }
     for (catalog, other, effect) in [(after, before, "is now served"), (before, after, "is no longer served")] {
         for resource in catalog.resources() {
             if other
                 .resource(&resource.group, &resource.version, &resource.plural)
-                .is_none()
+                .is_some()
             {
-                changes.push(format!("{} ({}) {effect}", resource.kind, resource.api_version()));
+                continue;
             }
+            let successor = after.preferred(&resource.group, &resource.plural);
+            let advice = successor
+                .filter(|successor| successor.version != resource.version)
+                .map(|successor| {
+                    let version = successor.api_version();
+                    format!("; its objects stay, and clients, webhooks and admission policies must use {version}")
+                });
+            let advice = advice.unwrap_or_default();
+            changes.push(format!(
+                "{} ({}) {effect}{advice}",
+                resource.kind,
+                resource.api_version()
+            ));
         }
     }
     for (gate, enabled) in old.gates.iter() {
@@ -66,8 +86,11 @@ pub(crate) fn on_cluster(old: &ClusterSettings, new: &ClusterSettings) -> Vec<St
 }
 
 /// Returns the changes for the static pods of a node with this kubelet.
-pub(crate) fn on_static_pods(new: Features, node: &str, kubelet: KubeletReport) -> Vec<ObjectChange> {
-    if !new.enabled(Feature::PreventStaticPodAPIReferences) {
+pub(crate) fn on_static_pods(old: Features, new: Features, node: &str, kubelet: KubeletReport) -> Vec<ObjectChange> {
+    let refuses = |features: Features| {
+        features.version() >= KubernetesVersion::V1_36 && features.enabled(Feature::PreventStaticPodAPIReferences)
+    };
+    if refuses(old) || !refuses(new) {
         return Vec::new();
     }
     let references = kubelet.static_pod_references.unwrap_or_default();
@@ -161,7 +184,6 @@ fn grants(role: &Value, verb: &str, subresource: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use engenho_features::KubernetesVersion;
     use engenho_member::announce::StaticPodReferences;
     use serde_json::json;
 
@@ -181,14 +203,37 @@ mod tests {
             (kubelet(30), 26, "will stop 5 more"),
             (KubeletReport::default(), 1, "has not reported"),
         ] {
-            let changes = on_static_pods(new, "n1", report);
+            let changes = on_static_pods(Features::V1_34, new, "n1", report);
             assert_eq!(changes.len(), count);
             assert!(changes[count - 1].message.contains(last), "{changes:?}");
             assert!(changes.iter().all(stops_pods), "{changes:?}");
         }
-        assert!(on_static_pods(new, "n1", kubelet(0)).is_empty());
+        assert!(on_static_pods(Features::V1_34, new, "n1", kubelet(0)).is_empty());
         let allowed = new.with(Feature::PreventStaticPodAPIReferences, false);
-        assert!(on_static_pods(allowed, "n1", kubelet(1)).is_empty());
+        assert!(on_static_pods(Features::V1_34, allowed, "n1", kubelet(1)).is_empty());
+        let locked = Features::for_version(KubernetesVersion::V1_37);
+        assert_eq!(on_static_pods(allowed, locked, "n1", kubelet(1)).len(), 1);
+        assert!(on_static_pods(new, locked, "n1", KubeletReport::default()).is_empty());
+    }
+
+    #[test]
+    fn upgrade_to_a_preview_lists_replaced_apis_and_locked_gates() {
+        let gates = "HostnameOverride=false".parse().unwrap();
+        let features = Features::with_gates(KubernetesVersion::V1_36, &gates).unwrap();
+        let old = ClusterSettings {
+            features: features.with(Feature::ClusterTrustBundle, true),
+            gates,
+            ..ClusterSettings::default()
+        };
+        let changes = on_cluster(&old, &old.upgraded(KubernetesVersion::V1_37).unwrap()).join("\n");
+        for expected in [
+            "Kubernetes 1.37 is a preview",
+            "DeviceTaintRule (resource.k8s.io/v1) is now served\n",
+            "ClusterTrustBundle (certificates.k8s.io/v1beta1) is no longer served; its objects stay",
+            "HostnameOverride can no longer be set to false",
+        ] {
+            assert!(changes.contains(expected), "{changes}");
+        }
     }
 
     #[test]

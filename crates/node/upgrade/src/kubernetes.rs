@@ -105,7 +105,7 @@ pub fn upgrade<'a>(
         report.changes = impact::on_cluster(&old, &new);
         let scanning = tokio::task::spawn_blocking(move || scan(&server, old.features, new.features));
         (report.objects, report.objects_omitted) = scanning.await??;
-        report.objects = [static_pods(member, new.features), report.objects].concat();
+        report.objects = [static_pods(member, old.features, new.features), report.objects].concat();
         report.objects_omitted += report.objects.len().saturating_sub(LISTED_MAX);
         report.objects.truncate(LISTED_MAX);
         if !request.dry_run {
@@ -132,7 +132,7 @@ pub fn upgrade<'a>(
 }
 
 /// Returns the changes for static pods, according to each member's last announcement.
-fn static_pods(member: &Member, new: Features) -> Vec<ObjectChange> {
+fn static_pods(member: &Member, old: Features, new: Features) -> Vec<ObjectChange> {
     let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
     let mut changes = Vec::new();
     for (id, admitted) in view.chain().admitted() {
@@ -140,7 +140,7 @@ fn static_pods(member: &Member, new: Features) -> Vec<ObjectChange> {
             .get(id)
             .and_then(|peer| NodeAnnouncement::of(&peer.announcement).agent)
         {
-            changes.extend(impact::on_static_pods(new, &admitted.name, kubelet));
+            changes.extend(impact::on_static_pods(old, new, &admitted.name, kubelet));
         }
     }
     changes
@@ -151,7 +151,7 @@ fn static_pods(member: &Member, new: Features) -> Vec<ObjectChange> {
 fn scan(server: &ApiServer, old: Features, new: Features) -> Result<(Vec<ObjectChange>, usize)> {
     let (loopback, mut scanned) = (server.loopback(), BTreeSet::new());
     let (mut templates, mut others, mut omitted) = (Vec::new(), Vec::new(), 0);
-    for resource in Catalog::for_version(old.version()).resources() {
+    for resource in Catalog::for_features(old).resources() {
         let prefix = resource.storage_prefix();
         let is_stored_form =
             resource.is_stored() && resource.storage_group_version() == (&*resource.group, &*resource.version);

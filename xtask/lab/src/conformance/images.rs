@@ -81,7 +81,10 @@ pub(crate) fn build(
         &format!("pause:{}", tags.pause),
         pause.entrypoint(&["/pause"]).user("65535:65535"),
     );
-    add(&e2e("busybox:1.37.0-1"), from.busybox()?.image.cmd(&["sh"]));
+    add(
+        &e2e(&format!("busybox:{}", tags.busybox)),
+        from.busybox()?.image.cmd(&["sh"]),
+    );
     add(
         &e2e(&format!("nonroot:{}", tags.nonroot)),
         from.bash()?.image.cmd(&["/bin/sh"]).user("1234"),

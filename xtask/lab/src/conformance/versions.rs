@@ -8,6 +8,7 @@ pub(crate) struct SuiteVersion {
     /// Patch releases differ: 1.36.4 has 446, and later ones have 443.
     pub conformance_tests: &'static [usize],
     pub agnhost: &'static [&'static str],
+    pub busybox: &'static str,
     /// Name and tag.
     pub dnsutils: &'static str,
     pub etcd: &'static str,
@@ -31,6 +32,7 @@ impl SuiteVersion {
             34 => Self {
                 conformance_tests: &[424],
                 agnhost: &["2.56"],
+                busybox: "1.37.0-1",
                 dnsutils: "jessie-dnsutils:1.7",
                 etcd: "3.6.4-0",
                 hostpathplugin: "v1.16.1",
@@ -47,6 +49,7 @@ impl SuiteVersion {
             36 => Self {
                 conformance_tests: &[446, 443],
                 agnhost: &["2.55", "2.63.0", "2.66.1"],
+                busybox: "1.37.0-1",
                 dnsutils: "glibc-dns-testing:2.0.0",
                 etcd: "3.6.8-0",
                 hostpathplugin: "v1.17.1",
@@ -59,6 +62,14 @@ impl SuiteVersion {
                 pause: "3.10.2",
                 pets: "1.8",
                 regression: "1.5",
+            },
+            37 => Self {
+                conformance_tests: &[462],
+                busybox: "1.37.0-2",
+                dnsutils: "glibc-dns-testing:2.1.1",
+                etcd: "3.7.0-0",
+                nginx: &["1.27.0-2", "1.28.0-2"],
+                ..Self::of(KubernetesVersion::V1_36)?
             },
             _ => bail!("add Kubernetes {version} to {}", file!()),
         })
