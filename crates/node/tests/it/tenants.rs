@@ -19,7 +19,7 @@ const TEAM: &str = "/api/v1/namespaces/team";
 const ROLES: [&str; 4] = ["view", "edit", "admin", "cluster-admin"];
 
 /// Kinds that `view`, `edit` and `admin` cannot write, and that have no row in [`ways`].
-const NOT_WRITABLE: [(&str, &str); 24] = [
+const NOT_WRITABLE: [(&str, &str); 25] = [
     (
         "",
         "bindings componentstatuses endpoints limitranges nodes persistentvolumes resourcequotas",
@@ -50,7 +50,7 @@ const NOT_WRITABLE: [(&str, &str); 24] = [
     ("networking.k8s.io", "ingressclasses ipaddresses servicecidrs"),
     ("node.k8s.io", "runtimeclasses"),
     ("rbac.authorization.k8s.io", "clusterrolebindings clusterroles"),
-    ("resource.k8s.io", "deviceclasses resourceslices"),
+    ("resource.k8s.io", "deviceclasses devicetaintrules resourceslices"),
     ("revoada.engenho.io", "blocks chainwitnesses members"),
     ("scheduling.k8s.io", "priorityclasses"),
     ("sekiban.engenho.io", "imagepolicies"),
@@ -63,6 +63,7 @@ const NOT_WRITABLE: [(&str, &str); 24] = [
         "storage.k8s.io",
         "csidrivers csinodes csistoragecapacities storageclasses volumeattachments volumeattributesclasses",
     ),
+    ("storagemigration.k8s.io", "storageversionmigrations"),
     ("tameshi.engenho.io", "receipts"),
 ];
 

@@ -28,7 +28,7 @@ mod properties;
 
 use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::declared;
-use engenho_features::Features;
+use engenho_features::{Feature, Features};
 use fields::Fields;
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ impl Defaulter {
         Self { features }
     }
 
-    /// Returns the feature gates. The served versions all have the same defaults.
+    /// Returns the feature gates.
     pub fn features(&self) -> Features {
         self.features
     }
@@ -63,6 +63,19 @@ impl Defaulter {
         let Value::Object(map) = object else { return };
         if let Some(rules) = rules(group, version, plural) {
             rules(map);
+        }
+        self.apply_gated(group, plural, object);
+    }
+
+    /// Applies the part of [`Defaulter::apply`] that depends on a feature gate. An object that was stored while the gate
+    /// was off lacks these defaults.
+    pub fn apply_gated(&self, group: &str, plural: &str, object: &mut Value) {
+        let Value::Object(map) = object else { return };
+        let is_on = |feature| self.features.enabled(feature);
+        match (group, plural) {
+            ("apps", "statefulsets") if is_on(Feature::MaxUnavailableStatefulSet) => workloads::max_unavailable(map),
+            ("storage.k8s.io", "csidrivers") if is_on(Feature::VolumeLimitScaling) => storage::driver_requirement(map),
+            _ => {}
         }
     }
 

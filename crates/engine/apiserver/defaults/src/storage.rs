@@ -83,6 +83,13 @@ pub(crate) fn csi_driver(driver: &mut Fields) {
     }
 }
 
+/// Defaults the `preventPodSchedulingIfMissing` of a CSIDriver.
+pub(crate) fn driver_requirement(driver: &mut Fields) {
+    if let Some(spec) = object(driver, "spec") {
+        set_if_missing(spec, "preventPodSchedulingIfMissing", false);
+    }
+}
+
 /// Applies the volume source defaults to the `inlineVolumeSpec` of a VolumeAttachment.
 pub(crate) fn volume_attachment(attachment: &mut Fields) {
     if let Some(spec) = object(attachment, "spec")

@@ -94,6 +94,16 @@ fn rolling_update(strategy: &mut Fields) -> Option<&mut Fields> {
     }
 }
 
+/// Defaults the `maxUnavailable` of a StatefulSet that has `rollingUpdate`.
+pub(crate) fn max_unavailable(set: &mut Fields) {
+    if let Some(strategy) = object(set, "spec").and_then(|spec| object(spec, "updateStrategy"))
+        && text(strategy, "type") == ROLLING
+        && let Some(rolling) = object(strategy, "rollingUpdate")
+    {
+        set_if_missing(rolling, "maxUnavailable", 1);
+    }
+}
+
 /// Applies the defaults of a StatefulSet.
 pub(crate) fn stateful_set(set: &mut Fields) {
     let Some(spec) = object_or_insert(set, "spec") else {

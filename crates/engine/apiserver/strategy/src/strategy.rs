@@ -137,6 +137,8 @@ impl<'a> Strategy<'a> {
     pub fn normalize_stored(&self, object: &mut Value) {
         if let Some(schema) = self.schema() {
             round_trip::normalized(object, &schema);
+            // Otherwise the next update would seem to change the spec.
+            Defaulter::new(self.features).apply_gated(&self.resource.group, &self.resource.plural, object);
         }
     }
 

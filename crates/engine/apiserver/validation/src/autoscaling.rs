@@ -1,7 +1,7 @@
 //! HorizontalPodAutoscaler validation, for `autoscaling/v1` and `autoscaling/v2`.
 
 use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text};
-use engenho_features::Features;
+use engenho_features::{Feature, Features};
 use serde_json::{Value, json};
 
 use crate::core::resource_names::container_name;
@@ -42,26 +42,32 @@ struct Options {
 
 /// Validates a HorizontalPodAutoscaler on create.
 pub(crate) fn create(object: &Value, features: Features) -> Errors {
-    spec(object, options(object, None), features)
+    spec(object, options(object, None, features), features)
 }
 
 /// Validates a HorizontalPodAutoscaler update.
 pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
-    spec(new, options(new, Some(old)), features)
+    spec(new, options(new, Some(old), features), features)
 }
 
 /// Validates a status update.
 pub(crate) fn update_status(new: &Value, _old: &Value, _features: Features) -> Errors {
     let path = Path::Root.child("status");
-    ["currentReplicas", "desiredReplicas"]
+    let mut errors: Errors = ["currentReplicas", "desiredReplicas"]
         .iter()
         .flat_map(|key| not_negative(&new["status"][*key], &path.child(key)))
-        .collect()
+        .collect();
+    let conditions = path.child("conditions");
+    for (i, condition) in items(&new["status"]["conditions"]).iter().enumerate() {
+        let key = "observedGeneration";
+        errors.extend(not_negative(&condition[key], &conditions.index(i).child(key)));
+    }
+    errors
 }
 
-fn options(new: &Value, old: Option<&Value>) -> Options {
+fn options(new: &Value, old: Option<&Value>, features: Features) -> Options {
     let mut options = Options {
-        replicas_min: 1,
+        replicas_min: i64::from(!features.enabled(Feature::HPAScaleToZero)),
         target: ReferenceOptions {
             no_group: text(&new["spec"]["scaleTargetRef"]["kind"]) == "ReplicationController",
             any_version: false,
@@ -391,6 +397,11 @@ mod tests {
         let zero = autoscaler(json!({"minReplicas": 0}));
         assert_eq!(fields(&zero), ["spec.minReplicas", "spec.metrics"]);
         assert_eq!(update(&zero, &zero, Features::V1_34).len(), 1);
+        let errors = create(&zero, Features::V1_34.with(Feature::HPAScaleToZero, true));
+        assert_eq!(
+            Vec::from_iter(errors.iter().map(|error| &error.field)),
+            ["spec.metrics"]
+        );
     }
 
     #[test]

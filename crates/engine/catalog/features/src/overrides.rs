@@ -15,6 +15,8 @@ const SWITCHABLE: &[Feature] = &[
     Feature::CRDObservedGenerationTracking,
     Feature::ChangeContainerStatusOnKubeletRestart,
     Feature::ClearingNominatedNodeNameAfterBinding,
+    Feature::ClusterTrustBundle,
+    Feature::ClusterTrustBundleProjection,
     Feature::ComponentFlagz,
     Feature::ComponentStatusz,
     Feature::ConstrainedImpersonation,
@@ -22,6 +24,7 @@ const SWITCHABLE: &[Feature] = &[
     Feature::CustomCPUCFSQuotaPeriod,
     Feature::DRAConsumableCapacity,
     Feature::DRADeviceBindingConditions,
+    Feature::DRADeviceTaintRules,
     Feature::DRADeviceTaints,
     Feature::DRAExtendedResource,
     Feature::DRAPartitionableDevices,
@@ -30,16 +33,21 @@ const SWITCHABLE: &[Feature] = &[
     Feature::EnvFiles,
     Feature::ExtendWebSocketsToKubelet,
     Feature::HPAConfigurableTolerance,
+    Feature::HPAGeneration,
+    Feature::HPAScaleToZero,
     Feature::HostnameOverride,
     Feature::InPlacePodLevelResourcesVerticalScaling,
     Feature::InPlacePodVerticalScalingInitContainers,
     Feature::KubeletCrashLoopBackOffMax,
     Feature::KubeletEnsureSecretPulledImages,
+    Feature::MaxUnavailableStatefulSet,
     Feature::MutableCSINodeAllocatableCount,
     Feature::MutablePodResourcesForSuspendedJobs,
     Feature::MutableSchedulingDirectivesForSuspendedJobs,
     Feature::NodeDeclaredFeatures,
     Feature::NominatedNodeNameForExpectation,
+    Feature::PersistentVolumeClaimUnusedSinceTime,
+    Feature::PodCertificateRequest,
     Feature::PodTopologyLabelsAdmission,
     Feature::PreventStaticPodAPIReferences,
     Feature::RelaxedServiceNameValidation,
@@ -47,7 +55,10 @@ const SWITCHABLE: &[Feature] = &[
     Feature::ResourceHealthStatusMessage,
     Feature::RestartAllContainersOnContainerExits,
     Feature::ServiceCIDRStatusFieldWiping,
+    Feature::StorageCapacityScoring,
+    Feature::StorageVersionMigrator,
     Feature::StrictIPCIDRValidation,
+    Feature::VolumeLimitScaling,
 ];
 
 /// The gates whose controllers need permissions that the bootstrap roles have only from 1.36.
@@ -62,6 +73,8 @@ const NEED_ROLES_OF_1_36: &[Feature] = &[
 
 /// Upstream's dependencies between unlocked gates that can be on: the first of a pair needs the second.
 const DEPENDENCIES: &[(Feature, Feature)] = &[
+    (Feature::ClusterTrustBundleProjection, Feature::ClusterTrustBundle),
+    (Feature::DRADeviceTaintRules, Feature::DRADeviceTaints),
     (Feature::ExtendWebSocketsToKubelet, Feature::NodeDeclaredFeatures),
     (
         Feature::InPlacePodLevelResourcesVerticalScaling,

@@ -1,4 +1,4 @@
-//! Declarations of the kinds of `storage.k8s.io`.
+//! Declarations of the kinds of `storage.k8s.io` and `storagemigration.k8s.io`.
 
 #[doc(hidden)]
 #[macro_export]
@@ -24,17 +24,8 @@ macro_rules! declared_storage_kinds {
                 hooks: None,
             }
 
-            ("storagemigration.k8s.io", "v1", "storageversionmigrations") {
-                strategy: &Kind::DEFAULT,
-                defaults: None,
-                validation: Validation::NONE,
-                warnings: Warnings::NONE,
-                table: None,
-                hooks: None,
-            }
-
             ("storage.k8s.io", "v1", "csinodes") {
-                strategy: &storage::CSI_REPORT,
+                strategy: &storage::CSI_NODE,
                 defaults: None,
                 validation: Validation {
                     create: Some(storage::csi::create_node),
@@ -103,6 +94,19 @@ macro_rules! declared_storage_kinds {
                 },
                 warnings: Warnings::NONE,
                 table: Some(storage::attributes_class),
+                hooks: None,
+            }
+
+            ("storagemigration.k8s.io", "v1", "storageversionmigrations") {
+                strategy: &storage::VERSION_MIGRATION,
+                defaults: None,
+                validation: Validation {
+                    create: Some(storage::migration::create),
+                    update: Some(storage::migration::update),
+                    subresources: &[("status", storage::migration::update_status)],
+                },
+                warnings: Warnings::NONE,
+                table: Some(storage::version_migration),
                 hooks: None,
             }
         }

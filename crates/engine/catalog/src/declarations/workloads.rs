@@ -231,11 +231,15 @@ macro_rules! declared_workloads_kinds {
             }
 
             ("resource.k8s.io", "v1", "devicetaintrules") {
-                strategy: &Kind::DEFAULT,
+                strategy: &resource::DEVICE_TAINT_RULE,
                 defaults: None,
-                validation: Validation::NONE,
+                validation: Validation {
+                    create: Some(resource::taint_rules::create),
+                    update: Some(resource::taint_rules::update),
+                    subresources: &[("status", resource::taint_rules::update_status)],
+                },
                 warnings: Warnings::NONE,
-                table: None,
+                table: Some(misc::device_taint_rule),
                 hooks: None,
             }
 

@@ -3,7 +3,7 @@
 use engenho_apimachinery::json::count;
 use serde_json::Value;
 
-use super::format::{int_or_string, or_unset};
+use super::format::{int_or_string, labels, or_none, or_unset};
 use super::{Row, age};
 use crate::base::object;
 
@@ -98,6 +98,21 @@ pub(super) fn admission_policy_binding(row: &Row<'_>) -> Vec<Value> {
 
 pub(super) fn name_and_age(row: &Row<'_>) -> Vec<Value> {
     vec![row.name(), row.age()]
+}
+
+pub(super) fn device_taint_rule(row: &Row<'_>) -> Vec<Value> {
+    let added = match row.text("spec.taint.timeAdded") {
+        "" => String::new(),
+        time => row.since(time),
+    };
+    vec![
+        row.name(),
+        row.text("spec.taint.key").into(),
+        row.text("spec.taint.value").into(),
+        row.text("spec.taint.effect").into(),
+        added.into(),
+        row.age(),
+    ]
 }
 
 pub(super) fn resource_claim(row: &Row<'_>) -> Vec<Value> {
@@ -239,6 +254,24 @@ pub(super) fn signing_request(row: &Row<'_>) -> Vec<Value> {
         row.text("spec.username").into(),
         duration.into(),
         states.join(",").into(),
+    ]
+}
+
+pub(super) fn trust_bundle(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), or_none(row.text("spec.signerName"))]
+}
+
+pub(super) fn pod_certificate_request(row: &Row<'_>) -> Vec<Value> {
+    // The only condition is Issued, Denied or Failed.
+    let state = row.at("status.conditions")[0]["type"].as_str().unwrap_or("Pending");
+    vec![
+        row.name(),
+        row.text("spec.podName").into(),
+        row.text("spec.serviceAccountName").into(),
+        row.text("spec.nodeName").into(),
+        row.text("spec.signerName").into(),
+        state.into(),
+        labels(row.at("spec.unverifiedUserAnnotations")),
     ]
 }
 

@@ -68,3 +68,16 @@ fn or(row: &Row<'_>, path: &str, otherwise: &str) -> Value {
         text => text.into(),
     }
 }
+
+pub(super) fn version_migration(row: &Row<'_>) -> Vec<Value> {
+    let resource = match (row.text("spec.resource.resource"), row.text("spec.resource.group")) {
+        (resource, "") => resource.to_owned(),
+        (resource, group) => format!("{resource}.{group}"),
+    };
+    let conditions = row.at("status.conditions").as_array().into_iter().flatten();
+    let status = conditions
+        .filter(|condition| condition["status"] == "True")
+        .filter_map(|condition| condition["type"].as_str())
+        .rfind(|kind| matches!(*kind, "Running" | "Failed" | "Succeeded"));
+    vec![row.name(), resource.into(), status.unwrap_or("Unknown").into()]
+}

@@ -6,6 +6,7 @@ use engenho_patch::meta;
 use serde_json::{Value, json};
 
 use crate::gate::Gate;
+use crate::generation::Generation;
 use crate::kind::{Kind, Status, Subresource};
 use crate::{hpa, json};
 
@@ -24,12 +25,14 @@ pub(super) const V2: Kind = Kind {
         Feature::HPAConfigurableTolerance,
         &["spec.behavior.scaleUp|scaleDown.tolerance"],
     )],
+    on_write: Some(|new, old, features| set_generation(new, old, features, |_| {})),
     canonicalize: Some(|autoscaler, _| hpa::drop_annotations(autoscaler)),
     ..Kind::WITH_STATUS
 };
 
 pub(super) const V1: Kind = Kind {
     status: Status::Reset(|| json!({"currentReplicas": 0, "desiredReplicas": 0})),
+    on_write: Some(|new, old, features| set_generation(new, old, features, hpa::v1_to_v2)),
     on_create: Some(|autoscaler, _| {
         restore_annotations(autoscaler, &Value::Null, &STATUS_ANNOTATIONS);
         Vec::new()
@@ -43,6 +46,21 @@ pub(super) const V1: Kind = Kind {
     for_validation: Some(hpa::v1_to_v2),
     ..Kind::DEFAULT
 };
+
+/// Tracks changes of the spec in its v2 form, which `to_v2` produces. `old` is null on create.
+fn set_generation(new: &mut Value, old: &Value, features: Features, to_v2: fn(&mut Value)) {
+    if !features.enabled(Feature::HPAGeneration) {
+        return;
+    }
+    if old.is_null() {
+        return Generation::SPEC.start(new);
+    }
+    let mut converted = [new.clone(), old.clone()];
+    converted.iter_mut().for_each(to_v2);
+    let [after, before] = &mut converted;
+    Generation::SPEC.advance(after, before);
+    json::restore(new, after, "metadata.generation");
+}
 
 /// Converts a v1 object to the form in which it is read back from storage.
 fn round_trip(autoscaler: &mut Value, features: Features) {

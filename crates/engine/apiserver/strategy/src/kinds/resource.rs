@@ -13,6 +13,7 @@ use crate::{Request, json};
 
 /// The label of namespaces whose claims may have admin access to devices.
 const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
+const SLICE_TAINTS: &str = "spec.devices.*.taints.*";
 
 pub(super) const DEVICE_CLASS: Kind = Kind {
     generation: Generation::SPEC,
@@ -48,6 +49,17 @@ const RESOURCE_CLAIM_1_36: Kind = Kind {
         Gate::new(
             Feature::DRADeviceBindingConditions,
             &["status.allocation.devices.results.*.bindingConditions|bindingFailureConditions"],
+        ),
+        Gate::new(
+            Feature::DRADerivedAttributes,
+            &[
+                "spec.devices.requests.*.exactly.derivedAttributes",
+                "spec.devices.requests.*.firstAvailable.*.derivedAttributes",
+            ],
+        ),
+        Gate::new(
+            Feature::DRAOptionalNodeOperations,
+            &["status.allocation.devices.results.*.skipNodeOperations"],
         ),
     ],
     subresources: &[Subresource {
@@ -131,6 +143,13 @@ const RESOURCE_CLAIM_TEMPLATE_1_36: Kind = Kind {
                 "spec.spec.devices.requests.*.firstAvailable.*.capacity",
             ],
         ),
+        Gate::new(
+            Feature::DRADerivedAttributes,
+            &[
+                "spec.spec.devices.requests.*.exactly.derivedAttributes",
+                "spec.spec.devices.requests.*.firstAvailable.*.derivedAttributes",
+            ],
+        ),
     ],
     ..RESOURCE_CLAIM_TEMPLATE_1_34
 };
@@ -147,7 +166,7 @@ const RESOURCE_CLAIM_TEMPLATE_1_34: Kind = Kind {
     ..Kind::DEFAULT
 };
 
-const SLICE_GATES: [Gate; 6] = [
+const SLICE_GATES: &[Gate] = &[
     Gate::new(Feature::DRADeviceTaints, &["spec.devices.*.taints"]),
     Gate::new(
         Feature::DRAPartitionableDevices,
@@ -169,8 +188,14 @@ const SLICE_GATES: [Gate; 6] = [
     ),
     Gate::new(
         Feature::DRANodeAllocatableResources,
-        &["spec.devices.*.nodeAllocatableResourceMappings"],
+        &["spec.devices.*.nodeAllocatableResourceMappings|nodeAllocatableResources"],
     ),
+    Gate::new(
+        Feature::DRADeviceCompatibilityGroups,
+        &["spec.devices.*.consumesCounters.*.compatibilityGroups"],
+    ),
+    Gate::new(Feature::DRAOptionalNodeOperations, &["spec.skipNodeOperations"]),
+    Gate::new(Feature::DRAPartitionableDevicesType, &["spec.partitionTypeAttribute"]),
     Gate::new(
         Feature::DRAListTypeAttributes,
         &["spec.devices.*.attributes.*.bools|ints|strings|versions"],
@@ -180,12 +205,12 @@ const SLICE_GATES: [Gate; 6] = [
 /// Disabled fields are dropped after the generation is set, so they increment it, as upstream.
 pub(super) const RESOURCE_SLICE: Kind = Kind {
     generation: Generation::SPEC,
-    on_write: Some(|new, old, features| gate::apply_all(&SLICE_GATES, new, old, features)),
+    on_write: Some(|new, old, features| gate::apply_all(SLICE_GATES, new, old, features)),
     on_create: Some(|slice, request| {
-        stamp_taints(slice, request);
+        stamp_taints(slice, SLICE_TAINTS, request);
         Vec::new()
     }),
-    on_update: Some(|slice, _, request| stamp_taints(slice, request)),
+    on_update: Some(|slice, _, request| stamp_taints(slice, SLICE_TAINTS, request)),
     selectable: Selectable {
         unsupported: |resource, label| {
             let version = resource.api_version();
@@ -196,9 +221,34 @@ pub(super) const RESOURCE_SLICE: Kind = Kind {
     ..Kind::DEFAULT
 };
 
-/// Defaults the `timeAdded` of device taints, from which `tolerationSeconds` is counted.
-fn stamp_taints(slice: &mut Value, request: &Request<'_>) {
-    json::for_each(slice, "spec.devices.*.taints.*", &mut |taint| {
+/// The beta version, which is served before 1.37, accepts an update without a resourceVersion.
+pub(super) const DEVICE_TAINT_RULE: Kind = Kind {
+    variant: Some(|features| (features.version() < KubernetesVersion::V1_37).then_some(&DEVICE_TAINT_RULE_BETA)),
+    unconditional_update: false,
+    ..DEVICE_TAINT_RULE_BETA
+};
+
+const DEVICE_TAINT_RULE_BETA: Kind = Kind {
+    generation: Generation::SPEC,
+    on_create: Some(|rule, request| {
+        stamp_taints(rule, "spec.taint", request);
+        Vec::new()
+    }),
+    on_update: Some(|new, old, request| {
+        // Tolerations count from the start of the effect.
+        let [after, before] = [&*new, old].map(|rule| &rule["spec"]["taint"]);
+        if after["effect"] != before["effect"] && after["timeAdded"] == before["timeAdded"] {
+            json::remove(new, "spec.taint.timeAdded");
+        }
+        stamp_taints(new, "spec.taint", request);
+    }),
+    subresources: &[Subresource::STATUS_ONLY],
+    ..Kind::WITH_STATUS
+};
+
+/// Defaults the `timeAdded` of the device taints at `pattern`, from which `tolerationSeconds` is counted.
+fn stamp_taints(object: &mut Value, pattern: &str, request: &Request<'_>) {
+    json::for_each(object, pattern, &mut |taint| {
         if taint["timeAdded"].is_null() {
             json::set(taint, "timeAdded", request.now);
         }

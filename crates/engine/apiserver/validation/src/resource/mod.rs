@@ -7,3 +7,4 @@ mod common;
 mod shapes;
 pub(crate) mod slices;
 mod status;
+pub(crate) mod taint_rules;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_int, optional_text, text};
+use engenho_features::Feature;
 use serde_json::Value;
 
 use super::options::Options;
@@ -56,7 +57,8 @@ pub(super) fn pod(spec: &Value, options: Options, path: &Path, errors: &mut Erro
     windows::options(&context["windowsOptions"], &path.child("windowsOptions"), errors);
     app_armor(&context["appArmorProfile"], &path.child("appArmorProfile"), errors);
     choice(context, "supplementalGroupsPolicy", &["Merge", "Strict"], path, errors);
-    let policies: &[&str] = match options.any_selinux_change_policy {
+    let allows_mount_option = options.any_selinux_change_policy || errors.features().enabled(Feature::SELinuxMount);
+    let policies: &[&str] = match allows_mount_option {
         true => &["MountOption", "Recursive"],
         false => &["Recursive"],
     };
