@@ -172,9 +172,8 @@ impl ServedApis {
                 catalog.insert(Arc::new(resource));
             }
         }
-        let (group, version) = (crate::resource_metrics::GROUP, crate::resource_metrics::VERSION);
-        if has_usage && catalog.group_version(group, version).is_none() {
-            for resource in crate::resource_metrics::resources() {
+        if has_usage && catalog.group(crate::resource_metrics::GROUP).is_none() {
+            for resource in crate::resource_metrics::resources(builtin.kubernetes_version()) {
                 catalog.insert(Arc::new(resource));
             }
         }

@@ -5,28 +5,38 @@ use std::sync::Arc;
 use engenho_catalog::openapi::{API_VERSION, KIND};
 use engenho_catalog::resource::{CustomSchema, Published, SchemaSource};
 use engenho_catalog::schema::Dialect;
-use engenho_catalog::{Node, Resource, Str, Verb};
+use engenho_catalog::{KubernetesVersion, Node, Resource, Str, Verb};
 use serde_json::{Value, json};
 
 /// The API group.
 pub(crate) const GROUP: &str = "metrics.k8s.io";
-/// The API version.
-pub(crate) const VERSION: &str = "v1beta1";
+/// The API versions, which have the same fields, and the first served Kubernetes version of each.
+const VERSIONS: [(&str, KubernetesVersion); 2] =
+    [("v1", KubernetesVersion::V1_37), ("v1beta1", KubernetesVersion::V1_34)];
 
 const METADATA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// Returns the API's resources, `nodes` and `pods`.
-pub(crate) fn resources() -> [Resource; 2] {
-    [
-        resource("nodes", "NodeMetrics", "NodeMetricsList", false),
-        resource("pods", "PodMetrics", "PodMetricsList", true),
-    ]
+/// Returns the API's resources, `nodes` and `pods`, in each version that a Kubernetes version has.
+pub(crate) fn resources(kubernetes: KubernetesVersion) -> impl Iterator<Item = Resource> {
+    let versions = VERSIONS.into_iter().filter(move |(_, since)| *since <= kubernetes);
+    versions.flat_map(|(version, _)| {
+        [
+            resource(version, "nodes", "NodeMetrics", "NodeMetricsList", false),
+            resource(version, "pods", "PodMetrics", "PodMetricsList", true),
+        ]
+    })
 }
 
-fn resource(plural: &'static str, kind: &'static str, list_kind: &'static str, namespaced: bool) -> Resource {
+fn resource(
+    version: &'static str,
+    plural: &'static str,
+    kind: &'static str,
+    list_kind: &'static str,
+    namespaced: bool,
+) -> Resource {
     Resource {
         group: GROUP.into(),
-        version: VERSION.into(),
+        version: version.into(),
         plural: plural.into(),
         singular: Str::default(),
         kind: kind.into(),
@@ -41,14 +51,17 @@ fn resource(plural: &'static str, kind: &'static str, list_kind: &'static str, n
         schema: SchemaSource::Owned(Arc::new(CustomSchema {
             node: Node::default(),
             list_kind: list_kind.into(),
-            published: Box::new(Kind(kind)),
+            published: Box::new(Kind { version, kind }),
         })),
     }
 }
 
 /// The OpenAPI schema of NodeMetrics or PodMetrics.
 #[derive(Debug)]
-struct Kind(&'static str);
+struct Kind {
+    version: &'static str,
+    kind: &'static str,
+}
 
 impl Published for Kind {
     fn render(&self, dialect: Dialect) -> Value {
@@ -69,10 +82,10 @@ impl Published for Kind {
                 "timestamp": {"type": "string", "format": "date-time", "description": "Time of the sample."},
                 "window": text("Interval over which CPU usage was measured, ending at the timestamp."),
             },
-            "x-kubernetes-group-version-kind": [{"group": GROUP, "version": VERSION, "kind": self.0}],
+            "x-kubernetes-group-version-kind": [{"group": GROUP, "version": self.version, "kind": self.kind}],
         });
         let properties = &mut schema["properties"];
-        if self.0 == "NodeMetrics" {
+        if self.kind == "NodeMetrics" {
             properties["usage"] = usage;
         } else {
             properties["containers"] = json!({

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use engenho_apiserver::body::{Body, full};
 use engenho_apiserver::outbound::{Destination, Outbound, OutboundError};
 use engenho_apiserver::{ApiServer, Deps, Identity, Options};
+use engenho_features::{Features, KubernetesVersion};
 use engenho_store::StoreClient;
 use http::{Request, Response};
 use parking_lot::Mutex;
@@ -52,6 +53,10 @@ struct Cluster {
 impl Cluster {
     /// Creates four nodes. The Ready condition of `silent` is Unknown, and the kubelet of `deaf` drops connections.
     async fn new() -> Self {
+        Self::with_features(Features::V1_34).await
+    }
+
+    async fn with_features(features: Features) -> Self {
         let world = World::new().await;
         for name in ["n1", "n2", "deaf", "silent"] {
             let node =
@@ -79,7 +84,7 @@ impl Cluster {
         let client = StoreClient::new(world.store.clone(), world.consensus.clone());
         let api = ApiServer::new(Deps {
             outbound: Some(kubelets.clone()),
-            ..deps(client, Options::new(engenho_features::Features::V1_34))
+            ..deps(client, Options::new(features))
         });
         Self { world, api, kubelets }
     }
@@ -221,4 +226,22 @@ async fn built_in_api_is_served_until_an_api_service_replaces_it() {
         .await;
     assert_eq!(code, 503, "the APIService is not available yet");
     assert!(cluster.kubelets.calls.lock().is_empty());
+}
+
+#[tokio::test]
+async fn v1_is_preferred_from_1_37_and_equals_v1beta1() {
+    let path = "/apis/metrics.k8s.io/v1/namespaces/default/pods/n1-x";
+    let before = Cluster::with_features(Features::for_version(KubernetesVersion::V1_36)).await;
+    assert_eq!(before.send_request(path, "application/json").await.0, 404);
+    let cluster = Cluster::with_features(Features::for_version(KubernetesVersion::V1_37)).await;
+    let (_, group) = cluster.send_request("/apis/metrics.k8s.io", "application/json").await;
+    assert_eq!(group["preferredVersion"]["groupVersion"], "metrics.k8s.io/v1");
+    let (_, stable) = cluster.send_request(path, "application/json").await;
+    let (_, beta) = cluster
+        .send_request(&path.replace("/v1/", "/v1beta1/"), "application/json")
+        .await;
+    assert_eq!(stable["apiVersion"], "metrics.k8s.io/v1");
+    assert_eq!(beta["apiVersion"], "metrics.k8s.io/v1beta1");
+    assert!(stable["containers"].is_array(), "{stable}");
+    assert_eq!(stable["containers"], beta["containers"]);
 }

@@ -11,7 +11,7 @@ use crate::resource_metrics::resources;
 #[test]
 fn openapi_document_includes_the_metrics_kinds() {
     let mut catalog = Catalog::for_version(KubernetesVersion::V1_34).clone();
-    for resource in resources() {
+    for resource in resources(KubernetesVersion::V1_34) {
         catalog.insert(Arc::new(resource));
     }
     let document =
