@@ -279,7 +279,7 @@ pub(crate) fn by_average(tolerance: Tolerance, replicas: i32, milli: i64, target
     } else {
         (milli as f64 / target_milli as f64).ceil() as i32
     };
-    (wanted, (milli as f64 / f64::from(replicas)).ceil() as i64)
+    (wanted, (milli as f64 / f64::from(replicas.max(1))).ceil() as i64)
 }
 
 /// Returns each Pod's request for a resource in milli-units, for one container or for all.

@@ -134,7 +134,7 @@ impl HpaController {
     async fn decide(&self, key: &Key, autoscaler: &HorizontalPodAutoscaler, scale: &Scale) -> Decision {
         let spec = autoscaler.spec.clone();
         let (mut pods, mut input) = (Vec::new(), Input::Unneeded);
-        if plan::needs_metrics(&spec, scale.wanted()) {
+        if plan::needs_metrics(autoscaler, scale.wanted(), self.objects.features()) {
             input = match self.select(key, scale.selector()) {
                 Ok(selected) => {
                     pods = selected;
@@ -228,7 +228,8 @@ impl Reconciler for HpaController {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
-        let Some(autoscaler) = self.context.cache.get::<HorizontalPodAutoscaler>(key) else {
+        let features = self.objects.features();
+        let Some(mut autoscaler) = self.context.cache.get::<HorizontalPodAutoscaler>(key) else {
             self.known.lock().remove(key);
             return Ok(Requeue::OnChange);
         };
@@ -246,7 +247,7 @@ impl Reconciler for HpaController {
             Ok(scale) => scale,
             Err(error) => {
                 self.recorder.warning(&*autoscaler, "FailedGetScale", error.to_string());
-                let status = plan::unreachable(&autoscaler, &error.to_string(), self.context.now_unix_ms());
+                let status = plan::unreachable(&autoscaler, &error.to_string(), features, self.context.now_unix_ms());
                 self.write(&autoscaler, status).await?;
                 return Ok(Requeue::After(SYNC_PERIOD));
             }
@@ -259,11 +260,19 @@ impl Reconciler for HpaController {
         } = self.decide(key, &autoscaler, &scale).await;
         record_events(&self.recorder, &*autoscaler, events);
         if let Some((to, reason)) = rescale {
+            if to == 0 {
+                // The condition comes first. If it were lost after the rescale, the target would stay at zero.
+                let mut marked = HorizontalPodAutoscaler::clone(&autoscaler);
+                plan::set_scaled_to_zero(&mut status, true, features, self.context.now_unix_ms());
+                marked.status = Some(status.clone());
+                autoscaler = Arc::new(self.objects.replace_status(&marked).await?);
+            }
             let refused = self.rescale(key, &autoscaler, scale, to).await.err();
             let now = self.context.now_unix_ms();
             plan::rescaled(&mut status, to, refused.as_deref(), now);
             match refused {
                 None => {
+                    plan::set_scaled_to_zero(&mut status, to == 0, features, now);
                     let message = format!("New size: {to}; reason: {reason}");
                     self.recorder.normal(&*autoscaler, "SuccessfulRescale", message);
                     let behavior = autoscaler.spec.behavior.as_ref();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use engenho_controller_runtime::times;
-use engenho_features::Features;
+use engenho_features::{Feature, Features, KubernetesVersion};
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerSpec,
     HorizontalPodAutoscalerStatus, MetricStatus,
@@ -13,6 +13,9 @@ use k8s_openapi::api::core::v1::Pod;
 use super::behavior::{Bounds, History};
 use super::proposal::{Sample, propose};
 use crate::events::PlannedEvent;
+
+/// The condition that tells a target that the HPA scaled to zero from one that a user stopped.
+const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// Inputs of [`decide`].
 #[derive(Clone, Copy)]
@@ -53,9 +56,62 @@ fn min(spec: &HorizontalPodAutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
 }
 
-/// Returns whether `current` is within the HPA's bounds, so that metrics decide.
-pub(crate) fn needs_metrics(spec: &HorizontalPodAutoscalerSpec, current: i32) -> bool {
-    (min(spec)..=spec.max_replicas).contains(&current)
+/// Returns whether `current` is within the HPA's bounds and scaling is enabled, so that metrics decide.
+pub(crate) fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, current: i32, features: Features) -> bool {
+    let spec = &autoscaler.spec;
+    (min(spec)..=spec.max_replicas).contains(&current) && !is_stopped(autoscaler, current, features)
+}
+
+fn tracks_zero(features: Features) -> bool {
+    features.enabled(Feature::HPAScaleToZero) && features.version() >= KubernetesVersion::V1_36
+}
+
+fn is_scaled_to_zero(status: &HorizontalPodAutoscalerStatus) -> bool {
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.any(|condition| condition.type_ == SCALED_TO_ZERO && condition.status == "True")
+}
+
+/// Returns whether someone else scaled the target to zero, which disables scaling.
+fn is_stopped(autoscaler: &HorizontalPodAutoscaler, current: i32, features: Features) -> bool {
+    let is_own = if features.version() >= KubernetesVersion::V1_36 {
+        tracks_zero(features) && autoscaler.status.as_ref().is_some_and(is_scaled_to_zero)
+    } else {
+        min(&autoscaler.spec) == 0
+    };
+    current == 0 && !is_own
+}
+
+/// Records whether the HPA has scaled its target to zero. Without the feature, removes the condition.
+pub(crate) fn set_scaled_to_zero(
+    status: &mut HorizontalPodAutoscalerStatus,
+    is_zero: bool,
+    features: Features,
+    now: u64,
+) {
+    if !tracks_zero(features) {
+        if let Some(conditions) = &mut status.conditions {
+            conditions.retain(|condition| condition.type_ != SCALED_TO_ZERO);
+        }
+        return;
+    }
+    let reason_message = if is_zero {
+        ("ScaledToZero", "the HPA controller scaled the workload to zero")
+    } else {
+        (
+            "NotScaledToZero",
+            "the HPA controller did not scale the workload to zero",
+        )
+    };
+    set(status, SCALED_TO_ZERO, is_zero, reason_message, now);
+}
+
+/// Returns the stored status, as the start of the next one.
+fn observed(autoscaler: &HorizontalPodAutoscaler, features: Features) -> HorizontalPodAutoscalerStatus {
+    let mut status = autoscaler.status.clone().unwrap_or_default();
+    if features.enabled(Feature::HPAGeneration) {
+        status.observed_generation = autoscaler.metadata.generation;
+    }
+    status
 }
 
 /// Sets a condition. `lastTransitionTime` changes only when the status does.
@@ -90,7 +146,7 @@ pub(crate) fn set(
 /// Computes the status, the Events and any rescale.
 pub(crate) fn decide(view: View<'_>, input: Input, history: &mut History) -> Decision {
     let spec = &view.autoscaler.spec;
-    let mut status = view.autoscaler.status.clone().unwrap_or_default();
+    let mut status = observed(view.autoscaler, view.features);
     let reason_message = (
         "SucceededGetScale",
         "the HPA controller was able to get the target's current scale",
@@ -98,6 +154,10 @@ pub(crate) fn decide(view: View<'_>, input: Input, history: &mut History) -> Dec
     set(&mut status, "AbleToScale", true, reason_message, view.now);
     status.current_replicas = Some(view.current);
     status.current_metrics = None;
+    // Left true, the condition would undo a user's later scale to zero.
+    if is_scaled_to_zero(&status) && (view.current != 0 || !tracks_zero(view.features)) {
+        set_scaled_to_zero(&mut status, false, view.features, view.now);
+    }
     history.begin(view.current, view.now);
     let (min, max) = (min(spec), spec.max_replicas);
     let mut decision = Decision {
@@ -105,7 +165,7 @@ pub(crate) fn decide(view: View<'_>, input: Input, history: &mut History) -> Dec
         events: Vec::new(),
         rescale: None,
     };
-    if view.current == 0 && min != 0 {
+    if is_stopped(view.autoscaler, view.current, view.features) {
         let reason_message = (
             "ScalingDisabled",
             "scaling is disabled since the replica count of the target is zero",
@@ -239,8 +299,13 @@ fn highest(
 }
 
 /// Returns the status for a failure to read the target's Scale.
-pub(crate) fn unreachable(autoscaler: &HorizontalPodAutoscaler, why: &str, now: u64) -> HorizontalPodAutoscalerStatus {
-    let mut status = autoscaler.status.clone().unwrap_or_default();
+pub(crate) fn unreachable(
+    autoscaler: &HorizontalPodAutoscaler,
+    why: &str,
+    features: Features,
+    now: u64,
+) -> HorizontalPodAutoscalerStatus {
+    let mut status = observed(autoscaler, features);
     let message = format!("the HPA controller was unable to get the target's current scale: {why}");
     set(&mut status, "AbleToScale", false, ("FailedGetScale", &message), now);
     status

@@ -142,3 +142,48 @@ fn configured_tolerance_applies_from_1_36_and_is_not_rounded() {
         assert_eq!(proposal.ok().map(|proposal| proposal.replicas), Some(expected));
     }
 }
+
+#[test]
+fn only_a_target_that_the_hpa_scaled_to_zero_is_scaled_from_zero() {
+    let off = Features::for_version(KubernetesVersion::V1_36);
+    let on = off.with(Feature::HPAScaleToZero, true);
+    let old = Features::V1_34.with(Feature::HPAScaleToZero, true);
+    // Features, minReplicas, the condition, replicas, the metric; then the rescale and the condition.
+    let table = [
+        (on, 0, "True", 0, 25_000, Some(3), true),
+        (on, 0, "True", 0, 0, None, true),
+        (on, 2, "True", 0, 0, Some(2), true),
+        (on, 0, "False", 0, 25_000, None, false),
+        (on, 0, "True", 1, 10_000, None, false),
+        (off, 0, "True", 0, 25_000, None, false),
+        (old, 0, "False", 0, 25_000, Some(3), false),
+    ];
+    for (features, min, condition, current, milli, rescale, is_marked) in table {
+        let target = json!({"type": "AverageValue", "averageValue": "10"});
+        let autoscaler = json!({
+            "metadata": {"name": "h"},
+            "spec": {
+                "minReplicas": min, "maxReplicas": 8, "scaleTargetRef": {"kind": "Deployment", "name": "d"},
+                "metrics": [{"type": "External", "external": {"metric": {"name": "queue"}, "target": target}}],
+            },
+            "status": {"desiredReplicas": 0, "conditions": [{"type": SCALED_TO_ZERO, "status": condition}]},
+        });
+        let autoscaler = serde_json::from_value(autoscaler).unwrap();
+        let view = View {
+            autoscaler: &autoscaler,
+            current,
+            existing: current,
+            pods: &[],
+            features,
+            now: NOW,
+        };
+        let input = if needs_metrics(&autoscaler, current, features) {
+            Input::Samples(vec![Ok(Sample::One(milli))])
+        } else {
+            Input::Unneeded
+        };
+        let decision = decide(view, input, &mut History::default());
+        let found = (decision.rescale.map(|(to, _)| to), is_scaled_to_zero(&decision.status));
+        assert_eq!(found, (rescale, is_marked), "{min} {condition} {current} {milli}");
+    }
+}
