@@ -222,6 +222,7 @@ impl Reconciler for StatefulSets {
             },
             pods: &pods,
             claim: &|name| cache.get::<PersistentVolumeClaim>(&Key::new(&key.namespace, name)),
+            features: self.control.objects.features(),
             now_unix_ms: now,
         });
         let outcome = self.act_all(&set, plan.is_ordered, plan.steps).await;

@@ -1,16 +1,19 @@
 //! StatefulSet planning. With `OrderedReady`, Pods are created and deleted in ordinal order, each once its predecessors
-//! are available; with `Parallel`, all at once. Rolling updates go one Pod at a time, from the highest ordinal down.
+//! are available; with `Parallel`, all at once. Rolling updates go from the highest ordinal down, within
+//! `maxUnavailable`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_controller_runtime::burst_max;
+use engenho_features::{Feature, Features, KubernetesVersion};
 use foundation::ordered::Order;
-use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetStatus};
+use k8s_openapi::api::apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 
 use super::identity::{new_pod, ordinal, relabeled, revision, start};
 use super::storage::{Owned, claims, is_left_over, owned};
+use crate::int_or_percent::{self, Round};
 use crate::pods;
 
 /// Maximum number of Pods created per reconcile.
@@ -34,6 +37,7 @@ pub(super) struct View<'v> {
     pub pods: &'v [Arc<Pod>],
     /// Looks up a claim in the StatefulSet's namespace.
     pub claim: &'v dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
+    pub features: Features,
     pub now_unix_ms: u64,
 }
 
@@ -90,7 +94,7 @@ pub(super) fn plan(view: View<'_>) -> Plan {
         // `Wait` only ends planning early. The steps so far are already recorded.
         let _: Result<(), Wait> = planner.steps(&mut status);
     }
-    complete(planner.spec, &mut status);
+    complete(planner.spec, planner.view.features, &mut status);
     Plan {
         is_ordered: planner.is_ordered,
         steps: planner.steps,
@@ -127,6 +131,13 @@ impl Planner<'_> {
             self.own_claims(*ordinal, pod);
         }
         self.scale_down(&surplus)?;
+        if !is_rolling(self.spec) {
+            return Ok(());
+        }
+        if self.view.features.enabled(Feature::MaxUnavailableStatefulSet) {
+            self.update_within_budget(count, &replicas, status);
+            return Ok(());
+        }
         self.update(wanted, &replicas, status)
     }
 
@@ -198,9 +209,11 @@ impl Planner<'_> {
 
     /// Returns the partition: the number of leading Pods that keep the current revision.
     fn kept(&self) -> i32 {
-        let strategy = self.spec.update_strategy.as_ref();
-        let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-        rolling.and_then(|rolling| rolling.partition).unwrap_or(0)
+        self.rolling().and_then(|rolling| rolling.partition).unwrap_or(0)
+    }
+
+    fn rolling(&self) -> Option<&RollingUpdateStatefulSetStrategy> {
+        self.spec.update_strategy.as_ref()?.rolling_update.as_ref()
     }
 
     fn missing_claims(&self, ordinal: i32) -> Vec<PersistentVolumeClaim> {
@@ -245,17 +258,10 @@ impl Planner<'_> {
         replicas: &BTreeMap<i32, Arc<Pod>>,
         status: &mut StatefulSetStatus,
     ) -> Result<(), Wait> {
-        if !is_rolling(self.spec) {
-            return Ok(());
-        }
         for ordinal in (wanted.start.saturating_add(self.kept().max(0))..wanted.end).rev() {
             let pod = replicas.get(&ordinal).ok_or(Wait)?;
-            if revision(pod) != self.view.update.name && !pods::is_terminating(pod) {
-                if !self.steps.contains(&Step::Delete(pod.clone())) {
-                    self.steps.push(Step::Delete(pod.clone()));
-                }
-                let current = status.current_replicas.unwrap_or(0) - 1;
-                status.current_replicas = Some(current).filter(|count| *count > 0);
+            if self.is_outdated(pod) {
+                self.replace(pod, status);
                 return Err(Wait);
             }
             if !self.is_available(pod) {
@@ -263,6 +269,38 @@ impl Planner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Deletes outdated Pods until `maxUnavailable` of the `count` replicas are unavailable. A Pod that is unavailable
+    /// anyway costs nothing, so a broken revision cannot block its own replacement.
+    fn update_within_budget(&mut self, count: i32, replicas: &BTreeMap<i32, Arc<Pod>>, status: &mut StatefulSetStatus) {
+        let given = self.rolling().and_then(|rolling| rolling.max_unavailable.as_ref());
+        let unavailable_max = int_or_percent::of(given, count, Round::Down).max(1);
+        let available = replicas.values().filter(|pod| self.is_available(pod)).count();
+        let unavailable = count - i32::try_from(available).unwrap_or(count);
+        let mut budget = unavailable_max - unavailable;
+        let first = start(self.spec).saturating_add(self.kept().max(0));
+        for pod in replicas.range(first..).rev().map(|(_, pod)| pod) {
+            let is_available = self.is_available(pod);
+            if self.is_outdated(pod) && (budget > 0 || !is_available) {
+                budget -= i32::from(is_available);
+                self.replace(pod, status);
+            }
+        }
+    }
+
+    fn is_outdated(&self, pod: &Pod) -> bool {
+        revision(pod) != self.view.update.name && !pods::is_terminating(pod)
+    }
+
+    /// Deletes an outdated Pod.
+    fn replace(&mut self, pod: &Arc<Pod>, status: &mut StatefulSetStatus) {
+        // A finished Pod has its step already.
+        if !pods::is_finished(pod) {
+            self.steps.push(Step::Delete(pod.clone()));
+        }
+        let current = status.current_replicas.unwrap_or(0) - 1;
+        status.current_replicas = Some(current).filter(|count| *count > 0);
     }
 }
 
@@ -301,15 +339,16 @@ fn status(view: &View<'_>) -> StatefulSetStatus {
     }
 }
 
-/// Promotes the update revision to current once all Pods are updated and ready.
-fn complete(spec: &StatefulSetSpec, status: &mut StatefulSetStatus) {
+/// Promotes the update revision to current once all Pods are updated and ready. Before 1.37, not with `OnDelete`.
+fn complete(spec: &StatefulSetSpec, features: Features, status: &mut StatefulSetStatus) {
     let wanted = spec.replicas.unwrap_or(1);
     let counts = [
         status.updated_replicas.unwrap_or(0),
         status.ready_replicas.unwrap_or(0),
         status.replicas,
     ];
-    if is_rolling(spec) && counts == [wanted; 3] {
+    let promotes = is_rolling(spec) || features.version() >= KubernetesVersion::V1_37;
+    if promotes && counts == [wanted; 3] {
         status.current_replicas = status.updated_replicas;
         status.current_revision = status.update_revision.clone();
     }

@@ -49,6 +49,10 @@ fn pods(text: &str) -> Vec<Arc<Pod>> {
 }
 
 fn decide(set: &StatefulSet, pods: &[Arc<Pod>], claims: &[PersistentVolumeClaim]) -> Plan {
+    decide_with(Features::V1_34, set, pods, claims)
+}
+
+fn decide_with(features: Features, set: &StatefulSet, pods: &[Arc<Pod>], claims: &[PersistentVolumeClaim]) -> Plan {
     let template = PodTemplateSpec::default();
     let revision = |name| Revision {
         name,
@@ -66,6 +70,7 @@ fn decide(set: &StatefulSet, pods: &[Arc<Pod>], claims: &[PersistentVolumeClaim]
                 .cloned()
                 .map(Arc::new)
         },
+        features,
         now_unix_ms: 100_000,
     })
 }
@@ -128,6 +133,33 @@ fn parallel_sets_do_not_wait() {
     for (replicas, before, expected) in table {
         let plan = decide(&set(replicas, "Parallel", &json!({})), &pods(before), &[]);
         assert_eq!(describe(&plan), expected, "{before}");
+    }
+}
+
+#[test]
+fn rolling_update_stays_within_max_unavailable() {
+    let features = Features::V1_34.with(Feature::MaxUnavailableStatefulSet, true);
+    let all_old = "0+a 1+a 2+a 3+a";
+    let table = [
+        ("OrderedReady", json!(null), 0, all_old, "-db-3"),
+        ("OrderedReady", json!(2), 0, all_old, "-db-3, -db-2"),
+        ("OrderedReady", json!("80%"), 0, all_old, "-db-3, -db-2, -db-1"),
+        ("OrderedReady", json!("1%"), 0, all_old, "-db-3"),
+        ("OrderedReady", json!(3), 2, all_old, "-db-3, -db-2"),
+        // The whole batch returns, in order, before the next one goes.
+        ("OrderedReady", json!(2), 0, "0+a 1+a", "+db-2 b"),
+        ("OrderedReady", json!(2), 0, "0+a 1+a 2+b 3.b", ""),
+        ("Parallel", json!(2), 0, "0+a 1+a 2+b 3.b", "-db-1"),
+        ("Parallel", json!(2), 0, "0+a 1+a 2-a", "+db-3 b"),
+        ("Parallel", json!(1), 0, "0.b 1+a 2+a 3+b", ""),
+        ("Parallel", json!(1), 0, "0.a 1!a 2+a 3+a", "-db-1, -db-0"),
+        ("Parallel", json!(2), 0, "0.a 1+a 2+a 3+a", "-db-3, -db-0"),
+        ("Parallel", json!(1), 1, "0.a 1+a 2+a 3+a", ""),
+    ];
+    for (policy, max, partition, before, expected) in table {
+        let more = json!({"updateStrategy": {"rollingUpdate": {"maxUnavailable": max, "partition": partition}}});
+        let plan = decide_with(features, &set(4, policy, &more), &pods(before), &[]);
+        assert_eq!(describe(&plan), expected, "{policy} {max} {partition} {before}");
     }
 }
 
@@ -237,6 +269,7 @@ fn writes_keep_fields_of_every_known_version() {
             template: &spec.template,
         };
         let counted = status(&View {
+            features: Features::V1_34,
             set: &set,
             current,
             update: current,

@@ -1,8 +1,9 @@
 //! StatefulSet identities, ordering, claims and updates.
 
+use engenho_features::{Feature, Features, KubernetesVersion};
 use serde_json::{Value, json};
 
-use crate::it::{PODS, name, template, wait_with_kubelet, world};
+use crate::it::{PODS, name, template, wait_with_kubelet, world, world_with};
 
 const SETS: &str = "/apis/apps/v1/namespaces/ns/statefulsets";
 const PATH: &str = "/apis/apps/v1/namespaces/ns/statefulsets/db";
@@ -57,5 +58,34 @@ async fn pods_have_names_and_claims_and_are_updated_from_the_last() {
     assert_eq!(revisions.len(), 2);
     let at = world.idle().await;
     assert_eq!(world.idle().await, at, "a StatefulSet that is done writes nothing");
+    term.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn max_unavailable_defaults_to_one_and_bounds_an_update() {
+    let features = Features::for_version(KubernetesVersion::V1_36).with(Feature::MaxUnavailableStatefulSet, true);
+    let (world, term) = world_with(features).await;
+    let spec = json!({"replicas": 3, "selector": {"matchLabels": {"app": "web"}}, "template": template("db:1")});
+    let set = world
+        .create(SETS, json!({"metadata": {"name": "db"}, "spec": spec}))
+        .await;
+    assert_eq!(set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"], 1);
+    wait_with_kubelet(&world, PATH, "three Pods", |set| {
+        set["status"]["availableReplicas"] == 3
+    })
+    .await;
+
+    let strategy = json!({"rollingUpdate": {"maxUnavailable": 2}});
+    world
+        .patch(
+            PATH,
+            json!({"spec": {"template": template("db:2"), "updateStrategy": strategy}}),
+        )
+        .await;
+    world.idle().await;
+    let mut pods = world.list(PODS).await;
+    pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running");
+    assert_eq!(pods.iter().map(name).collect::<Vec<_>>(), ["db-0"]);
+    wait_with_kubelet(&world, PATH, "an update", |set| set["status"]["updatedReplicas"] == 3).await;
     term.stop().await;
 }
