@@ -117,7 +117,7 @@ impl Plugin {
             | Self::NodeVolumeLimits
             | Self::VolumeZone
             | Self::NodeDeclaredFeatures => &[PreFilter, Filter],
-            Self::VolumeBinding => &[PreFilter, Filter, Reserve, PreBind],
+            Self::VolumeBinding => &[PreFilter, Filter, PreScore, Score, Reserve, PreBind],
             Self::DynamicResources => &[PreEnqueue, PreFilter, Filter, PostFilter, Score, Reserve, PreBind],
             Self::DefaultPreemption => &[PostFilter],
             Self::NodeResourcesBalancedAllocation | Self::ImageLocality | Self::ReplicaSpread => &[PreScore, Score],

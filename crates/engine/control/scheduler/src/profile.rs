@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engenho_apimachinery::selector::RequiredNodes;
 use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, TopologySpreadConstraint};
 
-use crate::framework::{ExtensionPoint, Plugin};
+use crate::framework::{ExtensionPoint, Plugin, SCORE_MAX};
 
 /// The `schedulerName` of pods that specify none.
 pub const DEFAULT_SCHEDULER: &str = "default-scheduler";
@@ -52,6 +52,8 @@ pub struct Args {
     pub candidates_min: usize,
     /// VolumeBinding: `bindTimeoutSeconds`.
     pub bind_timeout_seconds: u64,
+    /// VolumeBinding: `shape`, as points of utilization percent and score up to 100.
+    pub storage_shape: Vec<(i64, i64)>,
     /// DynamicResources: `filterTimeout`, which sets the budget of the search for devices.
     pub filter_timeout_ms: u64,
     /// DynamicResources: `bindingTimeout`, the longest wait for the binding conditions of devices.
@@ -89,6 +91,7 @@ impl Default for Args {
             candidates_percent: 10,
             candidates_min: 100,
             bind_timeout_seconds: 600,
+            storage_shape: vec![(0, SCORE_MAX), (100, 0)],
             filter_timeout_ms: 10_000,
             binding_timeout_ms: 600_000,
         }

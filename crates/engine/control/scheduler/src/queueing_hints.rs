@@ -184,8 +184,7 @@ impl<'a> Change<'a> {
                 _ => false,
             },
             Self::Volume | Self::StorageClass => matches!(plugin, Plugin::VolumeBinding | Plugin::VolumeZone),
-            Self::CsiNode => matches!(plugin, Plugin::VolumeBinding | Plugin::NodeVolumeLimits),
-            Self::Capacity => plugin == Plugin::VolumeBinding,
+            Self::CsiNode | Self::Capacity => matches!(plugin, Plugin::VolumeBinding | Plugin::NodeVolumeLimits),
             Self::ResourceClaim(claim) => {
                 plugin == Plugin::DynamicResources
                     && claim.metadata.namespace == pod.metadata.namespace

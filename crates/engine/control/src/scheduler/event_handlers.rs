@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use engenho_apimachinery::label_selector;
 use engenho_controller_runtime::{Cache, Change, Key, Kind};
+use engenho_features::Feature;
 use engenho_scheduler::{Cluster, Config, Event, OwnerKind, PvInfo, PvcInfo, StorageClassInfo, resource_claims};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
@@ -228,7 +229,7 @@ fn storage(scheduler: &Arc<Scheduler>, cache: &Cache) {
         let Cluster { storage, .. } = &mut state.cluster;
         match &change.after {
             Some(node) => storage.upsert_csi_node(node),
-            None => drop(storage.limits.remove(&*change.key.name)),
+            None => storage.remove_csi_node(&change.key.name),
         }
         change.after.is_some() && state.queue.changed(Event::CsiNode, now) > 0
     });
@@ -236,7 +237,7 @@ fn storage(scheduler: &Arc<Scheduler>, cache: &Cache) {
         let Cluster { storage, .. } = &mut state.cluster;
         match &change.after {
             Some(driver) => storage.upsert_csi_driver(driver),
-            None => drop(storage.measured.remove(&*change.key.name)),
+            None => storage.remove_csi_driver(&change.key.name),
         }
         state.queue.changed(Event::Capacity, now) > 0
     });
@@ -286,6 +287,21 @@ fn devices(scheduler: &Arc<Scheduler>, cache: &Cache) {
         state.cluster.devices.set_class(&change.key.name, change.after.clone());
         change.after.is_some() && state.queue.changed(Event::Devices, now) > 0
     });
+    if scheduler
+        .context
+        .deps
+        .api
+        .features()
+        .enabled(Feature::DRADeviceTaintRules)
+    {
+        on::<DeviceTaintRule>(scheduler, cache, |state, change, now| {
+            if change.before.as_ref().map(|rule| &rule.spec) == change.after.as_ref().map(|rule| &rule.spec) {
+                return false;
+            }
+            state.cluster.devices.set_rule(&change.key.name, change.after.clone());
+            state.queue.changed(Event::Devices, now) > 0
+        });
+    }
 }
 
 fn keep<R>(rows: &mut std::collections::BTreeMap<String, R>, key: &Key, row: Option<R>) {

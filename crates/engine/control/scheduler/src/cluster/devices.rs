@@ -1,4 +1,5 @@
-//! DRA state of the snapshot: ResourceClaims, ResourceSlices, DeviceClasses, and the claim that holds each device.
+//! DRA state of the snapshot: ResourceClaims, ResourceSlices, DeviceClasses, DeviceTaintRules, and the claim that holds
+//! each device.
 //!
 //! A device is held from the decision that allocates it. The in-flight hold ends only when the write of the allocation
 //! has shown up in the claim or can no longer succeed, so no device is allocated twice. A new leader needs none of this
@@ -13,7 +14,9 @@ use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_apimachinery::selector::NodeTerm;
 use engenho_cel::device::{Attribute, Device as CelDevice};
 use k8s_openapi::api::core::v1::{NodeSelector, Pod};
-use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceClass, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{
+    Device, DeviceAttribute, DeviceClass, DeviceTaint, DeviceTaintRule, ResourceClaim, ResourceSlice,
+};
 
 use super::NodeInfo;
 use super::holds::{Hold, Holds, device_id};
@@ -55,6 +58,8 @@ struct DeviceInfo {
     counters: Amounts,
     /// The device's own `nodeSelector`.
     terms: Vec<NodeTerm>,
+    /// The DeviceTaintRules that select the device.
+    rules: Vec<Arc<DeviceTaintRule>>,
 }
 
 /// One device of a slice.
@@ -82,6 +87,7 @@ pub struct Devices {
     claims: BTreeMap<String, Arc<ResourceClaim>>,
     classes: BTreeMap<String, Arc<ClassInfo>>,
     slices: BTreeMap<String, Arc<SliceInfo>>,
+    rules: BTreeMap<String, Arc<DeviceTaintRule>>,
     /// Slice names by `spec.nodeName`, or under [`SHARED`].
     by_node: BTreeMap<String, BTreeSet<String>>,
     serial: u64,
@@ -145,6 +151,13 @@ impl<'a> DeviceRef<'a> {
     /// Returns the shared counters that the device consumes.
     pub(crate) fn counters(&self) -> &'a Amounts {
         &self.slice.devices[self.index].counters
+    }
+
+    /// Returns the device's own taints, and those of DeviceTaintRules.
+    pub(crate) fn taints(&self) -> impl Iterator<Item = &'a DeviceTaint> + use<'a> {
+        let rules = self.slice.devices[self.index].rules.iter();
+        let own = self.device.taints.iter().flatten();
+        own.chain(rules.map(|rule| &rule.spec.taint))
     }
 
     /// Returns whether the device has binding conditions.
@@ -220,14 +233,20 @@ impl Devices {
         let Some(object) = slice else {
             return;
         };
+        self.serial += 1;
         let spec = &object.spec;
         let entry = |device: &Device| DeviceInfo {
             id: device_id(&spec.driver, &spec.pool.name, &device.name),
             cel: OnceLock::new(),
             counters: counters::consumed_by(device),
             terms: terms_of(device.node_selector.as_ref()),
+            rules: self
+                .rules
+                .values()
+                .filter(|rule| claims::rule_selects(rule, &spec.driver, &spec.pool.name, &device.name))
+                .cloned()
+                .collect(),
         };
-        self.serial += 1;
         let row = SliceInfo {
             serial: self.serial,
             terms: terms_of(spec.node_selector.as_ref()),
@@ -238,6 +257,30 @@ impl Devices {
         self.by_node.entry(node).or_default().insert(name.to_owned());
         self.by_pool.entry(row.pool_id()).or_default().insert(name.to_owned());
         self.slices.insert(name.to_owned(), Arc::new(row));
+    }
+
+    /// Adds, replaces or (with `None`) removes a DeviceTaintRule.
+    pub fn set_rule(&mut self, name: &str, rule: Option<Arc<DeviceTaintRule>>) {
+        let old = self.rules.remove(name);
+        if let Some(rule) = &rule {
+            self.rules.insert(name.to_owned(), Arc::clone(rule));
+        }
+        let is_affected = |slice: &SliceInfo| {
+            let spec = &slice.object.spec;
+            old.iter().chain(&rule).any(|rule| {
+                let mut devices = spec.devices.iter().flatten();
+                devices.any(|device| claims::rule_selects(rule, &spec.driver, &spec.pool.name, &device.name))
+            })
+        };
+        let affected: Vec<_> = self
+            .slices
+            .iter()
+            .filter(|(_, slice)| is_affected(slice))
+            .map(|(name, slice)| (name.clone(), Arc::clone(&slice.object)))
+            .collect();
+        for (name, slice) in affected {
+            self.set_slice(&name, Some(slice));
+        }
     }
 
     /// Adds, replaces or (with `None`) removes the ResourceClaim `namespace/name`. Returns whether a device became

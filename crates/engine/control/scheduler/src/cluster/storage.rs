@@ -106,6 +106,8 @@ pub(crate) struct CapacityInfo {
     nodes: Selector,
     /// Maximum size in bytes of a new volume; `None` if none can be provisioned.
     largest: Option<i64>,
+    /// Free space in bytes, if the driver reports it.
+    free: Option<i64>,
 }
 
 /// All storage objects of the snapshot.
@@ -117,8 +119,10 @@ pub struct Storage {
     pub volumes: BTreeMap<String, PvInfo>,
     /// Storage classes by name.
     pub classes: BTreeMap<String, ClassInfo>,
-    /// Attach limits by node and CSI driver.
-    pub limits: BTreeMap<String, BTreeMap<String, i64>>,
+    /// The installed CSI drivers by node, with their attach limits.
+    pub(crate) drivers: BTreeMap<String, BTreeMap<String, Option<i64>>>,
+    /// CSI drivers with `preventPodSchedulingIfMissing: true`.
+    pub(crate) required: BTreeSet<String>,
     /// CSI drivers with `storageCapacity: true`.
     pub measured: BTreeSet<String>,
     capacities: BTreeMap<String, CapacityInfo>,
@@ -265,36 +269,48 @@ impl ClassInfo {
 }
 
 impl Storage {
-    /// Sets a node's attach limits from its CSINode.
+    /// Sets a node's CSI drivers from its CSINode.
     pub fn upsert_csi_node(&mut self, node: &CSINode) {
-        let drivers = node.spec.drivers.iter();
-        let limits = drivers.filter_map(|driver| {
-            let count = driver.allocatable.as_ref()?.count?;
-            Some((driver.name.clone(), i64::from(count)))
+        let drivers = node.spec.drivers.iter().map(|driver| {
+            let count = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count);
+            (driver.name.clone(), count.map(i64::from))
         });
         let name = node.metadata.name.clone().unwrap_or_default();
-        self.limits.insert(name, limits.collect());
+        self.drivers.insert(name, drivers.collect());
     }
 
-    /// Records whether a CSI driver publishes its storage capacity.
+    /// Removes a CSINode.
+    pub fn remove_csi_node(&mut self, name: &str) {
+        self.drivers.remove(name);
+    }
+
+    /// Records whether a CSI driver publishes its storage capacity, and whether its pods need it on their node.
     pub fn upsert_csi_driver(&mut self, driver: &CSIDriver) {
         let name = driver.metadata.name.clone().unwrap_or_default();
+        self.remove_csi_driver(&name);
+        if driver.spec.prevent_pod_scheduling_if_missing == Some(true) {
+            self.required.insert(name.clone());
+        }
         if driver.spec.storage_capacity == Some(true) {
             self.measured.insert(name);
-        } else {
-            self.measured.remove(&name);
         }
+    }
+
+    /// Removes a CSIDriver.
+    pub fn remove_csi_driver(&mut self, name: &str) {
+        self.measured.remove(name);
+        self.required.remove(name);
     }
 
     /// Adds or updates a CSIStorageCapacity. `key` is `namespace/name`.
     pub fn upsert_capacity(&mut self, key: String, capacity: &CSIStorageCapacity) {
-        let amount = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
+        let [size_max, free] = [&capacity.maximum_volume_size, &capacity.capacity]
+            .map(|amount| Quantity::parse(&amount.as_ref()?.0).ok().map(Quantity::value));
         let row = CapacityInfo {
             class: capacity.storage_class_name.clone(),
             nodes: label_selector!(capacity.node_topology.as_ref()),
-            largest: amount
-                .and_then(|amount| Quantity::parse(&amount.0).ok())
-                .map(Quantity::value),
+            largest: size_max.or(free),
+            free,
         };
         self.capacities.insert(key, row);
     }
@@ -327,13 +343,28 @@ impl Storage {
     /// Returns whether a volume of this size can be provisioned for a node with these labels. Always true for a driver
     /// that does not publish its capacity.
     pub fn has_room(&self, class: &str, provisioner: &str, bytes: i64, labels: &Labels) -> bool {
-        let fits = |row: &CapacityInfo| {
-            row.class == class && row.largest.is_some_and(|largest| largest >= bytes) && row.nodes.matches(labels)
-        };
-        let driver = match provisioner {
+        !self.is_measured(provisioner) || self.capacity_for(class, bytes, labels).is_some()
+    }
+
+    /// Returns the free bytes of the pool in which a claim's volume would be provisioned, if its driver reports them.
+    pub(crate) fn free_for(&self, claim: &PvcInfo, labels: &Labels) -> Option<i64> {
+        let name = claim.class.as_deref()?;
+        self.classes
+            .get(name)
+            .filter(|class| self.is_measured(&class.provisioner))?;
+        self.capacity_for(name, claim.requested, labels)?.free
+    }
+
+    fn is_measured(&self, provisioner: &str) -> bool {
+        self.measured.contains(match provisioner {
             BUILT_IN_PROVISIONER => BUILT_IN_DRIVER,
             other => other,
-        };
-        !self.measured.contains(driver) || self.capacities.values().any(fits)
+        })
+    }
+
+    fn capacity_for(&self, class: &str, bytes: i64, labels: &Labels) -> Option<&CapacityInfo> {
+        self.capacities.values().find(|row| {
+            row.class == class && row.largest.is_some_and(|largest| largest >= bytes) && row.nodes.matches(labels)
+        })
     }
 }

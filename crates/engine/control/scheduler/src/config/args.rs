@@ -74,6 +74,11 @@ fn of_plugin(plugin: Plugin, fields: &mut Fields<'_>, args: &mut Args) -> Result
             if let Some(seconds) = fields.whole("bindTimeoutSeconds", 0, i64::from(i32::MAX))? {
                 args.bind_timeout_seconds = seconds.unsigned_abs();
             }
+            if let Some((path, value)) = fields.take("shape")
+                && !list(&path, value)?.is_empty()
+            {
+                args.storage_shape = points(&path, value)?;
+            }
         }
         Plugin::DynamicResources => {
             if let Some((path, value)) = fields.take("bindingTimeout") {
@@ -158,7 +163,7 @@ fn fit(fields: &mut Fields<'_>, args: &mut Args) -> Result<(), ConfigError> {
     fields.done()
 }
 
-/// Parses a `RequestedToCapacityRatio` shape, in order of increasing utilization.
+/// Parses the shape of `RequestedToCapacityRatio`.
 fn shape(path: &str, value: &Value) -> Result<Vec<(i64, i64)>, ConfigError> {
     let mut fields = Fields::new(path, value)?;
     let Some((path, value)) = fields.take("shape") else {
@@ -168,8 +173,13 @@ fn shape(path: &str, value: &Value) -> Result<Vec<(i64, i64)>, ConfigError> {
         ));
     };
     fields.done()?;
+    points(&path, value)
+}
+
+/// Parses the points of a shape, in order of increasing utilization.
+fn points(path: &str, value: &Value) -> Result<Vec<(i64, i64)>, ConfigError> {
     let mut points: Vec<(i64, i64)> = Vec::new();
-    for (at, value) in list(&path, value)?.iter().enumerate() {
+    for (at, value) in list(path, value)?.iter().enumerate() {
         let path = format!("{path}[{at}]");
         let mut fields = Fields::new(&path, value)?;
         let utilization = fields.whole("utilization", 0, 100)?.unwrap_or(0);
@@ -184,7 +194,7 @@ fn shape(path: &str, value: &Value) -> Result<Vec<(i64, i64)>, ConfigError> {
         points.push((utilization, score * (SCORE_MAX / POINT_MAX)));
     }
     if points.is_empty() {
-        return Err(invalid(&path, "at least one point must be specified"));
+        return Err(invalid(path, "at least one point must be specified"));
     }
     Ok(points)
 }

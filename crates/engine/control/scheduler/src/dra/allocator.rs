@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, CapacityRequirements, Device, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceToleration,
+    AllocationResult, CapacityRequirements, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceToleration,
     ResourceClaim,
 };
 
@@ -74,9 +74,9 @@ pub(super) struct Constraint {
 
 impl Alternative {
     /// Returns whether all NoSchedule and NoExecute taints of a device are tolerated.
-    pub(crate) fn tolerates(&self, device: &Device) -> bool {
-        let taints = device.taints.iter().flatten();
-        taints
+    pub(crate) fn tolerates(&self, device: DeviceRef<'_>) -> bool {
+        device
+            .taints()
             .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
             .all(|taint| {
                 self.tolerations

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceClaim, DeviceRequest, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration,
-    ResourceClaim, ResourceClaimConsumerReference,
+    AllocationResult, DeviceClaim, DeviceRequest, DeviceRequestAllocationResult, DeviceTaint, DeviceTaintRule,
+    DeviceToleration, ResourceClaim, ResourceClaimConsumerReference,
 };
 
 /// Keeps an allocated claim from being deleted while pods use it.
@@ -120,6 +120,20 @@ pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
     value_matches
         && covers(toleration.effect.as_deref(), &taint.effect)
         && covers(toleration.key.as_deref(), &taint.key)
+}
+
+/// Returns whether a DeviceTaintRule selects a device. A rule without a selector selects none.
+pub fn rule_selects(rule: &DeviceTaintRule, driver: &str, pool: &str, device: &str) -> bool {
+    rule.spec.device_selector.as_ref().is_some_and(|selector| {
+        let wanted = [
+            (&selector.driver, driver),
+            (&selector.pool, pool),
+            (&selector.device, device),
+        ];
+        wanted
+            .into_iter()
+            .all(|(wanted, name)| wanted.as_deref().is_none_or(|wanted| wanted == name))
+    })
 }
 
 /// Returns `status.allocation`.

@@ -256,9 +256,8 @@ impl<'a> Search<'a> {
             return Ok(false);
         }
         if self.allocator.gates.taints {
-            self.allocator
-                .spend(found.device.taints.as_ref().map_or(0, Vec::len) as u64)?;
-            if !alternative.tolerates(found.device) {
+            self.allocator.spend(found.taints().count() as u64)?;
+            if !alternative.tolerates(found) {
                 return Ok(false);
             }
         }

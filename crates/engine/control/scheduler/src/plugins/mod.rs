@@ -15,6 +15,7 @@ mod pod_topology_spread;
 pub(crate) mod replica_spread;
 mod taint_toleration;
 pub(crate) mod volume_binding;
+mod volume_capacity;
 mod volume_colocation;
 mod volume_restrictions;
 mod volume_zone;
@@ -72,6 +73,7 @@ pub(crate) fn pre_score(
         Plugin::NodeResourcesBalancedAllocation => node_resources::balance(cluster, pod, nodes, args),
         Plugin::PodTopologySpread => pod_topology_spread::pre_score(cluster, pod, nodes, args),
         Plugin::InterPodAffinity => inter_pod_affinity::pre_score(cluster, pod, args),
+        Plugin::VolumeBinding => volume_capacity::pre_score(cluster, pod, args),
         Plugin::ImageLocality => Some(image_locality::pre_score(cluster, pod)),
         _ => None,
     }

@@ -191,7 +191,7 @@ pub(crate) fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeI
 }
 
 /// Evaluates a piecewise linear function, which is constant before the first point and after the last.
-fn interpolate(points: &[(i64, i64)], at: i64) -> i64 {
+pub(super) fn interpolate(points: &[(i64, i64)], at: i64) -> i64 {
     match points.iter().position(|(x, _)| at <= *x) {
         Some(0) => points[0].1,
         None => points.last().map_or(0, |(_, y)| *y),

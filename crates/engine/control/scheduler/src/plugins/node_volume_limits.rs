@@ -1,6 +1,9 @@
-//! NodeVolumeLimits filter plugin: enforces each CSI driver's attach limit on a node.
+//! NodeVolumeLimits filter plugin: enforces each CSI driver's attach limit on a node, and its presence if the driver
+//! asks for that.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use engenho_features::Feature;
 
 use crate::cluster::{Cluster, NodeInfo};
 use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
@@ -31,12 +34,17 @@ pub(crate) fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> PreFilterR
 
 impl Filter for Attached {
     fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
-        let Some(limits) = cluster
-            .storage
-            .limits
-            .get(&*node.name)
-            .filter(|limits| !limits.is_empty())
-        else {
+        let installed = cluster.storage.drivers.get(&*node.name);
+        let is_missing = |driver: &String| {
+            cluster.storage.required.contains(driver) && !installed.is_some_and(|all| all.contains_key(driver))
+        };
+        if cluster.features().enabled(Feature::VolumeLimitScaling)
+            && let Some((driver, _)) = self.0.iter().find(|(driver, _)| is_missing(driver))
+        {
+            let reason = format!("{driver} CSI driver is not installed on the node");
+            return Err(Rejection::unschedulable(reason));
+        }
+        let Some(limits) = installed.filter(|limits| limits.values().any(Option::is_some)) else {
             return Ok(());
         };
         let residents = node.pods.iter().filter_map(|pod| cluster.resident(*pod));
@@ -48,7 +56,13 @@ impl Filter for Attached {
         for (driver, _) in &all {
             *counts.entry(driver).or_default() += 1;
         }
-        let over = |driver: &String| limits.get(driver).is_some_and(|most| counts[driver.as_str()] > *most);
+        let over = |driver: &String| {
+            limits
+                .get(driver)
+                .copied()
+                .flatten()
+                .is_some_and(|most| counts[driver.as_str()] > most)
+        };
         if fresh.iter().any(over) {
             return Err(Rejection::unschedulable("node(s) exceed max volume count"));
         }

@@ -97,6 +97,11 @@ impl Claims {
         Ok(claims)
     }
 
+    /// Returns whether any claim is still to be bound or provisioned.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Returns the volumes to bind and the claims to provision on a node.
     ///
     /// # Errors

@@ -126,6 +126,28 @@ fn tainted_device_needs_a_toleration() {
 }
 
 #[test]
+fn rule_taints_the_devices_that_it_selects() {
+    let list = json!([{"name": "d0"}, {"name": "d1"}]);
+    let mut world = with_devices(list.clone());
+    for (selector, expected) in [
+        (json!({"driver": "gpu.test", "pool": "p", "device": "d0"}), "r=d1"),
+        (json!({}), NONE),
+        (json!(null), "r=d0"),
+        (json!({"pool": "other"}), "r=d0"),
+        (json!({"device": "d0"}), "r=d1"),
+    ] {
+        let rule = json!({"spec": {"deviceSelector": selector, "taint": {"key": "k", "effect": "NoSchedule"}}});
+        let rule = serde_json::from_value(rule).unwrap();
+        world.cluster.devices.set_rule("r", Some(std::sync::Arc::new(rule)));
+        assert_eq!(try_claim(&mut world, one_device()), expected, "{selector}");
+    }
+    set_slice(&mut world, "s", json!({"nodeName": "a", "devices": list}));
+    assert_eq!(try_claim(&mut world, one_device()), "r=d1");
+    world.cluster.devices.set_rule("r", None);
+    assert_eq!(try_claim(&mut world, one_device()), "r=d0");
+}
+
+#[test]
 fn claim_is_deallocated_after_a_binding_failure_or_timeout() {
     let device = json!({"name": "d", "bindingConditions": ["Ready"], "bindingFailureConditions": ["Broken"]});
     let mut world = with_devices(json!([device]));

@@ -1,10 +1,11 @@
 //! Volume plugins: VolumeBinding, NodeVolumeLimits, VolumeZone and VolumeRestrictions.
 
+use engenho_features::{Feature, Features};
 use engenho_scheduler::{Decision, PvInfo, PvcInfo, StorageClassInfo, Volumes};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use crate::it::world::{World, node, over, pod, texts};
+use crate::it::world::{World, node, numbers, over, pod, texts};
 
 impl World {
     fn claim(mut self, name: &str, other: Value) -> Self {
@@ -30,6 +31,11 @@ impl World {
         over(&mut volume, &other);
         let row = PvInfo::new(&serde_json::from_value(volume).unwrap());
         self.cluster.storage.volumes.insert(name.to_owned(), row);
+        self
+    }
+
+    fn gate(mut self, feature: Feature) -> Self {
+        self.cluster = self.cluster.with_features(Features::V1_34.with(feature, true));
         self
     }
 
@@ -215,4 +221,47 @@ fn volume_zones_and_read_write_once_pod_are_enforced() {
     let used = "VolumeRestrictions: node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod \
                 access mode";
     assert_eq!(world.verdicts(&pod), texts([("a", used), ("b", used), ("c", used)]));
+}
+
+#[test]
+fn nodes_are_scored_by_the_share_of_storage_that_a_claim_takes() {
+    let mut world = world()
+        .claim("new", json!({"spec": {"storageClassName": "made"}}))
+        .claim("old", json!({}))
+        .volume("tight", "a", json!({}))
+        .volume("wide", "b", json!({"spec": {"capacity": {"storage": "4Gi"}}}));
+    let storage = &mut world.cluster.storage;
+    let driver = json!({"metadata": {"name": "csi.example.com"}, "spec": {"storageCapacity": true}});
+    storage.upsert_csi_driver(&serde_json::from_value(driver).unwrap());
+    for (node, free) in [("a", "10Gi"), ("b", "2Gi")] {
+        let capacity = json!({"metadata": {}, "storageClassName": "made", "capacity": free, "maximumVolumeSize": "1Gi",
+            "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}});
+        storage.upsert_capacity(format!("x/{node}"), &serde_json::from_value(capacity).unwrap());
+    }
+    let scores = |world: &mut World, claims: &[&str]| world.scores("VolumeBinding", &using("p", claims));
+    assert_eq!(scores(&mut world, &["new"]), numbers([]));
+    let mut world = world.gate(Feature::StorageCapacityScoring);
+    assert_eq!(scores(&mut world, &["new"]), numbers([("a", 90), ("b", 50)]));
+    assert_eq!(scores(&mut world, &["new", "old"]), numbers([("a", 0), ("b", 75)]));
+    let packing = json!([{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]);
+    let mut world = world.with_args("VolumeBinding", json!({"shape": packing}));
+    assert_eq!(scores(&mut world, &["new"]), numbers([("a", 10), ("b", 50)]));
+}
+
+#[test]
+fn driver_can_keep_pods_off_nodes_that_lack_it() {
+    let mut world = world().claim("c", json!({"spec": {"storageClassName": "made"}}));
+    let storage = &mut world.cluster.storage;
+    let driver = json!({"metadata": {"name": "csi.example.com"}, "spec": {"preventPodSchedulingIfMissing": true}});
+    storage.upsert_csi_driver(&serde_json::from_value(driver).unwrap());
+    let installed =
+        json!({"metadata": {"name": "b"}, "spec": {"drivers": [{"name": "csi.example.com", "nodeID": "b"}]}});
+    storage.upsert_csi_node(&serde_json::from_value(installed).unwrap());
+    let pod = using("p", &["c"]);
+    assert_eq!(world.verdicts(&pod), texts([("a", "ok"), ("b", "ok")]));
+    let mut world = world.gate(Feature::VolumeLimitScaling);
+    let no = "NodeVolumeLimits: csi.example.com CSI driver is not installed on the node";
+    assert_eq!(world.verdicts(&pod), texts([("a", no), ("b", "ok")]));
+    world.cluster.storage.remove_csi_driver("csi.example.com");
+    assert_eq!(world.verdicts(&pod), texts([("a", "ok"), ("b", "ok")]));
 }
