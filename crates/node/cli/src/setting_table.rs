@@ -100,6 +100,7 @@ pub const SETTINGS: &[Setting] = &[
     cluster("store-quota", Serving).shared(),
     cluster("store-retention", Serving).shared(),
     machine("taint", Serving),
+    cluster("terminated-pod-gc-threshold", Serving).shared(),
     machine("ticket-file", All).scanned(Keys).not_in_dev(OWN_CLUSTER),
     machine("tls-san", Serving).live(),
     cluster("token-auth-file", Serving).live().secret().grants_access().scanned(Keys),

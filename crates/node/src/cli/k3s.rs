@@ -35,7 +35,7 @@ const FLAGS: Table = &[
     ("cluster-reset", "run `engenho recover`"),
     ("cluster-reset-restore-path", "run `engenho snapshot restore FILE`"),
     ("kube-apiserver-arg", "use the setting's own flag, such as --feature-gates, --event-ttl, --audit-policy, or --authentication-config for OIDC"),
-    ("kube-controller-manager-arg kube-controller-arg", "use the setting's own flag, such as --node-monitor-grace-period"),
+    ("kube-controller-manager-arg kube-controller-arg", "use the setting's own flag, such as --node-monitor-grace-period or --terminated-pod-gc-threshold"),
     ("kube-scheduler-arg", "use --scheduler-config, with a KubeSchedulerConfiguration file"),
     ("kubelet-arg", "use --kubelet-config, with a KubeletConfiguration file"),
     ("kube-proxy-arg", "there is no equivalent: the Service proxy is built in, and uses nftables"),
@@ -69,7 +69,7 @@ const FLAGS: Table = &[
     ("node-label", "use --label"),
     ("node-taint", "use --taint"),
     ("docker container-runtime-endpoint image-service-endpoint", "use --runtime cri:SOCKET"),
-    ("default-runtime", "set runtimeClassName in the pods"),
+    ("default-runtime", "omit it: a pod that requests a GPU gets it; other pods need a runtimeClassName"),
     ("selinux disable-selinux snapshotter nonroot-devices", "set this in a containerd of your own, and use --runtime cri:SOCKET"),
     ("private-registry", "use --registries, which reads the same file"),
     ("pause-image system-default-registry airgap-extra-registry servicelb-namespace", "omit it: the built-in components need no images or pods"),
@@ -111,6 +111,11 @@ pub(super) fn advice(table: Table, name: &str) -> Option<&'static str> {
         .iter()
         .find(|row| row.0.split(' ').any(|own| own == name))
         .map(|row| row.1)
+}
+
+/// Returns the advice for a flag of k3s, by its name without the leading hyphens.
+pub(crate) fn flag_advice(name: &str) -> Option<&'static str> {
+    advice(FLAGS, name)
 }
 
 /// Returns the hint for an error of the `invoked` command, if the rejected word is one of k3s.

@@ -1,7 +1,8 @@
 //! Lifecycle controllers: garbage collector, pod GC, node lifecycle, taint eviction, pod failover, pod replacement,
-//! rebalancing, CertificateSigningRequests and bootstrap tokens.
+//! rebalancing, certificates and bootstrap tokens.
 
 mod bootstrap_tokens;
+mod certificates;
 mod csr;
 mod garbage_collector;
 mod leases;
@@ -30,11 +31,12 @@ const NODE_CONTROLLER: &str = "node-controller";
 /// leader learns which nodes are alive.
 const FAILOVER_GRACE_MS: u64 = 40_000;
 
-/// Adds all controllers of this crate except the CSR signer and those that need the scheduler.
-pub fn add(manager: &mut Manager) {
+/// Adds all controllers of this crate except the CSR signer and those that need the scheduler. `terminated_max` is
+/// the number of terminated Pods to keep, or 0 for all; `None` means upstream's default.
+pub fn add(manager: &mut Manager, terminated_max: Option<usize>) {
     let context = manager.context().clone();
     manager.add_reconciler(garbage_collector::GarbageCollector::new(&context));
-    manager.add_reconciler(podgc::PodCollector::new(&context));
+    manager.add_reconciler(podgc::PodCollector::new(&context, terminated_max));
     manager.add_reconciler(taint_eviction::TaintEviction::new(&context));
     manager.add_reconciler(node_lifecycle::NodeLifecycle::new(&context));
     manager.add_reconciler(replacement::PodReplacement::new(&context));
@@ -43,6 +45,7 @@ pub fn add(manager: &mut Manager) {
     manager.add_reconciler(bootstrap_tokens::BootstrapSigner::new(&context));
     manager.add_reconciler(bootstrap_tokens::TokenCleaner::new(&context));
     manager.add_reconciler(leases::LeaseCollector::new(&context));
+    certificates::add(manager);
 }
 
 /// Adds only the garbage collector, which is part of [`add`].

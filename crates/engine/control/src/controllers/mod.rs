@@ -20,6 +20,7 @@ mod resourceclaims;
 mod rootca;
 mod serviceaccounts;
 mod standalone;
+mod storage_migration;
 mod storage_protection;
 mod tokens;
 
@@ -30,7 +31,6 @@ use bootstrap::Bootstrap;
 use clusterroles::ClusterRoles;
 use compaction::Compaction;
 use crds::Crds;
-use device_taints::DeviceTaintEviction;
 use event_ttl::EventTtl;
 pub use fake::FakeNodes;
 use flowcontrol::FlowControl;
@@ -43,6 +43,7 @@ use quota::Quotas;
 use rootca::RootCa;
 use serviceaccounts::ServiceAccounts;
 pub use standalone::{ControllerSet, StandaloneControllers};
+use storage_migration::StorageMigrator;
 use storage_protection::Protection;
 use tokens::Tokens;
 
@@ -80,6 +81,8 @@ pub struct Settings {
     pub retention: Option<std::time::Duration>,
     /// Lifetime of an Event after its last change; `None` means one hour.
     pub event_ttl: Option<std::time::Duration>,
+    /// Number of terminated Pods to keep, or 0 for all; `None` means 12,500.
+    pub terminated_pod_gc_threshold: Option<usize>,
     /// Time that a member may be unreachable before its Node is marked NotReady.
     pub node_monitor_grace_period: std::time::Duration,
     /// Controllers from other crates.
@@ -220,16 +223,22 @@ impl Controllers {
             if !settings.without_load_balancer {
                 engenho_endpoints::add_load_balancer(manager);
             }
-            engenho_lifecycle::add(manager);
+            engenho_lifecycle::add(manager, settings.terminated_pod_gc_threshold);
             engenho_volumes::add_binding(manager);
             if !settings.without_local_path {
                 engenho_volumes::add_local_path(manager);
             }
             resourceclaims::add(manager);
-            let features = manager.context().deps.api.features();
-            if features.enabled(Feature::DRADeviceTaints) {
-                let eviction = DeviceTaintEviction::new(manager.context());
-                manager.add_reconciler(eviction);
+            device_taints::add(manager);
+            if deps
+                .api
+                .features()
+                .enabled(Feature::PersistentVolumeClaimUnusedSinceTime)
+            {
+                engenho_volumes::add_unused_claims(manager);
+            }
+            if deps.api.features().enabled(Feature::StorageVersionMigrator) {
+                manager.add_reconciler(StorageMigrator::new(context));
             }
         }
         if let Some(add) = &settings.extension.0 {

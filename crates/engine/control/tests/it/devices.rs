@@ -1,9 +1,11 @@
 //! Dynamic resource allocation over the API: the claim controller, the scheduler, quota and garbage collection.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use engenho_control::{Controllers, Settings};
-use engenho_features::{Features, KubernetesVersion};
+use engenho_features::{Feature, Features, KubernetesVersion};
 use futures_util::future::join_all;
 use revoada_core::Role;
 use serde_json::{Value, json};
@@ -389,4 +391,56 @@ async fn quota_on_an_extended_resource_follows_its_device_class() {
             .await;
     }
     running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rule_reports_a_dry_run_then_evicts_and_keeps_pods_away() {
+    let beta = Features::for_version(KubernetesVersion::V1_36).with(Feature::DRADeviceTaintRules, true);
+    for (features, version) in [
+        (beta, "v1beta2"),
+        (Features::for_version(KubernetesVersion::V1_37), "v1"),
+    ] {
+        let (world, running) = cluster_with(features).await;
+        publish(&world, "n1").await;
+        world.create(CLAIMS, object("ResourceClaim", "c", one_gpu())).await;
+        world.create(PODS, pod("user", "resourceClaimName", "c")).await;
+        scheduled(&world, "user").await;
+
+        let rules = format!("/apis/resource.k8s.io/{version}/devicetaintrules");
+        let path = format!("{rules}/r");
+        let spec = json!({"deviceSelector": {"driver": "gpu.test"}, "taint": {"key": "k", "effect": "None"}});
+        let created = world
+            .create(&rules, json!({"metadata": {"name": "r"}, "spec": spec}))
+            .await;
+        let reported = async |reason: &str| {
+            let is_reported = |rule: &Value| condition(rule, "EvictionInProgress")["reason"] == reason;
+            condition(&world.wait_for(&path, reason, is_reported).await, "EvictionInProgress")
+        };
+        let expected =
+            "1 published device selected. 1 allocated device selected. 1 pod would be evicted in 1 namespace";
+        let dry_run = reported("NoEffect").await;
+        assert!(dry_run["message"].as_str().unwrap().starts_with(expected), "{dry_run}");
+        assert!(world.get(&format!("{PODS}/user")).await.is_some());
+
+        world.clock.0.fetch_add(5000, Ordering::Relaxed);
+        let changed = world
+            .patch(&path, json!({"spec": {"taint": {"effect": "NoExecute"}}}))
+            .await;
+        assert!(changed["spec"]["taint"]["timeAdded"].as_str() > created["spec"]["taint"]["timeAdded"].as_str());
+        world.gone(&format!("{PODS}/user")).await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let completed = reported("Completed").await;
+        assert_eq!(completed["message"], "1 pod evicted since starting the controller.");
+        assert_eq!(completed["observedGeneration"], 2);
+
+        running.stop().await;
+        let running = start(&world, 2);
+        world.create(PODS, pod("next", "resourceClaimName", "c")).await;
+        pending(&world, "next", "Unschedulable", "cannot allocate all claims").await;
+        world.idle().await;
+        assert_eq!(reported("Completed").await, completed);
+        delete(&world, &path).await;
+        scheduled(&world, "next").await;
+        running.stop().await;
+    }
 }

@@ -5,6 +5,7 @@ mod devices;
 mod fake_nodes;
 mod flow_control;
 mod framework;
+mod migrations;
 mod namespaces;
 mod nodes;
 mod pod_failover;

@@ -7,6 +7,7 @@
 //! | `attach` | attach/detach controller |
 //! | `ephemeral` | creates the PVCs of generic ephemeral volumes |
 //! | `expand` | hands volume expansion to external resizers |
+//! | `unused` | reports since when a PVC is unused |
 
 mod attach;
 mod binder;
@@ -18,6 +19,7 @@ mod local;
 mod migrated;
 mod step;
 pub mod storage;
+mod unused;
 pub mod users;
 
 #[cfg(test)]
@@ -49,4 +51,10 @@ pub fn add_binding(manager: &mut Manager) {
     manager.add_reconciler(ephemeral::Ephemeral::new(&context));
     manager.add_reconciler(expand::Expand::new(&context));
     manager.add_reconciler(attach::AttachDetach::new(&context, &users));
+}
+
+/// Adds the controller of the `Unused` condition of PVCs.
+pub fn add_unused_claims(manager: &mut Manager) {
+    let context = manager.context().clone();
+    manager.add_reconciler(unused::UnusedClaims::new(&context));
 }

@@ -180,6 +180,10 @@ pub struct NodeFlags {
     #[arg(long, value_name = "DURATION", default_value = "1h", help_heading = CONTROL_PLANE)]
     pub event_ttl: Seconds,
 
+    /// Number of terminated pods above which the oldest are deleted; 0 keeps all [must match on all members]
+    #[arg(long, value_name = "COUNT", default_value = "12500", help_heading = CONTROL_PLANE)]
+    pub terminated_pod_gc_threshold: usize,
+
     /// KubeSchedulerConfiguration file (kubescheduler.config.k8s.io/v1) [must match on all members] [default: upstream's
     /// defaults]
     #[arg(long, value_name = "FILE", help_heading = CONTROL_PLANE)]
@@ -405,6 +409,7 @@ impl NodeFlags {
                 node_monitor_grace_period: Duration::from_secs(self.node_monitor_grace_period.0),
                 retention: Some(self.store.retention()),
                 event_ttl: Some(Duration::from_secs(self.event_ttl.0)),
+                terminated_pod_gc_threshold: Some(self.terminated_pod_gc_threshold),
                 scheduler: scheduler_config(self.scheduler_config.as_deref())?,
                 fake_nodes: self.fake.into(),
                 without_controllers: self.disable.contains(&Component::Controllers),

@@ -22,16 +22,21 @@ pub(crate) struct PodCollector {
     objects: TypedClient,
     /// Terminated Pods in deletion order.
     ended: Arc<Mutex<BTreeSet<Rank>>>,
+    terminated_max: usize,
     /// Missing nodes that still have Pods, with the time they were first found missing, in Unix milliseconds.
     missing: Mutex<BTreeMap<Arc<str>, u64>>,
 }
 
 impl PodCollector {
-    pub(crate) fn new(context: &ControllerContext) -> Self {
+    pub(crate) fn new(context: &ControllerContext, terminated_max: Option<usize>) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),
             ended: Arc::default(),
+            terminated_max: match terminated_max.unwrap_or(TERMINATED_MAX) {
+                0 => usize::MAX,
+                count => count,
+            },
             missing: Mutex::default(),
         }
     }
@@ -49,7 +54,7 @@ impl PodCollector {
     async fn ended(&self) -> Result<Requeue, ControlError> {
         let surplus: Vec<Key> = {
             let ended = self.ended.lock();
-            let surplus = ended.len().saturating_sub(TERMINATED_MAX);
+            let surplus = ended.len().saturating_sub(self.terminated_max);
             ended
                 .iter()
                 .take(surplus)
@@ -104,6 +109,7 @@ impl Reconciler for PodCollector {
 
     fn watch(self: Arc<Self>, on: &Watches) {
         let ended = self.ended.clone();
+        let terminated_max = self.terminated_max;
         on.watches::<Pod>(move |change, cache| {
             let mut keys = Vec::new();
             let rank = |pod: &Option<Arc<Pod>>| pod.as_ref().and_then(|pod| plan::rank(pod));
@@ -115,7 +121,7 @@ impl Reconciler for PodCollector {
                 }
                 if let Some(after) = after {
                     ended.insert(after);
-                    if ended.len() > TERMINATED_MAX {
+                    if ended.len() > terminated_max {
                         keys.push(Key::new("", ""));
                     }
                 }

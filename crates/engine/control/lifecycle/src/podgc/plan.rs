@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::pods::{disruption, is_ready, is_terminal, node_of, phase, set_condition, status_patch};
 
-/// Number of terminated Pods to keep (upstream's `--terminated-pod-gc-threshold`).
+/// Default number of terminated Pods to keep (upstream's `--terminated-pod-gc-threshold`).
 pub(super) const TERMINATED_MAX: usize = 12_500;
 /// Time in milliseconds that a node must be missing before its Pods are deleted.
 pub(super) const QUARANTINE_MS: u64 = 40_000;

@@ -16,7 +16,7 @@ async fn world() -> (World, Term) {
         .await
         .expect("bootstrap succeeds");
     world.create_namespace("ns").await;
-    let term = world.run(1, engenho_lifecycle::add);
+    let term = world.run(1, |manager| engenho_lifecycle::add(manager, None));
     (world, term)
 }
 

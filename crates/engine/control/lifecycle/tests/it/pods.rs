@@ -142,3 +142,27 @@ async fn terminating_pods_on_an_out_of_service_node_are_force_deleted() {
     world.gone(&path).await;
     term.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn oldest_terminated_pods_above_the_threshold_are_deleted() {
+    let (world, term) = world().await;
+    term.stop().await;
+    for name in ["a", "b", "c"] {
+        pod(&world, name, "").await;
+        world
+            .patch(
+                &format!("{PODS}/{name}/status"),
+                json!({"status": {"phase": "Succeeded"}}),
+            )
+            .await;
+        world.clock.0.fetch_add(1000, Ordering::Relaxed);
+    }
+    for (number, threshold, expected) in [(2, 0, &["a", "b", "c"][..]), (3, 1, &["c"])] {
+        let term = world.run(number, |manager| engenho_lifecycle::add(manager, Some(threshold)));
+        world.idle().await;
+        let pods = world.list(PODS).await;
+        let names = pods.iter().filter_map(|pod| pod["metadata"]["name"].as_str());
+        assert_eq!(Vec::from_iter(names), expected);
+        term.stop().await;
+    }
+}

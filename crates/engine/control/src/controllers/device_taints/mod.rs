@@ -1,52 +1,84 @@
 //! Device taint eviction controller: deletes the pods that use a device with a NoExecute taint, once their claim no
-//! longer tolerates it.
+//! longer tolerates it. A taint comes from the device's ResourceSlice, or from a DeviceTaintRule.
 
 mod plan;
 mod pools;
+mod rule_status;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    Cache, Change, ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient,
-    Watches,
+    Cache, Change, ControlError, ControllerContext, Delete, EventRecorder, Key, Manager, Reconciler, Requeue,
+    TypedClient, Watches,
 };
+use engenho_features::Feature;
 use engenho_scheduler::resource_claims;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice};
 use parking_lot::Mutex;
 
 use self::pools::Pools;
+use self::rule_status::{EvictionCounts, RuleStatus};
 
 const REASON: &str = "DeviceTaintManagerEviction";
 /// Longest wait before a delayed eviction is compared with the wall clock again.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
+/// Adds the controllers of device taints that the feature gates enable.
+pub(super) fn add(manager: &mut Manager) {
+    let context = manager.context().clone();
+    let features = context.deps.api.features();
+    if !features.enabled(Feature::DRADeviceTaints) {
+        return;
+    }
+    let counts = features.enabled(Feature::DRADeviceTaintRules).then(Arc::default);
+    manager.add_reconciler(DeviceTaintEviction::new(&context, counts.clone()));
+    if let Some(counts) = counts {
+        manager.add_reconciler(RuleStatus::new(&context, counts));
+    }
+}
+
 /// Reconciles the pods that have `spec.resourceClaims`.
-pub(super) struct DeviceTaintEviction {
+struct DeviceTaintEviction {
     context: ControllerContext,
     objects: TypedClient,
     recorder: EventRecorder,
     pools: Mutex<Pools>,
     /// The UIDs of the pods with a delayed eviction.
     planned: Mutex<BTreeMap<Key, Option<String>>>,
+    /// `None` if the cluster has no DeviceTaintRules.
+    counts: Option<Arc<EvictionCounts>>,
 }
 
 impl DeviceTaintEviction {
-    pub(crate) fn new(context: &ControllerContext) -> Self {
+    fn new(context: &ControllerContext, counts: Option<Arc<EvictionCounts>>) -> Self {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),
             recorder: context.recorder(Self::NAME),
             pools: Mutex::default(),
             planned: Mutex::default(),
+            counts,
         }
+    }
+
+    /// Returns the rules that apply to any of the claims, with the effect NoExecute.
+    fn rules_of<'a>(&self, claims: impl Iterator<Item = &'a Arc<ResourceClaim>>) -> Vec<Arc<DeviceTaintRule>> {
+        if self.counts.is_none() {
+            return Vec::new();
+        }
+        let claims = Vec::from_iter(claims);
+        let mut rules = self.context.cache.all::<DeviceTaintRule>();
+        rules.retain(|rule| claims.iter().any(|claim| plan::threatens(rule, claim)));
+        rules
     }
 
     /// Updates the index, and returns the pods to reconcile.
     fn claim_changed(&self, change: &Change<ResourceClaim>) -> Vec<Key> {
-        if !self.pools.lock().claim_changed(change) {
+        let is_tainted = self.pools.lock().claim_changed(change);
+        if !is_tainted && self.rules_of(change.states()).is_empty() {
             return Vec::new();
         }
         change.states().flat_map(|claim| consumers(claim)).collect()
@@ -59,15 +91,18 @@ impl DeviceTaintEviction {
         claims.flat_map(|claim| consumers(&claim)).collect()
     }
 
-    /// Returns the pod's eviction time in Unix milliseconds, if any.
-    fn eviction_time(&self, key: &Key, pod: &Pod) -> Option<u64> {
-        let cache = &self.context.cache;
-        let claims = plan::used_claims(pod, |name| cache.get::<ResourceClaim>(&Key::new(&key.namespace, name)));
+    /// Returns the pod's eviction time in Unix milliseconds, if any, and the rules that it does not tolerate for ever.
+    fn eviction(&self, key: &Key, pod: &Pod) -> Option<(u64, Vec<Arc<DeviceTaintRule>>)> {
+        let claims = used_claims(&self.context.cache, key, pod);
+        let (times, rules): (Vec<u64>, Vec<_>) = self
+            .rules_of(claims.iter())
+            .into_iter()
+            .filter_map(|rule| Some((plan::rule_eviction_time(&rule, &claims)?, rule)))
+            .unzip();
         let pools = self.pools.lock();
         let devices = claims.iter().flat_map(|claim| plan::allocated(claim));
-        devices
-            .filter_map(|device| plan::eviction_time(device, pools.taints(device)))
-            .min()
+        let of_slices = devices.filter_map(|device| plan::eviction_time(device, pools.taints(device)));
+        Some((of_slices.chain(times).min()?, rules))
     }
 
     async fn evict(&self, key: &Key, pod: &Pod, now_unix_ms: u64) -> Result<(), ControlError> {
@@ -80,6 +115,20 @@ impl DeviceTaintEviction {
         };
         self.objects.delete::<Pod>(key, &how).await
     }
+}
+
+fn used_claims(cache: &Cache, key: &Key, pod: &Pod) -> Vec<Arc<ResourceClaim>> {
+    plan::used_claims(pod, |name| cache.get::<ResourceClaim>(&Key::new(&key.namespace, name)))
+}
+
+/// Returns the pods to reconcile after a change of a rule.
+fn rule_changed(change: &Change<DeviceTaintRule>, cache: &Cache) -> Vec<Key> {
+    if change.before.as_ref().map(|rule| &rule.spec) == change.after.as_ref().map(|rule| &rule.spec) {
+        return Vec::new();
+    }
+    let mut claims = cache.all::<ResourceClaim>();
+    claims.retain(|claim| change.states().any(|rule| plan::threatens(rule, claim)));
+    claims.iter().flat_map(|claim| consumers(claim)).collect()
 }
 
 /// Returns the pods that a claim is reserved for.
@@ -100,6 +149,9 @@ impl Reconciler for DeviceTaintEviction {
             let has_claims = change.states().any(|pod| !resource_claims::entries(pod).is_empty());
             Vec::from_iter(has_claims.then(|| change.key.clone()))
         });
+        if self.counts.is_some() {
+            on.watches::<DeviceTaintRule>(rule_changed);
+        }
         let for_claims = Arc::clone(&self);
         on.watches::<ResourceClaim>(move |change, _| for_claims.claim_changed(change));
         on.watches::<ResourceSlice>(move |change, cache| self.slice_changed(change, cache));
@@ -111,7 +163,7 @@ impl Reconciler for DeviceTaintEviction {
         let Some(pod) = pod.filter(|pod| pod.metadata.deletion_timestamp.is_none()) else {
             return Ok(Requeue::OnChange);
         };
-        let Some(at) = self.eviction_time(key, &pod) else {
+        let Some((at, rules)) = self.eviction(key, &pod) else {
             if planned.as_ref() == Some(&pod.metadata.uid) {
                 self.recorder.normal(&*pod, REASON, "Cancelling deletion");
             }
@@ -123,8 +175,10 @@ impl Reconciler for DeviceTaintEviction {
             return Ok(Requeue::After(Duration::from_millis(at - now).min(WAIT_MAX)));
         }
         match self.evict(key, &pod, now).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(Requeue::OnChange),
+            Ok(()) => self.counts.iter().for_each(|counts| counts.add(&rules)),
+            Err(error) if error.is_not_found() => {}
+            Err(error) => return Err(error),
         }
+        Ok(Requeue::OnChange)
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use engenho_controller_runtime::times;
 use engenho_scheduler::resource_claims::{self, ClaimName};
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim};
+use k8s_openapi::api::resource::v1::{
+    DeviceRequestAllocationResult, DeviceTaint, DeviceTaintRule, DeviceToleration, ResourceClaim,
+};
 use serde_json::{Value, json};
 
 /// The effect of the taints that evict pods.
@@ -44,6 +46,29 @@ pub(super) fn eviction_time(device: &DeviceRequestAllocationResult, taints: &[De
     taints
         .iter()
         .filter_map(|taint| tolerated_until(taint, tolerations))
+        .min()
+}
+
+/// Returns whether a DeviceTaintRule selects an allocated device.
+pub(super) fn selects(rule: &DeviceTaintRule, device: &DeviceRequestAllocationResult) -> bool {
+    resource_claims::rule_selects(rule, &device.driver, &device.pool, &device.device)
+}
+
+/// Returns whether a rule has the effect NoExecute, and selects a device of the claim.
+pub(super) fn threatens(rule: &DeviceTaintRule, claim: &ResourceClaim) -> bool {
+    rule.spec.taint.effect == NO_EXECUTE && allocated(claim).iter().any(|device| selects(rule, device))
+}
+
+/// Returns the time, in Unix milliseconds, at which a rule evicts a pod with these claims if its effect is NoExecute.
+pub(super) fn rule_eviction_time(rule: &DeviceTaintRule, claims: &[Arc<ResourceClaim>]) -> Option<u64> {
+    let taint = [DeviceTaint {
+        effect: NO_EXECUTE.to_owned(),
+        ..rule.spec.taint.clone()
+    }];
+    let devices = claims.iter().flat_map(|claim| allocated(claim));
+    devices
+        .filter(|device| selects(rule, device))
+        .filter_map(|device| eviction_time(device, &taint))
         .min()
 }
 
