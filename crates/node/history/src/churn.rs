@@ -83,6 +83,23 @@ pub(crate) fn is_status_update(before: &[u8], after: &[u8]) -> bool {
     essence(before).is_some_and(|before| Some(before) == essence(after))
 }
 
+/// Returns whether a custom resource only moved to another storage version. Its generation counts every other change
+/// outside the metadata and the status.
+pub(crate) fn is_conversion(before: &[u8], after: &[u8]) -> bool {
+    fn version(json: &[u8]) -> Option<&[u8]> {
+        locate(json, &["apiVersion"]).map(|at| &json[at])
+    }
+    fn metadata(json: &[u8]) -> Option<Vec<Field<'_>>> {
+        let mut fields = essence(json)?;
+        fields.retain(|(depth, ..)| *depth > 0);
+        let has_generation = fields
+            .iter()
+            .any(|(depth, name, _)| *depth == 1 && *name == b"generation");
+        has_generation.then_some(fields)
+    }
+    version(before) != version(after) && metadata(before).is_some_and(|before| Some(before) == metadata(after))
+}
+
 /// A field's depth, name and JSON.
 type Field<'a> = (u8, &'a [u8], &'a [u8]);
 
@@ -131,6 +148,28 @@ mod tests {
             r#"{"metadata":{"name":"a"},"spec":{"status":1}"#,
         ] {
             assert!(!is_churn(changed), "{changed}");
+        }
+    }
+
+    #[test]
+    fn only_a_new_storage_version_of_the_same_generation_is_a_conversion() {
+        let object = |version: &str, metadata: &str| {
+            format!(r#"{{"apiVersion":"a.b/{version}","metadata":{{{metadata}}},"{version}":1}}"#)
+        };
+        for (before, version, after, expected) in [
+            (
+                r#""generation":1"#,
+                "v2",
+                r#""generation":1,"resourceVersion":"9""#,
+                true,
+            ),
+            (r#""generation":1"#, "v2", r#""generation":2"#, false),
+            (r#""generation":1"#, "v2", r#""generation":1,"labels":{"a":"b"}"#, false),
+            (r#""generation":1"#, "v1", r#""generation":1"#, false),
+            ("", "v2", "", false),
+        ] {
+            let found = is_conversion(object("v1", before).as_bytes(), object(version, after).as_bytes());
+            assert_eq!(found, expected, "{version} {after}");
         }
     }
 

@@ -498,19 +498,21 @@ fn meaning(event: &Event, cipher: Option<&Cipher>) -> Option<(Owner, Op, Values)
     {
         return None;
     }
-    let is_status_update = |before: &Bytes, after: &Bytes| {
+    let is_plain_churn =
+        |before: &[u8], after: &[u8]| churn::is_status_update(before, after) || churn::is_conversion(before, after);
+    let is_churn = |before: &Bytes, after: &Bytes| {
         if !is_encrypted_value(after) {
-            return churn::is_status_update(before, after);
+            return is_plain_churn(before, after);
         }
         let plaintext = |value| cipher.filter(|_| !churn::is_secret(&key))?.plaintext(&event.key, value);
         plaintext(before)
             .zip(plaintext(after))
-            .is_some_and(|(before, after)| churn::is_status_update(&before, &after))
+            .is_some_and(|(before, after)| is_plain_churn(&before, &after))
     };
     let is_event = churn::is_event(&key);
     let (op, values) = match (before, after) {
         (_, after) if is_event => (Op::Update, [Bytes::new(), after?.clone()]),
-        (Some(before), Some(after)) if is_status_update(before, after) => return None,
+        (Some(before), Some(after)) if is_churn(before, after) => return None,
         (Some(before), Some(after)) => (Op::Update, [before.clone(), after.clone()]),
         (Some(before), None) => (Op::Remove, [before.clone(), Bytes::new()]),
         (None, _) => (Op::Create, Values::default()),
