@@ -95,6 +95,21 @@ pub fn same(a: &Value, b: &Value) -> bool {
     }
 }
 
+/// Returns whether an update changes only fields that the garbage collector writes, or that the server maintains. Those
+/// grant nothing.
+pub fn differs_only_in_gc_fields(new: &Value, old: &Value) -> bool {
+    let strip = |value: &Value| {
+        let mut value = value.clone();
+        if let Some(meta) = value.get_mut("metadata").and_then(Value::as_object_mut) {
+            for field in ["ownerReferences", "finalizers", "managedFields", "resourceVersion"] {
+                meta.remove(field);
+            }
+        }
+        value
+    };
+    strip(new) == strip(old)
+}
+
 /// Returns whether a value is null or an empty array, object or string. Unlike [`is_empty`], it is `false` for numbers
 /// and booleans.
 #[inline]

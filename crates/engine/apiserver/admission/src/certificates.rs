@@ -1,7 +1,8 @@
-//! The CertificateApproval, CertificateSigning and CertificateSubjectRestriction admission plugins.
+//! The CertificateApproval, CertificateSigning, CertificateSubjectRestriction and ClusterTrustBundleAttest admission
+//! plugins.
 
 use data_encoding::BASE64;
-use engenho_apimachinery::json::text;
+use engenho_apimachinery::json::{differs_only_in_gc_fields, text};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 use x509_parser::certification_request::X509CertificationRequest;
@@ -14,6 +15,10 @@ use crate::{AdmissionError, Operation, Outcome, Request};
 pub(crate) const GROUP: &str = "certificates.k8s.io";
 /// Resource name of CSRs.
 pub(crate) const RESOURCE: &str = "certificatesigningrequests";
+/// Resource name of ClusterTrustBundles.
+pub(crate) const TRUST_BUNDLES: &str = "clustertrustbundles";
+/// Resource name of PodCertificateRequests.
+pub(crate) const POD_REQUESTS: &str = "podcertificaterequests";
 /// The signer of client certificates that the API server accepts.
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 /// The superuser group, which bypasses authorization.
@@ -43,8 +48,24 @@ pub struct Authorization {
     pub refusal: String,
 }
 
-/// Returns the check that the user may approve or sign for the CSR's signer.
+/// Returns the permissions of which a user needs one to act for a signer: that on its name, or on its domain.
+pub fn signer_attributes(verb: &str, signer: &str) -> Vec<Attributes> {
+    let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
+    let attributes = |name: String| Attributes {
+        verb: verb.to_owned(),
+        group: GROUP.to_owned(),
+        resource: "signers".to_owned(),
+        namespace: String::new(),
+        name,
+    };
+    [signer.to_owned(), format!("{domain}/*")].map(attributes).to_vec()
+}
+
+/// Returns the check that the user may attest for a bundle's signer, or approve or sign for a CSR's.
 pub(crate) fn authorization(request: &Request<'_>, object: &Value, old: Option<&Value>) -> Option<Authorization> {
+    if request.concerns(GROUP, TRUST_BUNDLES) {
+        return attestation(object, old);
+    }
     let old = old?;
     if !request.concerns(GROUP, RESOURCE) || request.operation != Operation::Update {
         return None;
@@ -58,21 +79,22 @@ pub(crate) fn authorization(request: &Request<'_>, object: &Value, old: Option<&
         _ => return None,
     };
     let signer = text(&old["spec"]["signerName"]);
-    let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
-    let names = [signer.to_owned(), format!("{domain}/*")];
-    let attributes = |name: String| Attributes {
-        verb: verb.to_owned(),
-        group: GROUP.to_owned(),
-        resource: "signers".to_owned(),
-        namespace: String::new(),
-        name,
-    };
     Some(Authorization {
-        any_of: names.map(attributes).to_vec(),
+        any_of: signer_attributes(verb, signer),
         refusal: format!(
             "user not permitted to {verb} requests with signerName {}",
             go_quoted(signer)
         ),
+    })
+}
+
+/// Labels select a signer's bundles, so they need the permission too. The garbage collector's updates do not.
+fn attestation(bundle: &Value, old: Option<&Value>) -> Option<Authorization> {
+    let signer = text(&bundle["spec"]["signerName"]);
+    let is_unchanged = old.is_some_and(|old| differs_only_in_gc_fields(bundle, old));
+    (!signer.is_empty() && !is_unchanged).then(|| Authorization {
+        any_of: signer_attributes("attest", signer),
+        refusal: format!("user not permitted to attest for signerName {}", go_quoted(signer)),
     })
 }
 
@@ -168,6 +190,20 @@ pub(crate) mod tests {
         );
         let broken = json!({"spec": {"signerName": CLIENT_SIGNER, "request": "eA=="}});
         assert!(rejection(validate(&create, &broken)).starts_with("failed to parse CSR: "));
+    }
+
+    #[test]
+    fn bundle_of_a_signer_requires_attest() {
+        let write = request(Operation::Update, GROUP, TRUST_BUNDLES);
+        let old = json!({"metadata": {"name": "a.b:c:d"}, "spec": {"signerName": "a.b/c"}});
+        let created = authorization(&write, &old, None).unwrap();
+        assert_eq!(created.any_of, signer_attributes("attest", "a.b/c"));
+        assert_eq!(authorization(&write, &json!({"spec": {}}), None), None);
+        for (field, is_checked) in [("labels", true), ("finalizers", false), ("ownerReferences", false)] {
+            let mut new = old.clone();
+            new["metadata"][field] = json!(["x"]);
+            assert_eq!(authorization(&write, &new, Some(&old)).is_some(), is_checked, "{field}");
+        }
     }
 
     #[test]

@@ -34,7 +34,7 @@ mod properties;
 
 use serde_json::Value;
 
-pub use certificates::{Attributes, Authorization};
+pub use certificates::{Attributes, Authorization, signer_attributes};
 pub use error::AdmissionError;
 pub use lookup::Lookup;
 pub use node_fit::{ResizeDenial, validate_resize};
@@ -105,6 +105,18 @@ pub fn token_authorization<L: Lookup>(
     lookup: &L,
 ) -> Result<Option<Authorization>, AdmissionError<L::Error>> {
     node_restriction::audience(request, object, lookup)
+}
+
+/// Returns the authorization check that a node's PodCertificateRequest requires for its signer, if any.
+///
+/// # Errors
+/// The pod does not exist, or a lookup failed.
+pub fn pod_certificate_authorization<L: Lookup>(
+    request: &Request<'_>,
+    object: &Value,
+    lookup: &L,
+) -> Result<Option<Authorization>, AdmissionError<L::Error>> {
+    node_restriction::signer(request, object, lookup)
 }
 
 impl Plugins {
@@ -199,6 +211,7 @@ impl Plugins {
     /// Like [`authorization`], with only these plugins.
     pub fn authorization(self, request: &Request<'_>, object: &Value, old: Option<&Value>) -> Option<Authorization> {
         let plugin = match request.subresource {
+            _ if request.resource == certificates::TRUST_BUNDLES => Plugin::ClusterTrustBundleAttest,
             "approval" => Plugin::CertificateApproval,
             _ => Plugin::CertificateSigning,
         };

@@ -33,12 +33,14 @@ pub enum Vertex {
     VolumeAttachment,
     /// A ResourceSlice.
     ResourceSlice,
+    /// A PodCertificateRequest.
+    PodCertificateRequest,
 }
 
 /// Namespace and name.
 type Key = (String, String);
 
-/// The relations of pods, PersistentVolumes, VolumeAttachments and ResourceSlices to nodes.
+/// The relations of pods, PersistentVolumes, VolumeAttachments, ResourceSlices and PodCertificateRequests to nodes.
 #[derive(Debug, Clone, Default)]
 pub struct NodeGraph {
     pods: BTreeMap<Key, PodReferences>,
@@ -47,21 +49,21 @@ pub struct NodeGraph {
     volumes: BTreeMap<String, VolumeReferences>,
     /// For each Secret, the PersistentVolumes that reference it.
     by_secret: BTreeMap<Key, BTreeSet<String>>,
-    /// The node of each VolumeAttachment and ResourceSlice.
-    nodes: BTreeMap<(Vertex, String), String>,
+    /// The node of each VolumeAttachment, ResourceSlice and PodCertificateRequest.
+    nodes: BTreeMap<(Vertex, Key), String>,
 }
 
 impl NodeGraph {
-    /// Records the current state of a Pod, PersistentVolume, VolumeAttachment or ResourceSlice. `None` removes the
-    /// object.
+    /// Records the current state of a Pod, PersistentVolume, VolumeAttachment, ResourceSlice or PodCertificateRequest.
+    /// `None` removes the object.
     pub fn set(&mut self, vertex: Vertex, namespace: &str, name: &str, object: Option<&Value>) {
         match vertex {
             Vertex::Pod => self.set_pod((namespace.to_owned(), name.to_owned()), object),
             Vertex::Volume => self.set_volume(name, object),
-            Vertex::VolumeAttachment | Vertex::ResourceSlice => {
+            Vertex::VolumeAttachment | Vertex::ResourceSlice | Vertex::PodCertificateRequest => {
                 let node = object.map(|object| &object["spec"]["nodeName"]);
                 let node = node.and_then(Value::as_str).filter(|node| !node.is_empty());
-                let key = (vertex, name.to_owned());
+                let key = (vertex, (namespace.to_owned(), name.to_owned()));
                 match node {
                     Some(node) => drop(self.nodes.insert(key, node.to_owned())),
                     None => drop(self.nodes.remove(&key)),
@@ -127,8 +129,8 @@ impl NodeGraph {
         let key = || (namespace.to_owned(), name.to_owned());
         match from {
             Vertex::Volume => self.volume_has_path(node, name),
-            Vertex::VolumeAttachment | Vertex::ResourceSlice => {
-                self.nodes.get(&(from, name.to_owned())).is_some_and(|of| of == node)
+            Vertex::VolumeAttachment | Vertex::ResourceSlice | Vertex::PodCertificateRequest => {
+                self.nodes.get(&(from, key())).is_some_and(|of| of == node)
             }
             Vertex::Secret => {
                 let volumes = || self.by_secret.get(&key()).into_iter().flatten();

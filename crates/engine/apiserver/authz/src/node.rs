@@ -9,7 +9,7 @@ use engenho_apimachinery::quote::go_quoted;
 use engenho_apimachinery::selector::FieldSelector;
 use engenho_catalog::boot;
 use engenho_catalog::embedded::{PerVersion, VERSIONS, slot};
-use engenho_features::KubernetesVersion;
+use engenho_features::{Feature, Features, KubernetesVersion};
 
 use crate::attributes::{Attributes, Decision, Identity};
 use crate::graph::Vertex;
@@ -55,7 +55,7 @@ fn no(reason: impl Into<String>) -> Decision {
 
 /// Authorizes a node's request. Returns no opinion for other users. `related` queries the graph for the requesting
 /// node.
-pub fn authorize_node(kubernetes: KubernetesVersion, attributes: &Attributes, related: Related<'_>) -> Decision {
+pub fn authorize_node(features: Features, attributes: &Attributes, related: Related<'_>) -> Decision {
     let Some(node) = node_name(&attributes.identity) else {
         return no("");
     };
@@ -78,10 +78,27 @@ pub fn authorize_node(kubernetes: KubernetesVersion, attributes: &Attributes, re
             ("storage.k8s.io", "volumeattachments") => {
                 return get_related(node, Vertex::VolumeAttachment, attributes, related);
             }
+            // A PodCertificateRequest names the UID of its pod's ServiceAccount.
+            ("", "serviceaccounts") if attributes.verb == "get" && features.enabled(Feature::PodCertificateRequest) => {
+                return read_related(node, Vertex::ServiceAccount, attributes, related);
+            }
             ("", "serviceaccounts") => return create_token(node, attributes, related),
             ("coordination.k8s.io", "leases") => return lease(node, attributes),
             ("storage.k8s.io", "csinodes") => return csi_node(node, attributes),
             ("resource.k8s.io", "resourceslices") => return resource_slice(node, attributes, related),
+            ("certificates.k8s.io", "podcertificaterequests") => {
+                return match features.enabled(Feature::PodCertificateRequest) {
+                    true => pod_certificate_request(node, attributes, related),
+                    false => no(""),
+                };
+            }
+            ("certificates.k8s.io", "clustertrustbundles") => {
+                let is_read = matches!(attributes.verb.as_str(), "get" | "list" | "watch");
+                return match is_read && features.enabled(Feature::ClusterTrustBundle) {
+                    true => Decision::allow(""),
+                    false => no(""),
+                };
+            }
             ("storage.engenho.io", "volumes" | "deletedclaims") => return built_in_volume(attributes),
             // The handler serves a node only its own task.
             ("backup.engenho.io", "tasks") if matches!(attributes.verb.as_str(), "get" | "update") => {
@@ -92,7 +109,10 @@ pub fn authorize_node(kubernetes: KubernetesVersion, attributes: &Attributes, re
             _ => {}
         }
     }
-    if node_rules(kubernetes).iter().any(|rule| rule.allows(attributes)) {
+    if node_rules(features.version())
+        .iter()
+        .any(|rule| rule.allows(attributes))
+    {
         Decision::allow("")
     } else {
         no("")
@@ -201,6 +221,20 @@ fn resource_slice(node: &str, attributes: &Attributes, related: Related<'_>) -> 
     }
 }
 
+fn pod_certificate_request(node: &str, attributes: &Attributes, related: Related<'_>) -> Decision {
+    if !attributes.subresource.is_empty() {
+        return no("nodes may not access the status subresource of PodCertificateRequests");
+    }
+    match attributes.verb.as_str() {
+        // The NodeRestriction admission plugin checks the request's identities.
+        "create" => Decision::allow(""),
+        "get" => by_relation(node, Vertex::PodCertificateRequest, attributes, related),
+        "list" | "watch" if selects(&attributes.field_selector, "spec.nodeName", node) => Decision::allow(""),
+        "list" | "watch" => no("can only list/watch podcertificaterequests with nodeName field selector"),
+        verb => no(format!("nodes may not {verb} podcertificaterequests")),
+    }
+}
+
 fn built_in_volume(attributes: &Attributes) -> Decision {
     match (attributes.subresource.as_str(), attributes.verb.as_str()) {
         // The kind's admission plugin limits a node to its own report.
@@ -272,7 +306,7 @@ mod tests {
 
     /// Authorizes a request from a node that has no pods.
     fn authorize_without_pods(attributes: &Attributes) -> Decision {
-        authorize_node(KubernetesVersion::V1_34, attributes, &|_, _, _| false)
+        authorize_node(Features::V1_34, attributes, &|_, _, _| false)
     }
 
     #[test]
@@ -321,7 +355,7 @@ mod tests {
             let asked = ask("system:node:n1", verb, group, resource, namespace, name);
             let knows = |v: Vertex, ns: &str, n: &str| (v, ns, n) == (vertex, namespace, name);
             assert_eq!(
-                authorize_node(KubernetesVersion::V1_34, &asked, &knows),
+                authorize_node(Features::V1_34, &asked, &knows),
                 Decision::allow(""),
                 "{verb} {resource}"
             );
@@ -334,7 +368,7 @@ mod tests {
         }
         let nameless = ask("system:node:n1", "list", "", "secrets", "ns", "");
         assert_eq!(
-            authorize_node(KubernetesVersion::V1_34, &nameless, &|_, _, _| true).reason,
+            authorize_node(Features::V1_34, &nameless, &|_, _, _| true).reason,
             "No Object name found"
         );
     }

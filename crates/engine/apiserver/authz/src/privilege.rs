@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::json::differs_only_in_gc_fields;
 use engenho_apimachinery::quote::{go_quoted, go_quoted_list};
 use serde_json::Value;
 
@@ -72,7 +73,7 @@ pub fn rbac_escalation_question(write: &RbacWrite<'_>) -> Result<Option<Attribut
         return Ok(None);
     }
     if let Some(old) = write.old
-        && only_collects_garbage(write.new, old)
+        && differs_only_in_gc_fields(write.new, old)
     {
         return Ok(None);
     }
@@ -172,21 +173,6 @@ fn everything() -> [PolicyRule; 2] {
             ..PolicyRule::default()
         },
     ]
-}
-
-/// Returns true if an update changes only fields that the garbage collector writes. Fields maintained by the server
-/// grant nothing and are ignored.
-fn only_collects_garbage(new: &Value, old: &Value) -> bool {
-    let strip = |value: &Value| {
-        let mut value = value.clone();
-        if let Some(meta) = value.get_mut("metadata").and_then(Value::as_object_mut) {
-            for field in ["ownerReferences", "finalizers", "managedFields", "resourceVersion"] {
-                meta.remove(field);
-            }
-        }
-        value
-    };
-    strip(new) == strip(old)
 }
 
 /// Checks that the user holds every permission of `rules` in the write's namespace.

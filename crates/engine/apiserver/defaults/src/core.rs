@@ -113,6 +113,13 @@ pub(crate) fn runtime_class(class: &mut Fields) {
     }
 }
 
+/// Applies the defaults of a PodCertificateRequest.
+pub(crate) fn pod_certificate_request(request: &mut Fields) {
+    if let Some(spec) = object_or_insert(request, "spec") {
+        set_if_missing(spec, "maxExpirationSeconds", 24 * 3600);
+    }
+}
+
 /// Applies the defaults of a TokenRequest.
 pub(crate) fn token_request(request: &mut Fields) {
     if let Some(spec) = object_or_insert(request, "spec") {

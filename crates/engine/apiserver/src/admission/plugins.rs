@@ -1,7 +1,7 @@
 //! Mutating and validating admission of one write: built-in plugins, policies, webhooks and ResourceQuota.
 
 use engenho_admission::{AdmissionError, FeatureGates, Lookup, Operation, Plugin, Plugins, Request, quota};
-use engenho_authz::{Attributes, RBAC_GROUP};
+use engenho_authz::RBAC_GROUP;
 use engenho_catalog::resource::api_version;
 use engenho_catalog::{SchemaType, Subresource};
 use serde_json::{Value, json};
@@ -436,7 +436,7 @@ impl<'a> Admission<'a> {
 
     async fn authorize(&self, wanted: Option<engenho_admission::Authorization>, object: &Value) -> Result<(), Status> {
         match wanted {
-            Some(wanted) if !self.is_any_allowed(&wanted.any_of).await => Err(self.refused(
+            Some(wanted) if !self.context.may_any(&wanted.any_of).await => Err(self.refused(
                 AdmissionError::Forbidden {
                     message: wanted.refusal,
                 },
@@ -451,6 +451,10 @@ impl<'a> Admission<'a> {
         let refused = |refusal| self.refused(refusal, object);
         self.authorize(self.enabled().authorization(&request, object, old), object)
             .await?;
+        if self.enabled().has(Plugin::NodeRestriction) {
+            let wanted = engenho_admission::pod_certificate_authorization(&request, object, &lookup);
+            self.authorize(wanted.map_err(refused)?, object).await?;
+        }
         if old.is_none() && (request.group, request.resource) == ("certificates.k8s.io", "certificatesigningrequests") {
             csr_signature::check(self.context, object)?;
         }
@@ -531,34 +535,6 @@ impl<'a> Admission<'a> {
         let validated = Box::pin(webhooks::validate(&attributes)).await;
         self.record_plugin("ValidatingAdmissionWebhook", validated.is_err(), begun);
         validated
-    }
-
-    async fn is_any_allowed(&self, any_of: &[engenho_admission::Attributes]) -> bool {
-        for wanted in any_of {
-            let attributes = Attributes {
-                identity: self.context.identity.clone(),
-                resource_request: true,
-                verb: wanted.verb.clone(),
-                group: wanted.group.clone(),
-                version: "*".to_owned(),
-                resource: wanted.resource.clone(),
-                namespace: wanted.namespace.clone(),
-                name: wanted.name.clone(),
-                ..Attributes::default()
-            };
-            if self
-                .context
-                .server
-                .deps
-                .authorizer
-                .authorize(&attributes)
-                .await
-                .allowed()
-            {
-                return true;
-            }
-        }
-        false
     }
 
     /// Builds the status update of a ResourceQuota. It is committed with the charged object, so a failed write never

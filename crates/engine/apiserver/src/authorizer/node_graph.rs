@@ -13,11 +13,12 @@ use serde_json::Value;
 use crate::base::object::without_managed_fields;
 
 /// The graph's source resources and their key prefixes.
-const PARTS: [(Vertex, &str); 4] = [
+const PARTS: [(Vertex, &str); 5] = [
     (Vertex::Pod, storage_key::PODS),
     (Vertex::Volume, storage_key::PERSISTENT_VOLUMES),
     (Vertex::VolumeAttachment, storage_key::VOLUME_ATTACHMENTS),
     (Vertex::ResourceSlice, storage_key::RESOURCE_SLICES),
+    (Vertex::PodCertificateRequest, storage_key::POD_CERTIFICATE_REQUESTS),
 ];
 
 /// A node graph that catches up with the store before each query.

@@ -152,7 +152,7 @@ impl StoreAuthorizer {
             let current = match &link.kind {
                 Kind::Node => {
                     let node = node_name(&attributes.identity).unwrap_or_default();
-                    authorize_node(self.features.version(), attributes, &|from, namespace, name| {
+                    authorize_node(self.features, attributes, &|from, namespace, name| {
                         self.nodes.leads(&self.store, node, from, namespace, name)
                     })
                 }

@@ -113,6 +113,27 @@ impl Context {
         times::seconds(self.server.deps.clock.unix_ms())
     }
 
+    /// Returns whether the user has one of these permissions.
+    pub(crate) async fn may_any(&self, any_of: &[engenho_admission::Attributes]) -> bool {
+        for wanted in any_of {
+            let attributes = engenho_authz::Attributes {
+                identity: self.identity.clone(),
+                resource_request: true,
+                verb: wanted.verb.clone(),
+                group: wanted.group.clone(),
+                version: "*".to_owned(),
+                resource: wanted.resource.clone(),
+                namespace: wanted.namespace.clone(),
+                name: wanted.name.clone(),
+                ..Default::default()
+            };
+            if self.server.deps.authorizer.authorize(&attributes).await.allowed() {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Returns the time until the request's deadline.
     pub(crate) fn time_left(&self) -> std::time::Duration {
         self.deadline.saturating_duration_since(tokio::time::Instant::now())

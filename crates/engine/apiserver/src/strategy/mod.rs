@@ -12,6 +12,7 @@ mod manager_versions;
 pub(crate) mod originals;
 pub(crate) mod ownership;
 pub(crate) mod placeholders;
+mod pod_certificates;
 mod pods;
 mod policy_params;
 mod protected;

@@ -221,6 +221,7 @@ pub(crate) fn concerns(context: &Context) -> bool {
             "",
             "configmaps" | "namespaces" | "persistentvolumeclaims" | "secrets" | "serviceaccounts"
         ) | (RBAC_GROUP, "rolebindings" | "roles")
+            | ("certificates.k8s.io", "podcertificaterequests")
     ) || POD_KINDS.iter().any(|(group, plural, _)| (*group, *plural) == resource)
 }
 
@@ -249,6 +250,9 @@ pub(crate) async fn validate(
     match (&*context.resource.group, &*context.resource.plural, subresource) {
         ("", "namespaces", _) if !old.is_null() => check_namespace(context, new, old).await,
         ("", "serviceaccounts", "token") => check(context, name, "", &|it| Ok(it.of_account(name))).await,
+        ("certificates.k8s.io", "podcertificaterequests", "") if old.is_null() => {
+            check(context, name, "", &|_| Ok(Some(Reach::ClaimedIdentity))).await
+        }
         // She chooses the data of a new claim with its source or its volume.
         ("", "persistentvolumeclaims", "") if old.is_null() => {
             let claim = Claim::written(name.to_owned());

@@ -40,6 +40,8 @@ pub(crate) enum Reach {
     Host(LevelVersion, String),
     /// A ServiceAccount, with a binding that gives it more than the user has outside the namespace.
     Account(String, String),
+    /// A request that names any pod, ServiceAccount and node, and that a signer takes at its word.
+    ClaimedIdentity,
     /// Another object's way out, after the words that say how the user would get at it.
     Through(String, Box<Reach>),
 }
@@ -108,6 +110,10 @@ impl Limits<'_> {
         let label = format!("`kubectl label --overwrite namespace {namespace} {ENFORCE}=privileged`");
         match reach {
             Reach::Through(link, reach) => format!("{link}: {}", self.refusal(reach)),
+            Reach::ClaimedIdentity => format!(
+                "signers trust the pod, ServiceAccount and node that a request names; {limit}; mount a podCertificate \
+                 projection, for which the kubelet makes the request, or ask an administrator to allow more with {label}"
+            ),
             Reach::Host(level, violations) => format!(
                 "violates PodSecurity \"{level}\": {violations}; {limit}; ask an administrator to allow more with {label}"
             ),

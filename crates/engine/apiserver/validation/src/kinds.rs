@@ -59,7 +59,8 @@ mod tests {
         limited limitResponse queuing queues handSize overhead podFixed scheduling tolerations devices requests exactly \
         firstAvailable constraints config opaque attributes capacity allocation results reservedFor drivers topologyKeys \
         allowedTopologies matchLabelExpressions x-kubernetes-list-type x-kubernetes-validations rule fieldPath group \
-        resourceAttributes fieldSelector requirements series regarding eventTime names plural";
+        resourceAttributes fieldSelector requirements series regarding eventTime names plural trustBundle \
+        stubPKCS10Request maxExpirationSeconds certificateChain";
 
     fn values() -> impl Strategy<Value = Value> {
         let texts = prop_oneof![

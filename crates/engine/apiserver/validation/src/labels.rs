@@ -30,16 +30,20 @@ pub fn labels(labels: &Value, field: &Path) -> Vec<FieldError> {
 /// Validates a map of annotations.
 pub fn annotations(annotations: &Value, field: &Path) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut bytes = 0;
-    for (key, value) in entries(annotations) {
+    for (key, _) in entries(annotations) {
         let wrong = qualified(&key.to_lowercase());
         errors.extend(wrong.iter().map(|w| FieldError::invalid(field, key, w)));
-        bytes += key.len() + text(value).len();
     }
-    if bytes > ANNOTATIONS_BYTES_MAX {
-        errors.push(FieldError::too_long(field, ANNOTATIONS_BYTES_MAX));
-    }
+    errors.extend(annotations_size(annotations, field));
     errors
+}
+
+/// Checks the total size of a map of annotations.
+pub(crate) fn annotations_size(annotations: &Value, field: &Path) -> Option<FieldError> {
+    let sizes = entries(annotations)
+        .into_iter()
+        .map(|(key, value)| key.len() + text(value).len());
+    (sizes.sum::<usize>() > ANNOTATIONS_BYTES_MAX).then(|| FieldError::too_long(field, ANNOTATIONS_BYTES_MAX))
 }
 
 /// Validates a label selector (upstream `ValidateLabelSelector`). `lenient` allows invalid label values, for objects

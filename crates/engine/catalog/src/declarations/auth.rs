@@ -140,6 +140,32 @@ macro_rules! declared_auth_kinds {
                 table: Some(misc::signing_request),
                 hooks: None,
             }
+
+            ("certificates.k8s.io", "v1", "clustertrustbundles") {
+                strategy: &certificates::TRUST_BUNDLE,
+                defaults: None,
+                validation: Validation {
+                    create: Some(certificates::trust_bundle::create),
+                    update: Some(certificates::trust_bundle::update),
+                    subresources: &[],
+                },
+                warnings: Warnings::NONE,
+                table: Some(misc::trust_bundle),
+                hooks: None,
+            }
+
+            ("certificates.k8s.io", "v1", "podcertificaterequests") {
+                strategy: &certificates::POD_REQUEST,
+                defaults: Some(core::pod_certificate_request),
+                validation: Validation {
+                    create: Some(certificates::pod_request::create),
+                    update: Some(certificates::pod_request::update),
+                    subresources: &[("status", certificates::pod_status::update)],
+                },
+                warnings: Warnings::NONE,
+                table: Some(misc::pod_certificate_request),
+                hooks: Some(&pod_certificates::PodCertificateRequests),
+            }
         }
     };
 }

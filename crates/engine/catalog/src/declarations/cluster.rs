@@ -7,24 +7,6 @@ macro_rules! declared_cluster_kinds {
         $crate::select_declared_field! {
             $field;
 
-            ("certificates.k8s.io", "v1", "clustertrustbundles") {
-                strategy: &Kind::DEFAULT,
-                defaults: None,
-                validation: Validation::NONE,
-                warnings: Warnings::NONE,
-                table: None,
-                hooks: None,
-            }
-
-            ("certificates.k8s.io", "v1", "podcertificaterequests") {
-                strategy: &Kind::DEFAULT,
-                defaults: None,
-                validation: Validation::NONE,
-                warnings: Warnings::NONE,
-                table: None,
-                hooks: None,
-            }
-
             ("admissionregistration.k8s.io", "v1", "mutatingadmissionpolicies") {
                 strategy: &extensions::MUTATING_ADMISSION_POLICY,
                 defaults: Some(admission::policy),

@@ -2,6 +2,7 @@
 
 mod claims;
 mod nodes;
+mod pod_certificates;
 mod pods;
 mod tokens;
 
@@ -15,6 +16,7 @@ use crate::certificates::{self, Subject};
 use crate::meta::name;
 use crate::{AdmissionError, Lookup, Operation, Outcome, Request};
 
+pub(crate) use pod_certificates::signer;
 pub(crate) use tokens::audience;
 
 /// Prefix of the user names of nodes.
@@ -67,6 +69,7 @@ pub(crate) fn check<L: Lookup>(
         ),
         ("resource.k8s.io", "resourceslices") => resource_slice(request, node, object, old),
         (certificates::GROUP, certificates::RESOURCE) => certificate(request, node, object),
+        (certificates::GROUP, certificates::POD_REQUESTS) => pod_certificates::check(request, node, object, lookup),
         _ => Ok(()),
     }
 }

@@ -1,5 +1,5 @@
-//! Strategy of CertificateSigningRequests (CSRs): the requesting user, and the fields that `/status` and `/approval`
-//! may change.
+//! Strategies of `certificates.k8s.io`. That of CertificateSigningRequests (CSRs) records the requesting user, and limits
+//! the fields that `/status` and `/approval` may change.
 
 use engenho_apimachinery::json::items;
 use serde_json::{Value, json};
@@ -33,6 +33,19 @@ pub(super) const SIGNING_REQUEST: Kind = Kind {
         },
     ],
     selectable: Selectable::of(&["spec.signerName"]),
+    ..Kind::WITH_STATUS
+};
+
+pub(super) const TRUST_BUNDLE: Kind = Kind {
+    selectable: Selectable::of(&["spec.signerName"]),
+    unconditional_update: false,
+    ..Kind::DEFAULT
+};
+
+pub(super) const POD_REQUEST: Kind = Kind {
+    subresources: &[Subresource::STATUS_ONLY],
+    selectable: Selectable::of(&["spec.signerName", "spec.podName", "spec.nodeName"]),
+    unconditional_update: false,
     ..Kind::WITH_STATUS
 };
 

@@ -1,13 +1,47 @@
-//! Validation of certificate signer names and ClusterTrustBundle names.
+//! Validation of certificate signer names, ClusterTrustBundle names, and the parameters of a pod certificate.
 
+use engenho_apimachinery::json::entries;
 use engenho_apimachinery::quote::go_quoted;
+use serde_json::Value;
 
-use crate::names::{dns_label, dns_subdomain};
-use crate::{FieldError, Path};
+use crate::names::{dns_label, dns_subdomain, qualified};
+use crate::{FieldError, Path, labels};
 
 const DOMAIN_LENGTH_MAX: usize = 253;
 /// Maximum length of a signer name: a domain, a slash, a namespace, a dot and a name.
 const LENGTH_MAX: usize = 253 + 253 + 63 + 1 + 1;
+/// Minimum lifetime of a pod certificate.
+pub(crate) const LIFETIME_SECONDS_MIN: i64 = 3600;
+
+/// Returns the maximum lifetime of a signer's pod certificates: a day for those of Kubernetes, or else 91 days.
+pub(crate) fn lifetime_seconds_max(signer: &str) -> i64 {
+    let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
+    let is_built_in = domain == "kubernetes.io" || domain.ends_with(".kubernetes.io");
+    24 * 3600 * if is_built_in { 1 } else { 91 }
+}
+
+/// Validates the annotations that a pod passes to its signer. Each key needs a domain.
+pub(crate) fn user_annotations(annotations: &Value, path: &Path) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for (key, _) in entries(annotations) {
+        let key = key.to_lowercase();
+        if key.is_empty() {
+            errors.push(FieldError::required(path, ""));
+            continue;
+        }
+        let mut wrong = qualified(&key);
+        if wrong.is_empty() && !key.contains('/') {
+            wrong.push("must be a domain-prefixed key (such as \"acme.io/foo\")".to_owned());
+        }
+        errors.extend(
+            wrong
+                .iter()
+                .map(|detail| FieldError::invalid(path, key.as_str(), detail)),
+        );
+    }
+    errors.extend(labels::annotations_size(annotations, path));
+    errors
+}
 
 /// Validates a signer name such as `example.com/name`.
 pub fn signer_name(name: &str, path: &Path) -> Vec<FieldError> {

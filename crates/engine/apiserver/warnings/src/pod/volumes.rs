@@ -157,6 +157,22 @@ fn files_of(source: &Value) -> Option<Vec<File<'_>>> {
     if given(token) {
         return Some(vec![File::new(&token["path"], "ServiceAccountToken")]);
     }
+    let certificate = &source["podCertificate"];
+    if given(certificate) {
+        let files = [
+            ("certificateChainPath", "PodCertificate chain"),
+            ("keyPath", "PodCertificate key"),
+            ("credentialBundlePath", "PodCertificate credential bundle"),
+        ];
+        let files = files
+            .into_iter()
+            .filter(|(field, _)| !text(&certificate[*field]).is_empty());
+        return Some(
+            files
+                .map(|(field, kind)| File::new(&certificate[field], kind))
+                .collect(),
+        );
+    }
     let bundle = &source["clusterTrustBundle"];
     given(bundle).then(|| {
         let name = optional_text(&bundle["name"]).unwrap_or_else(|| text(&bundle["signerName"]));

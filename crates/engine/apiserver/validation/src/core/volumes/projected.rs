@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use engenho_apimachinery::json::{given, items, optional_text, text};
+use engenho_apimachinery::json::{given, items, optional_int, optional_text, text};
 use serde_json::Value;
 
 use super::file_mode;
@@ -11,10 +11,13 @@ use crate::core::pod::options::Options;
 use crate::core::token_seconds;
 use crate::errors::Errors;
 use crate::scalars::paths::local_non_reserved;
-use crate::scalars::signers::{signer_name, signer_of_bundle, trust_bundle_name};
+use crate::scalars::signers::{
+    LIFETIME_SECONDS_MIN, lifetime_seconds_max, signer_name, signer_of_bundle, trust_bundle_name, user_annotations,
+};
 use crate::{Path, labels};
 
 const CONFLICT: &str = "conflicting duplicate paths";
+const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
 
 /// Validates a ConfigMap or Secret volume. `name_field` is the field that names the object.
 pub(super) fn keys(source: &Value, name_field: &str, path: &Path, errors: &mut Errors) {
@@ -103,6 +106,11 @@ pub(super) fn projected(volume: &Value, options: Options, path: &Path, errors: &
                 errors.invalid(path, text(&bundle["path"]), CONFLICT);
             }
         }
+        if given(&source["podCertificate"]) {
+            kinds += 1;
+            let field = item.child("podCertificate");
+            pod_certificate(&source["podCertificate"], &mut paths, path, &field, errors);
+        }
         if kinds > 1 {
             errors.forbidden(item, "may not specify more than 1 volume type per source");
         }
@@ -168,4 +176,46 @@ fn trust_bundle(bundle: &Value, path: &Path, errors: &mut Errors) {
         errors.required(path.child("path"), "");
     }
     errors.extend(local_non_reserved(target, &path.child("path")));
+}
+
+fn pod_certificate<'a>(
+    source: &'a Value,
+    paths: &mut HashSet<&'a str>,
+    volume: &Path,
+    path: &Path,
+    errors: &mut Errors,
+) {
+    let signer = text(&source["signerName"]);
+    errors.extend(signer_name(signer, &path.child("signerName")));
+    errors.extend(user_annotations(
+        &source["userAnnotations"],
+        &path.child("userAnnotations"),
+    ));
+    errors.one_of(text(&source["keyType"]), &KEY_TYPES, &path.child("keyType"));
+    if let Some(seconds) = optional_int(&source["maxExpirationSeconds"]) {
+        let allowed = seconds.clamp(LIFETIME_SECONDS_MIN, lifetime_seconds_max(signer));
+        if seconds != allowed {
+            let relation = if seconds < allowed { ">=" } else { "<=" };
+            let detail = format!("if provided, maxExpirationSeconds must be {relation} {allowed}");
+            errors.invalid(path.child("maxExpirationSeconds"), seconds, &detail);
+        }
+    }
+    let mut has_file = false;
+    for field in ["credentialBundlePath", "keyPath", "certificateChainPath"] {
+        let target = text(&source[field]);
+        if target.is_empty() {
+            continue;
+        }
+        has_file = true;
+        errors.extend(local_non_reserved(target, &path.child(field)));
+        if !paths.insert(target) {
+            errors.invalid(volume, target, CONFLICT);
+        }
+    }
+    if !has_file {
+        errors.required(
+            path,
+            "specify at least one of credentialBundlePath, keyPath, and certificateChainPath",
+        );
+    }
 }

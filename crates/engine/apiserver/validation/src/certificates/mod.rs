@@ -1,19 +1,24 @@
-//! CertificateSigningRequest (CSR) validation.
+//! Validation of `certificates.k8s.io`. This file has that of CertificateSigningRequests (CSRs).
+
+pub(crate) mod pod_request;
+pub(crate) mod pod_status;
+pub(crate) mod trust_bundle;
+mod x509;
+
+#[cfg(test)]
+mod pod_tests;
 
 use engenho_apimachinery::json::{items, optional_int, same, text, texts};
 use engenho_apimachinery::quote::go_quoted;
 use engenho_features::Features;
 use serde_json::Value;
 
-use crate::labels::check;
-use crate::names::{dns_label, dns_subdomain};
 use crate::pem;
+use crate::scalars::signers::signer_name;
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
-const SIGNER_BYTES_MAX: usize = 571;
-const DOMAIN_BYTES_MAX: usize = 253;
 /// Supported key usages, sorted.
 const USAGES: [&str; 23] = [
     "any",
@@ -234,44 +239,6 @@ fn condition_list(object: &Value, lenient: ValidationOptions) -> Errors {
         }
     }
     errors
-}
-
-/// Validates a signer name of the form `domain/path` (upstream `ValidateSignerName`).
-fn signer_name(name: &str, path: &Path<'_>) -> Errors {
-    if name.is_empty() {
-        return vec![FieldError::required(path, "")];
-    }
-    let Some((domain, rest)) = name.split_once('/').filter(|(_, rest)| !rest.contains('/')) else {
-        let detail = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        return vec![FieldError::invalid(path, name, detail)];
-    };
-    let mut errors = Errors::new();
-    if domain.len() > DOMAIN_BYTES_MAX {
-        errors.push(FieldError::too_long(path, DOMAIN_BYTES_MAX));
-    }
-    errors.extend(segment(domain, dns_label, path));
-    if !domain.contains('.') {
-        let detail = "should be a domain with at least two segments separated by dots";
-        errors.push(FieldError::invalid(path, domain, detail));
-    }
-    errors.extend(segment(rest, dns_subdomain, path));
-    if name.len() > SIGNER_BYTES_MAX {
-        errors.push(FieldError::too_long(path, SIGNER_BYTES_MAX));
-    }
-    errors
-}
-
-/// Reports the errors of the first invalid dot-separated label in `segment`.
-fn segment(segment: &str, rule: fn(&str) -> Vec<String>, path: &Path<'_>) -> Errors {
-    let wrong = segment.split('.').find(|label| !check(rule, label, path).is_empty());
-    let faults = wrong.map(|label| (label, rule(label)));
-    let faults = faults.into_iter().flat_map(|(label, faults)| {
-        let detail = move |fault| format!("validating label {}: {fault}", go_quoted(label));
-        faults.into_iter().map(detail)
-    });
-    faults
-        .map(|detail| FieldError::invalid(path, segment, &detail))
-        .collect()
 }
 
 fn request_error(encoded: &str) -> Option<String> {
