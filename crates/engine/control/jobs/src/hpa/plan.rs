@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use engenho_controller_runtime::times;
-use engenho_features::{Feature, Features, KubernetesVersion};
+use engenho_features::{Feature, Features};
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerSpec,
     HorizontalPodAutoscalerStatus, MetricStatus,
@@ -62,10 +62,6 @@ pub(crate) fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, current: i32, 
     (min(spec)..=spec.max_replicas).contains(&current) && !is_stopped(autoscaler, current, features)
 }
 
-fn tracks_zero(features: Features) -> bool {
-    features.enabled(Feature::HPAScaleToZero) && features.version() >= KubernetesVersion::V1_36
-}
-
 fn is_scaled_to_zero(status: &HorizontalPodAutoscalerStatus) -> bool {
     let mut conditions = status.conditions.iter().flatten();
     conditions.any(|condition| condition.type_ == SCALED_TO_ZERO && condition.status == "True")
@@ -73,11 +69,7 @@ fn is_scaled_to_zero(status: &HorizontalPodAutoscalerStatus) -> bool {
 
 /// Returns whether someone else scaled the target to zero, which disables scaling.
 fn is_stopped(autoscaler: &HorizontalPodAutoscaler, current: i32, features: Features) -> bool {
-    let is_own = if features.version() >= KubernetesVersion::V1_36 {
-        tracks_zero(features) && autoscaler.status.as_ref().is_some_and(is_scaled_to_zero)
-    } else {
-        min(&autoscaler.spec) == 0
-    };
+    let is_own = features.enabled(Feature::HPAScaleToZero) && autoscaler.status.as_ref().is_some_and(is_scaled_to_zero);
     current == 0 && !is_own
 }
 
@@ -88,7 +80,7 @@ pub(crate) fn set_scaled_to_zero(
     features: Features,
     now: u64,
 ) {
-    if !tracks_zero(features) {
+    if !features.enabled(Feature::HPAScaleToZero) {
         if let Some(conditions) = &mut status.conditions {
             conditions.retain(|condition| condition.type_ != SCALED_TO_ZERO);
         }
@@ -155,7 +147,7 @@ pub(crate) fn decide(view: View<'_>, input: Input, history: &mut History) -> Dec
     status.current_replicas = Some(view.current);
     status.current_metrics = None;
     // Left true, the condition would undo a user's later scale to zero.
-    if is_scaled_to_zero(&status) && (view.current != 0 || !tracks_zero(view.features)) {
+    if is_scaled_to_zero(&status) && (view.current != 0 || !view.features.enabled(Feature::HPAScaleToZero)) {
         set_scaled_to_zero(&mut status, false, view.features, view.now);
     }
     history.begin(view.current, view.now);

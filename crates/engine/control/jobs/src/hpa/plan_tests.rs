@@ -147,7 +147,6 @@ fn configured_tolerance_applies_from_1_36_and_is_not_rounded() {
 fn only_a_target_that_the_hpa_scaled_to_zero_is_scaled_from_zero() {
     let off = Features::for_version(KubernetesVersion::V1_36);
     let on = off.with(Feature::HPAScaleToZero, true);
-    let old = Features::V1_34.with(Feature::HPAScaleToZero, true);
     // Features, minReplicas, the condition, replicas, the metric; then the rescale and the condition.
     let table = [
         (on, 0, "True", 0, 25_000, Some(3), true),
@@ -156,7 +155,6 @@ fn only_a_target_that_the_hpa_scaled_to_zero_is_scaled_from_zero() {
         (on, 0, "False", 0, 25_000, None, false),
         (on, 0, "True", 1, 10_000, None, false),
         (off, 0, "True", 0, 25_000, None, false),
-        (old, 0, "False", 0, 25_000, Some(3), false),
     ];
     for (features, min, condition, current, milli, rescale, is_marked) in table {
         let target = json!({"type": "AverageValue", "averageValue": "10"});
