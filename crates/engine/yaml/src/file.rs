@@ -27,6 +27,36 @@ pub struct Error {
     pub problem: String,
 }
 
+/// Splits a file at `---` lines, as kubectl does. Returns each section with the number of its first line.
+pub fn split(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut lines = (1..).zip(text.split_inclusive('\n'));
+    let mut next = Some((1, 0));
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let (first_line, start) = next.take()?;
+        for (number, line) in lines.by_ref() {
+            let separator = end;
+            end += line.len();
+            // Files that were concatenated can each begin with a byte order mark.
+            let rest = line.trim_start_matches('\u{feff}').strip_prefix("---");
+            if let Some(rest) = rest.filter(|rest| rest.chars().next().is_none_or(|c| c.is_whitespace() || c == '#')) {
+                next = Some((number, end - rest.trim_start_matches(' ').len()));
+                return Some((first_line, without_version(&text[start..separator])));
+            }
+        }
+        Some((first_line, &text[start..]))
+    })
+}
+
+/// Removes a final `%YAML` directive, which belongs to the next document.
+fn without_version(section: &str) -> &str {
+    let last = section.trim_end().rfind('\n').map_or(0, |at| at + 1);
+    match section[last..].trim_end() {
+        "%YAML 1.1" | "%YAML 1.2" => &section[..last],
+        _ => section,
+    }
+}
+
 /// Decodes one document. Anything but comments after it is an error, so that no part of a file is silently ignored.
 pub fn decode(bytes: &[u8]) -> Result<(Value, Cost), Error> {
     let mut line = None;

@@ -40,30 +40,12 @@ pub struct Object {
 pub fn parse(content: &[u8]) -> Result<Vec<Object>> {
     let text = decode_text(content)?;
     let mut parser = Parser::default();
-    // Split at `---` lines, as kubectl does.
-    let (mut start, mut first_line, mut end) = (0, 1, 0);
-    for (number, line) in (1..).zip(text.split_inclusive('\n')) {
-        // Files that were concatenated can each begin with a byte order mark.
-        let rest = line.trim_start_matches('\u{feff}').strip_prefix("---");
-        if let Some(rest) = rest.filter(|rest| rest.chars().next().is_none_or(|c| c.is_whitespace() || c == '#')) {
-            parser.section(without_version(&text[start..end]), first_line)?;
-            (start, first_line) = (end + line.len() - rest.trim_start_matches(' ').len(), number);
-        }
-        end += line.len();
+    for (line, section) in engenho_yaml::file::split(&text) {
+        parser.section(section, line)?;
     }
-    parser.section(&text[start..], first_line)?;
     let mut objects = parser.objects;
     objects.sort_by_key(|object| !["Namespace", "CustomResourceDefinition"].contains(&object.kind.kind.as_str()));
     Ok(objects)
-}
-
-/// Removes a final `%YAML` directive, which belongs to the next document.
-fn without_version(section: &str) -> &str {
-    let last = section.trim_end().rfind('\n').map_or(0, |at| at + 1);
-    match section[last..].trim_end() {
-        "%YAML 1.1" | "%YAML 1.2" => &section[..last],
-        _ => section,
-    }
 }
 
 /// Runs [`parse`] on a blocking thread, because a large file takes seconds.

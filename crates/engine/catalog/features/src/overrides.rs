@@ -11,6 +11,7 @@ use crate::version::KubernetesVersion;
 /// The gates that engenho honours in both positions, in every version that has them unlocked, but see
 /// [`NEED_ROLES_OF_1_36`].
 const SWITCHABLE: &[Feature] = &[
+    Feature::AllowUnsafeMalformedObjectDeletion,
     Feature::AuthorizePodWebsocketUpgradeCreatePermission,
     Feature::CRDObservedGenerationTracking,
     Feature::ChangeContainerStatusOnKubeletRestart,
@@ -31,6 +32,7 @@ const SWITCHABLE: &[Feature] = &[
     Feature::DRAResourceClaimGranularStatusAuthorization,
     Feature::DeploymentReplicaSetTerminatingReplicas,
     Feature::EnvFiles,
+    Feature::ExcludeAdmissionWebhookVirtualResources,
     Feature::ExtendWebSocketsToKubelet,
     Feature::HPAConfigurableTolerance,
     Feature::HPAGeneration,
@@ -40,7 +42,10 @@ const SWITCHABLE: &[Feature] = &[
     Feature::InPlacePodVerticalScalingInitContainers,
     Feature::KubeletCrashLoopBackOffMax,
     Feature::KubeletEnsureSecretPulledImages,
+    Feature::KubeletInUserNamespace,
+    Feature::ManifestBasedAdmissionControlConfig,
     Feature::MaxUnavailableStatefulSet,
+    Feature::MemoryQoS,
     Feature::MutableCSINodeAllocatableCount,
     Feature::MutablePodResourcesForSuspendedJobs,
     Feature::MutableSchedulingDirectivesForSuspendedJobs,
@@ -48,7 +53,10 @@ const SWITCHABLE: &[Feature] = &[
     Feature::NominatedNodeNameForExpectation,
     Feature::PersistentVolumeClaimUnusedSinceTime,
     Feature::PodCertificateRequest,
+    Feature::PodLevelResourcesFixDefaulting,
+    Feature::PodLevelResourcesFixKubeletQOSClass,
     Feature::PodTopologyLabelsAdmission,
+    Feature::PodsAPI,
     Feature::PreventStaticPodAPIReferences,
     Feature::RelaxedServiceNameValidation,
     Feature::ResourceHealthStatus,
@@ -59,6 +67,7 @@ const SWITCHABLE: &[Feature] = &[
     Feature::StorageVersionMigrator,
     Feature::StrictIPCIDRValidation,
     Feature::VolumeLimitScaling,
+    Feature::WatchListCompression,
 ];
 
 /// The gates whose controllers need permissions that the bootstrap roles have only from 1.36.
