@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_features::KubernetesVersion;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::cluster::{Cluster, NodeId, NodeInfo};
@@ -269,6 +270,7 @@ struct PostFilterResult {
 ///
 /// `dra_ran` is set if PreFilter reached DynamicResources. Otherwise upstream's plugin finds no cycle state and fails.
 fn post_filter(
+    cluster: &Cluster,
     profile: &Profile,
     pod: &Pod,
     dra_ran: bool,
@@ -293,8 +295,16 @@ fn post_filter(
             }
             Plugin::DefaultPreemption => match preempt() {
                 Outcome::Nominate(nomination) => {
+                    let mut message = String::new();
+                    if cluster.features().version() >= KubernetesVersion::V1_37 {
+                        message = format!(
+                            "preemption: found a potential placement for pod on node {}, preempting {} victims",
+                            nomination.node,
+                            nomination.victims.len()
+                        );
+                    }
                     return PostFilterResult {
-                        message: String::new(),
+                        message,
                         nominated: Nominated::On(nomination),
                         deallocate,
                     };
@@ -319,7 +329,7 @@ fn post_filter(
 fn refuse_all(cluster: &Cluster, profile: &Profile, pod: &IncomingPod<'_>, refused: PreFilterFailure) -> Decision {
     let total = cluster.order().len();
     let dra_ran = refused.ran.contains(&Plugin::DynamicResources);
-    let after = post_filter(profile, pod.pod, dra_ran, None, || {
+    let after = post_filter(cluster, profile, pod.pod, dra_ran, None, || {
         preemption::not_helpful(cluster, pod)
     });
     Decision::Unschedulable(FitError {
@@ -355,7 +365,7 @@ fn refuse(
         .into_iter()
         .map(|(node, _, rejection)| (node, rejection))
         .collect::<Vec<_>>();
-    let after = post_filter(profile, pod.pod, true, state.device_claims.as_deref(), || {
+    let after = post_filter(cluster, profile, pod.pod, true, state.device_claims.as_deref(), || {
         preemption::preempt(cluster, &profile.args, pod, state, &rejected, seed)
     });
     Decision::Unschedulable(FitError {

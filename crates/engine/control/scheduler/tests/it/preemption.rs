@@ -1,5 +1,6 @@
 //! Preemption: victim selection and nominated nodes.
 
+use engenho_features::{Features, KubernetesVersion};
 use engenho_scheduler::{Decision, Nominated, Nomination};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -177,4 +178,16 @@ fn anti_affinity_conflict_is_resolved_by_preemption() {
     assert_eq!(victims(&mut world, &ranked("p", 10, "1", lonely)).1, ["low"]);
     let plain = pod("q", json!({}));
     assert_eq!(world.node_or_message(&plain), "a");
+}
+
+#[test]
+fn message_names_the_nominated_node_from_1_37() {
+    let mut world = World::new([node("a", json!({}))]).run("a", ranked("low", 0, "4", json!({})));
+    let high = ranked("high", 9, "1", json!({}));
+    let before = world.node_or_message(&high);
+    world.cluster = world
+        .cluster
+        .with_features(Features::for_version(KubernetesVersion::V1_37));
+    let expected = format!("{before} preemption: found a potential placement for pod on node a, preempting 1 victims");
+    assert_eq!(world.node_or_message(&high), expected);
 }
