@@ -114,6 +114,12 @@ fn published_devices(rule: &DeviceTaintRule, slices: &[Arc<ResourceSlice>]) -> u
     pools.values().map(|(_, count)| count).sum()
 }
 
+/// Returns the rule's condition, if it is about the current spec.
+fn current_condition(rule: &DeviceTaintRule) -> Option<&Condition> {
+    let mut conditions = rule.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|have| have.type_ == CONDITION && have.observed_generation == rule.metadata.generation)
+}
+
 fn counted(count: usize, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
@@ -196,9 +202,7 @@ impl Reconciler for RuleStatus {
             return Ok(Requeue::OnChange);
         };
         let effect = rule.spec.taint.effect.as_str();
-        let mut conditions = rule.status.iter().flat_map(|status| &status.conditions).flatten();
-        let current =
-            conditions.find(|have| have.type_ == CONDITION && have.observed_generation == rule.metadata.generation);
+        let current = current_condition(&rule);
         if current.is_some() && effect != NO_EXECUTE {
             return Ok(Requeue::OnChange);
         }
