@@ -33,7 +33,7 @@ on_host() {
   for hierarchy in "${hierarchies[@]}"; do echo "$(parent_cgroup "$hierarchy")/${work##*/}"; done >"$work/cgroups"
   mapfile -t cgroups <"$work/cgroups"
   trap clean_up EXIT
-  mkdir -p "$work"/{bin,home/reader/engenho/target/release}
+  mkdir -p "$work"/{bin,mnt/backups,home/reader/engenho/target/release}
   cp -r "$repository/examples" "$work/home/reader/engenho/"
   cp "$1" "$work/home/reader/engenho/target/release/engenho"
   ln -s release "$work/home/reader/engenho/target/debug"
@@ -119,6 +119,7 @@ machine() {
   for dir in var tmp root opt usr/local; do mount --bind "$own/$dir" "/$dir"; done
   mount --bind /run/work/bin /usr/local/bin
   mount --bind /run/work/home /home
+  mount --bind /run/work/mnt /mnt
   hostname "m$2"
   rm -rf /etc/{engenho,resolv.conf,hosts,environment}
   echo "nameserver 192.0.2.$2" >/etc/resolv.conf

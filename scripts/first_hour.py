@@ -47,6 +47,22 @@ for _ in {1..20}; do
   curl -fsSL -m 10 --cacert site.crt --connect-to "::$address:" http://www.example.org
 done
 """
+BACKUP_PAGE = "docs/BACKUP.md"
+# That page assumes a namespace with a claim, which has a file.
+SHOP = """
+examples/build-image.sh hello.tar
+sudo engenho image import hello.tar
+kubectl create namespace shop
+kubectl -n shop apply -f - <<'END'
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data},
+  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: web}, spec: {
+  containers: [{name: web, image: "localhost/hello:1", volumeMounts: [{name: data, mountPath: /data}]}],
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]}}
+END
+"""
+LOSE_MACHINE = "sudo systemctl stop engenho && sudo engenho reset --yes && sudo mv /var/lib/engenho /var/lib/lost"
 BOTH_REPLICAS = r"hello from (site-\S+)\s.*hello from (?!\1)site-"
 # The commands that can be repeated until the cluster has caught up with the page.
 READS = r"kubectl (-n \S+ )?(get|describe|logs) |curl |(sudo )?engenho (status|chain log)"
@@ -75,7 +91,7 @@ def blocks(text: str, with_inline: bool = False) -> Iterator[Block]:
     """Yields the page's shell blocks, and a `kubectl apply` for each manifest."""
     heading = ""
     for found in BLOCK.finditer(text):
-        heading, body = found["heading"] or heading, textwrap.dedent(found["body"] or "")
+        heading, body = (found["heading"] or heading, textwrap.dedent(found["body"] or ""))
         if found["language"] == "sh":
             commands = list(filter(None, body.replace("\\\n", "").splitlines()))
             yield Block(heading, commands, found["output"], found["varies"])
@@ -90,6 +106,14 @@ def page_blocks(page: str) -> list[Block]:
     found = list(blocks((REPOSITORY / page).read_text(), with_inline=page == "docs/GATEWAY.md"))
     if not found:
         sys.exit(f"{page} has no commands")
+    return found
+
+
+def backup_jobs() -> list[str]:
+    """Returns the commands of the table with which the page on backups opens."""
+    found = re.findall(r"^\| \[.* \| `(sudo engenho .*)` \|$", (REPOSITORY / BACKUP_PAGE).read_text(), re.MULTILINE)
+    if len(found) != 5:
+        sys.exit(f"{BACKUP_PAGE} must open with five commands, not {found}")
     return found
 
 
@@ -254,6 +278,43 @@ class Reader:
         if difference:
             self.failures.append(f"{page}: {last}: {difference}")
 
+    def in_claim(self, command: str) -> str:
+        """Runs a command in the directory of the claim shop/data, once its pod is ready."""
+        self.until("kubectl -n shop wait --for=condition=Ready pod/web", "condition met")
+        node = self.run("kubectl -n shop get pod web -o jsonpath={.spec.nodeName}")
+        volume = self.run("kubectl -n shop get pvc data -o jsonpath={.spec.volumeName}")
+        path = self.run(f"kubectl get pv {volume} -o jsonpath={{.spec.local.path}}{{.spec.hostPath.path}}")
+        hosts = [self.run("hostname", machine).strip() for machine in range(len(self.machines))]
+        # A restored machine has the name of the member that saved the point.
+        machine = hosts.index(node) if len(self.machines) > 1 else 0
+        return self.run(f"sudo sh -c 'cd {path} && {command}'", machine)
+
+    def follow_backups(self) -> None:
+        """Does the jobs of the page on backups on the three machines, of which only the first is left afterwards."""
+
+        def expect(what: str, printed: str, text: str) -> None:
+            print(f"{BACKUP_PAGE}: {what}\n{textwrap.indent(printed.rstrip(), '  | ')}", flush=True)
+            if text not in printed:
+                self.failures.append(f"{BACKUP_PAGE}: {what}: expected {text!r}")
+
+        now, history, namespace, file, kit = backup_jobs()
+        self.definitions.append("unset KUBECONFIG")
+        self.run(SHOP)
+        self.in_claim("mkdir uploads && echo original >uploads/logo.png")
+        self.follow_block(BACKUP_PAGE, page_blocks(BACKUP_PAGE)[0])
+        expect(now, self.run(now), "is complete")
+        self.run("kubectl delete namespace shop")
+        expect(history, self.run(history), "namespace/shop")
+        expect(namespace, self.run(f"{namespace} --yes") + self.in_claim("cat uploads/logo.png"), "original")
+        expect(file, self.run(f"{file} && sudo cat rescued/logo.png"), "original")
+        for machine in range(len(self.machines)):
+            self.run(LOSE_MACHINE, machine)
+        del self.machines[1:]
+        printed = self.run(
+            f"{kit} --yes && sudo engenho install && rm ~/.kube/config && sudo engenho kubeconfig --merge"
+        )
+        expect(kit, printed + self.in_claim("cat uploads/logo.png"), "\noriginal")
+
 
 def main(machines: list[str]) -> None:
     steps = [(page, block) for page in PAGES for block in page_blocks(page)]
@@ -261,6 +322,8 @@ def main(machines: list[str]) -> None:
         for page, block in steps:
             for command in block.commands:
                 print(f"{page}: {command.splitlines()[0]}")
+        for command in backup_jobs():
+            print(f"{BACKUP_PAGE}: {command}")
         return
     reader = Reader(machines)
     try:
@@ -272,6 +335,7 @@ def main(machines: list[str]) -> None:
         reader.run("sudo -H kubectl get nodes")
         reader.until("engenho status", "with sudo", may_fail=True)
         reader.stop_dev()
+        reader.follow_backups()
     finally:
         for failure in reader.failures:
             print(f"failed: {failure}", file=sys.stderr)

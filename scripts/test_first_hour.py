@@ -104,6 +104,7 @@ class Pages(unittest.TestCase):
         with (
             mock.patch.object(first_hour, "page_blocks", return_value=[Block("", ["greet"], "hello")]),
             mock.patch.object(first_hour.Reader, "until"),
+            mock.patch.object(first_hour.Reader, "follow_backups"),
             mock.patch.object(first_hour.Reader, "run", return_value="hello") as run,
             contextlib.redirect_stdout(io.StringIO()),
             contextlib.redirect_stderr(errors),
