@@ -18,6 +18,10 @@ const TEAM: &str = "/api/v1/namespaces/team";
 /// Each is bound in `team` to the user of the same name, who also has `view` in all namespaces.
 const ROLES: [&str; 4] = ["view", "edit", "admin", "cluster-admin"];
 
+/// A PKCS #10 request without a subject.
+const STUB: &str = "MH8wMwIBADAAMCowBQYDK2VwAyEAVfSiLvwErh8hbz4a/TlJrJjuV78IrrsJLNM9CUf4edmgADAFBgMrZXADQQBfEuSSF2Fr\
+    8XsrqP/GGnbH4x+hNmAgW90Ps/eKcv3hxZTFkYUs87tncTWemZSPmqDxsnGNg/j9bYXmnM/v6ZED";
+
 /// Kinds that `view`, `edit` and `admin` cannot write, and that have no row in [`ways`].
 const NOT_WRITABLE: [(&str, &str); 25] = [
     (
@@ -35,7 +39,7 @@ const NOT_WRITABLE: [(&str, &str); 25] = [
     ("authorization.k8s.io", "subjectaccessreviews"),
     ("backup.engenho.io", "backuprepositories"),
     ("caixa.engenho.io", "aplicacoes bibliotecas supervisors"),
-    ("certificates.k8s.io", "certificatesigningrequests"),
+    ("certificates.k8s.io", "certificatesigningrequests clustertrustbundles"),
     ("discovery.k8s.io", "endpointslices"),
     (
         "flowcontrol.apiserver.k8s.io",
@@ -251,7 +255,12 @@ fn ways() -> Vec<Way> {
     let vault = json!({"vault": {"address": "https://vault.test", "role": "r", "serviceAccountName": "powerful"}});
     let source = typed("cofre.engenho.io/v1alpha1", "SecretSource", "new", vault);
     let config = typed("helm.cattle.io/v1", "HelmChartConfig", "powerful", json!({}));
+    let identity = json!({"spec": {
+        "signerName": "example.com/mesh", "podName": "powerful", "podUID": "1", "serviceAccountName": "powerful",
+        "serviceAccountUID": "2", "nodeName": "any", "nodeUID": "3", "stubPKCS10Request": STUB,
+    }});
     ways.extend([
+        create("certificates.k8s.io", "podcertificaterequests", named("new", identity)),
         create("", "pods", json!({"spec": containers})).patching("host"),
         create("", "pods", json!({})).at("host/portforward"),
         create("", "pods", debugger).patching("plain/ephemeralcontainers"),
@@ -392,7 +401,9 @@ fn is_admitted((code, body): &(u16, String)) -> bool {
 #[test]
 fn no_built_in_role_leads_out_of_its_namespace() {
     side_by_side(async || {
-        let cluster = Cluster::found(binary()).await?;
+        let mut cluster = Cluster::empty(binary())?;
+        // The newest version serves every kind.
+        cluster.add(&["--kubernetes-version=1.37"]).await?;
         let member = cluster.running()?;
         let api = member.api()?;
         set_up(&api).await?;
