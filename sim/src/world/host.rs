@@ -595,6 +595,7 @@ async fn serve(
         further_tokens: Vec::new(),
         authorizers: Arc::default(),
         pod_security: None,
+        static_admission: Default::default(),
         outbound: None,
         etcd: Default::default(),
         store_quota: None,

@@ -1,13 +1,17 @@
-//! Reader of `--admission-control-config-file`: the cluster-wide defaults and exemptions of Pod Security admission.
+//! Reader of `--admission-control-config-file`: the cluster-wide defaults and exemptions of Pod Security admission, and
+//! static webhooks and policies.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use engenho_apiserver::pod_security::{Config, Exemptions, Level, LevelVersion, Policy, Version};
+use engenho_apiserver::{ManifestPlugin, Manifests};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::file;
+use super::{file, manifests};
 
 const FLAG: &str = "--admission-control-config-file";
 const PLUGIN: &str = "PodSecurity";
@@ -18,6 +22,15 @@ const PLUGIN_VERSIONS: [&str; 3] = [
     "pod-security.admission.config.k8s.io/v1alpha1",
 ];
 
+/// The plugins that take manifests, with the kind of their configuration.
+#[rustfmt::skip]
+const MANIFEST_PLUGINS: [(&str, &str, ManifestPlugin); 4] = [
+    ("MutatingAdmissionPolicy", "MutatingAdmissionPolicyConfiguration", ManifestPlugin::MutatingAdmissionPolicy),
+    ("MutatingAdmissionWebhook", "WebhookAdmissionConfiguration", ManifestPlugin::MutatingAdmissionWebhook),
+    ("ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyConfiguration", ManifestPlugin::ValidatingAdmissionPolicy),
+    ("ValidatingAdmissionWebhook", "WebhookAdmissionConfiguration", ManifestPlugin::ValidatingAdmissionWebhook),
+];
+
 /// The parsed admission configuration.
 #[derive(Debug, Default)]
 pub struct Admission {
@@ -25,6 +38,8 @@ pub struct Admission {
     pub pod_security: Config,
     /// The file that the plugin's `path` refers to, if its settings are not inline.
     pub included: Option<PathBuf>,
+    /// The static webhooks and policies.
+    pub manifests: Manifests,
 }
 
 #[derive(Deserialize)]
@@ -47,6 +62,15 @@ struct Plugin {
     name: String,
     path: Option<PathBuf>,
     configuration: Option<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ManifestSettings {
+    api_version: String,
+    kind: String,
+    static_manifests_dir: Option<String>,
+    kube_config_file: Option<String>,
 }
 
 #[derive(Deserialize, Default)]
@@ -82,46 +106,81 @@ pub fn read_for_profile(path: Option<&Path>, is_hardened: bool) -> Result<Admiss
     match path {
         None if is_hardened => Ok(Admission {
             pod_security: super::hardened::pod_security(),
-            included: None,
+            ..Admission::default()
         }),
         path => read(path),
     }
 }
 
 fn read_file(path: &Path) -> Result<Admission> {
-    let (document, included) = match document(path)? {
+    let mut admission = Admission::default();
+    let plugins = match document::<Document>(path)? {
         Some(Document::AdmissionConfiguration { api_version, plugins }) => {
             check_version(&api_version, &ADMISSION_VERSIONS)?;
-            of_plugin(plugins.unwrap_or_default(), path.parent().unwrap_or(path))?
+            plugins.unwrap_or_default()
         }
-        other => (other, None),
+        bare => {
+            admission.pod_security = bare.map(pod_security).transpose()?.unwrap_or_default();
+            return Ok(admission);
+        }
     };
-    let pod_security = document.map(pod_security).transpose()?.unwrap_or_default();
-    Ok(Admission { pod_security, included })
-}
-
-/// Returns the PodSecurity plugin's configuration and its file. As upstream, an inline configuration takes precedence,
-/// and a path is relative to `dir`.
-fn of_plugin(mut plugins: Vec<Plugin>, dir: &Path) -> Result<(Option<Document>, Option<PathBuf>)> {
-    // Reject other plugins, so that the operator does not assume that their settings are enforced.
-    if let Some(other) = plugins.iter().find(|plugin| plugin.name != PLUGIN) {
-        bail!(
-            "the plugin {:?} cannot be configured, only {PLUGIN} can: remove its entry",
-            other.name
-        );
-    }
-    ensure!(plugins.len() <= 1, "{PLUGIN} is listed twice: remove one entry");
-    match plugins.pop().map(|plugin| (plugin.configuration, plugin.path)) {
-        Some((Some(inline), _)) => Ok((Some(serde_json::from_value(inline).context(PLUGIN)?), None)),
-        Some((None, Some(path))) if !path.as_os_str().is_empty() => {
-            let path = dir.join(path);
-            Ok((document(&path).with_context(|| path.display().to_string())?, Some(path)))
+    let dir = path.parent().unwrap_or(path);
+    let mut seen = BTreeSet::new();
+    for plugin in &plugins {
+        let name = plugin.name.as_str();
+        ensure!(seen.insert(name), "{name} is listed twice: remove one entry");
+        if let Some((_, kind, which)) = MANIFEST_PLUGINS.into_iter().find(|(known, ..)| *known == name) {
+            let (settings, included) = plugin.settings::<ManifestSettings>(dir)?;
+            let dir = included.as_deref().and_then(Path::parent).unwrap_or(dir);
+            let documents = settings.map(|settings| settings.documents(kind, dir)).transpose();
+            let documents = documents.with_context(|| name.to_owned())?.unwrap_or_default();
+            admission.manifests.set(which, &documents)?;
+        } else if name == PLUGIN {
+            let (document, included) = plugin.settings::<Document>(dir)?;
+            admission.pod_security = document.map(pod_security).transpose()?.unwrap_or_default();
+            admission.included = included;
+        } else {
+            // The operator must not assume that its settings are enforced.
+            bail!(
+                "the plugin {name:?} cannot be configured, only {PLUGIN} and those of webhooks and policies can: remove \
+                 its entry"
+            );
         }
-        _ => Ok((None, None)),
+    }
+    Ok(admission)
+}
+
+impl Plugin {
+    /// Returns the plugin's configuration and its file. As upstream, an inline configuration takes precedence, and a path
+    /// is relative to `dir`.
+    fn settings<T: DeserializeOwned>(&self, dir: &Path) -> Result<(Option<T>, Option<PathBuf>)> {
+        match (&self.configuration, &self.path) {
+            (Some(inline), _) => Ok((Some(T::deserialize(inline).with_context(|| self.name.clone())?), None)),
+            (None, Some(path)) if !path.as_os_str().is_empty() => {
+                let path = dir.join(path);
+                Ok((document(&path).with_context(|| path.display().to_string())?, Some(path)))
+            }
+            _ => Ok((None, None)),
+        }
     }
 }
 
-fn document(path: &Path) -> Result<Option<Document>> {
+impl ManifestSettings {
+    fn documents(self, kind: &str, dir: &Path) -> Result<Vec<Value>> {
+        check_version(&self.api_version, &ADMISSION_VERSIONS[..1])?;
+        ensure!(self.kind == kind, "the configuration must be a {kind}");
+        ensure!(
+            self.kube_config_file.is_none_or(|path| path.is_empty()),
+            "kubeConfigFile is not supported, because webhooks get no credentials: remove it"
+        );
+        match self.static_manifests_dir.filter(|path| !path.is_empty()) {
+            Some(path) => manifests::documents(&manifests::read_text(&dir.join(path))?),
+            None => Ok(Vec::new()),
+        }
+    }
+}
+
+fn document<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     let text = file::read_text(path)?;
     if file::is_blank(&text) {
         return Ok(None);
@@ -250,5 +309,35 @@ mod tests {
             let error = format!("{:#}", read_with(&text, "").unwrap_err());
             assert!(error.contains(want), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn static_manifests_are_read_from_the_yaml_files_of_a_directory() {
+        let plugin = |more: &str| {
+            wrapped(&format!(
+                "{{name: ValidatingAdmissionWebhook, configuration: {{apiVersion: apiserver.config.k8s.io/v1, \
+                 kind: WebhookAdmissionConfiguration, {more}}}}}"
+            ))
+        };
+        let hook = |name: &str| {
+            let kind = "apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration";
+            format!("--- {{{kind}, metadata: {{name: {name}}}}}\n")
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let config = plugin(&format!("staticManifestsDir: {:?}", dir.path()));
+        let error = |config: &str| format!("{:#}", read_with(config, "").unwrap_err());
+        std::fs::write(dir.path().join("README"), "{").unwrap();
+        std::fs::write(dir.path().join("a.YML"), hook("a.static.k8s.io")).unwrap();
+        read_with(&config, "").unwrap();
+        for (text, want) in [
+            (hook("b.static.k8s.io") + &hook("a.static.k8s.io"), "occurs twice"),
+            (hook("b"), "must end with .static.k8s.io"),
+            ("{".to_owned(), "b.json: invalid document at line 1"),
+        ] {
+            std::fs::write(dir.path().join("b.json"), text).unwrap();
+            assert!(error(&config).contains(want), "{}", error(&config));
+        }
+        assert!(error(&plugin("staticManifestsDir: /missing")).contains("/missing"));
+        assert!(error(&plugin("kubeConfigFile: /k")).contains("kubeConfigFile is not supported"));
     }
 }

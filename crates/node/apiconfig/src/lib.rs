@@ -9,3 +9,4 @@ pub mod authorization;
 pub mod file;
 pub mod hardened;
 mod kubeconfig;
+pub mod manifests;

@@ -245,6 +245,8 @@ pub struct ApiServerConfig {
     pub authorizers: Arc<AuthorizerChain>,
     /// Cluster-wide defaults and exemptions of Pod Security admission.
     pub pod_security: Option<watch::Receiver<Arc<engenho_apiserver::pod_security::Config>>>,
+    /// The admission webhooks and policies from the operator's manifests.
+    pub static_admission: engenho_apiserver::StaticAdmission,
     /// Egress dialer for webhooks and aggregated API servers.
     pub outbound: Option<Arc<dyn Outbound>>,
     /// Metrics and the audit log.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use anyhow::{Context, Result, ensure};
-use engenho_apiconfig::file::read_text;
+use engenho_apiconfig::file::{is_blank, read_text};
 use engenho_s3::variables;
 use parking_lot::Mutex;
 use regex::Regex;
@@ -41,6 +41,10 @@ enum Format {
     /// Names no other file.
     Plain,
     Admission,
+    /// The configuration of one admission plugin.
+    Plugin,
+    /// A directory of admission manifests, which is stored as one text.
+    Manifests,
     Authorization,
     Kubeconfig,
     Registries,
@@ -59,11 +63,12 @@ impl Format {
         }
     }
 
-    /// Returns the fields that name files, and the format of those.
-    fn references(self) -> (&'static [&'static str], Self) {
-        let fields: &[&str] = match self {
-            Self::Plain => &[],
-            Self::Admission => &["plugins/*/path"],
+    /// Returns the fields that name files.
+    fn references(self) -> &'static [&'static str] {
+        match self {
+            Self::Plain | Self::Manifests => &[],
+            Self::Admission => &["plugins/*/path", "plugins/*/configuration/staticManifestsDir"],
+            Self::Plugin => &["staticManifestsDir"],
             Self::Authorization => &["authorizers/*/webhook/connectionInfo/kubeConfigFile"],
             Self::Kubeconfig => &[
                 "clusters/*/cluster/certificate-authority",
@@ -80,10 +85,16 @@ impl Format {
                 "configs/*/tls/key_file",
             ],
             Self::S3 => &["AWS_CA_BUNDLE"],
-        };
+        }
+    }
+
+    /// Returns the format of the file that one of those fields names.
+    fn named_by(self, field: &str) -> Self {
         match self {
-            Self::Authorization => (fields, Self::Kubeconfig),
-            _ => (fields, Self::Plain),
+            Self::Authorization => Self::Kubeconfig,
+            Self::Admission if field == "plugins/*/path" => Self::Plugin,
+            Self::Admission | Self::Plugin => Self::Manifests,
+            _ => Self::Plain,
         }
     }
 
@@ -92,7 +103,8 @@ impl Format {
         // A stored text can begin with a byte order mark.
         let text: &str = &foundation::text::decode_lossy(text.as_bytes());
         let strings: &[&str] = match self {
-            Self::Plain => return Ok(Value::Null),
+            Self::Plain | Self::Manifests => return Ok(Value::Null),
+            Self::Plugin if is_blank(text) => return Ok(Value::Null),
             Self::S3 => return Ok(serde_json::to_value(variables::parse(text)?)?),
             Self::Kubeconfig => &[
                 "current-context",
@@ -103,7 +115,7 @@ impl Format {
             ],
             Self::Registries => engenho_cli::component::FREE_TEXTS,
             Self::Authorization => &["authorizers/*/name"],
-            Self::Admission => &[],
+            Self::Admission | Self::Plugin => &[],
         };
         let mut value = engenho_yaml::config::value_with_strings(text, strings)?;
         match self {
@@ -185,23 +197,25 @@ impl Document {
     }
 
     fn read_as(format: Format, path: &Path) -> Result<Self> {
-        let text = read_text(path)?;
+        let text = match format {
+            Format::Manifests => engenho_apiconfig::manifests::read_text(path)?,
+            _ => read_text(path)?,
+        };
         // The readers of the other formats resolve paths from the working directory.
         let directory = path
             .parent()
-            .filter(|_| matches!(format, Format::Admission | Format::Kubeconfig));
+            .filter(|_| matches!(format, Format::Admission | Format::Plugin | Format::Kubeconfig));
         Self::pack(format, text, directory.unwrap_or(Path::new(""))).with_context(|| path.display().to_string())
     }
 
     fn pack(format: Format, text: String, directory: &Path) -> Result<Self> {
         let mut value = format.parse(&text)?;
-        let (fields, inner) = format.references();
         let mut includes = Vec::new();
-        for field in fields {
+        for field in format.references() {
             for reference in select(&mut value, field) {
                 if let Some(path) = reference.as_str().filter(|path| !path.is_empty()) {
                     ensure!(includes.len() < INCLUDES_MAX, "it names more than {INCLUDES_MAX} files");
-                    includes.push(Self::read_as(inner, &directory.join(path))?);
+                    includes.push(Self::read_as(format.named_by(field), &directory.join(path))?);
                     *reference = format!("{INCLUDE}{}", includes.len() - 1).into();
                 }
             }
@@ -220,23 +234,26 @@ impl Document {
 
     fn check_as(&self, format: Format) -> Result<()> {
         let mut value = format.parse(&self.text)?;
-        let (fields, inner) = format.references();
+        let fields = format.references();
         ensure!(
             self.includes.len() <= if fields.is_empty() { 0 } else { INCLUDES_MAX },
             "it includes too many files"
         );
+        let mut unused = BTreeSet::from_iter(0..self.includes.len());
         for field in fields {
             for reference in select(&mut value, field) {
-                let path = reference.as_str().unwrap_or_default();
-                let is_included = (0..self.includes.len()).any(|index| path == format!("{INCLUDE}{index}"))
-                    && self.text.contains(&format!("\"{path}\""));
-                ensure!(
-                    path.is_empty() || is_included,
-                    "{field} names a file that is not included: use `engenho config set`"
-                );
+                let Some(path) = reference.as_str().filter(|path| !path.is_empty()) else {
+                    continue;
+                };
+                let index = (0..self.includes.len()).find(|index| path == format!("{INCLUDE}{index}"));
+                let index = index.filter(|index| self.text.contains(&format!("\"{path}\"")) && unused.remove(index));
+                let index = index
+                    .with_context(|| format!("{field} names a file that is not included: use `engenho config set`"))?;
+                self.includes[index].check_as(format.named_by(field))?;
             }
         }
-        self.includes.iter().try_for_each(|include| include.check_as(inner))
+        ensure!(unused.is_empty(), "it includes a file that it does not name");
+        Ok(())
     }
 }
 
@@ -342,11 +359,45 @@ mod tests {
     }
 
     #[test]
+    fn directory_of_admission_manifests_is_packed_as_one_file() {
+        const KEY: &str = "admission-control-config-file";
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("static")).unwrap();
+        for (name, text) in [
+            (
+                "outer",
+                "plugins: [{path: inner}, {path: blank}, {configuration: {staticManifestsDir: static}}]",
+            ),
+            ("inner", "staticManifestsDir: static"),
+            ("blank", "# nothing\n"),
+            ("static/b.yaml", "b: 1"),
+            ("static/a.json", "{}"),
+        ] {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        let document = Document::read(KEY, &dir.path().join("outer")).unwrap();
+        drop(dir);
+        document.check(KEY).unwrap();
+        let files = MemoryFiles::default();
+        let outer = files.path(&document).unwrap();
+        for packed in [
+            text_at(&outer, "plugins/*/configuration/staticManifestsDir"),
+            text_at(&text_at(&outer, "plugins/*/path"), "staticManifestsDir"),
+        ] {
+            assert_eq!(std::fs::read_to_string(packed).unwrap(), "---\n{}\n---\nb: 1\n");
+        }
+    }
+
+    #[test]
     fn path_of_the_host_is_refused() {
         for (key, text) in [
             ("registries", "a: {caFile: /ca}"),
             ("registries", "configs: {a: {tls: {key_file: 'engenho-include:0'}}}"),
             ("admission-control-config-file", "plugins: [{name: a, path: b}]"),
+            (
+                "admission-control-config-file",
+                "plugins: [{configuration: {staticManifestsDir: /d}}]",
+            ),
             ("authentication-token-webhook-config-file", KUBECONFIG),
             (
                 S3_CREDENTIALS,

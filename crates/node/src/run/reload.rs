@@ -253,6 +253,7 @@ impl Reloader {
             WatchedFile::Admission => {
                 let admission = admission::read_for_profile(live.admission.as_deref(), self.api.is_hardened)?;
                 self.api.pod_security.send_replace(Arc::new(admission.pod_security));
+                self.api.static_admission.set(admission.manifests);
                 self.api.admission_included = admission.included;
             }
             WatchedFile::Audit => {

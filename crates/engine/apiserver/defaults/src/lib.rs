@@ -61,7 +61,10 @@ impl Defaulter {
     /// unchanged.
     pub fn apply(&self, group: &str, version: &str, plural: &str, object: &mut Value) {
         let Value::Object(map) = object else { return };
-        if let Some(rules) = rules(group, version, plural) {
+        if (group, plural) == ("", "pods") && self.features.enabled(Feature::PodLevelResourcesFixDefaulting) {
+            // See `pod_level_resources`.
+            pod::pod_with(map, |_| {});
+        } else if let Some(rules) = rules(group, version, plural) {
             rules(map);
         }
         self.apply_gated(group, plural, object);
@@ -84,6 +87,14 @@ impl Defaulter {
         if let (Value::Object(map), ("", "persistentvolumeclaims")) = (object, (group, plural)) {
             storage::data_sources(map);
         }
+    }
+}
+
+/// Completes a pod's `spec.resources`, as the gate `PodLevelResourcesFixDefaulting` does it: on a create or a resize, once
+/// admission has added its containers.
+pub fn pod_level_resources(pod: &mut Value) {
+    if let Some(Value::Object(spec)) = pod.get_mut("spec") {
+        resources::complete_pod_level(spec);
     }
 }
 

@@ -33,6 +33,11 @@ const PROBE_NUMBERS: [(&str, i64); 4] = [
 
 /// Applies the defaults of a Pod.
 pub(crate) fn pod(object: &mut Fields) {
+    pod_with(object, resources::pod_level);
+}
+
+/// Like [`pod`], with another defaulting of the pod-level resources.
+pub(crate) fn pod_with(object: &mut Fields, pod_level: fn(&mut Fields)) {
     drop_init_container_annotations(object);
     if let Some(spec) = object_or_insert(object, "spec") {
         if let Some(seconds) = spec.get_mut("terminationGracePeriodSeconds")
@@ -44,7 +49,7 @@ pub(crate) fn pod(object: &mut Fields) {
         for list in INITIAL_CONTAINERS {
             items(spec, list).for_each(resources::requests_from_limits);
         }
-        resources::pod_level(spec);
+        pod_level(spec);
         set_if_missing(spec, "enableServiceLinks", true);
         if spec.get("hostNetwork").is_some_and(|on| on == true) {
             for list in INITIAL_CONTAINERS {

@@ -50,6 +50,32 @@ pub(crate) fn requests_from_limits(container: &mut Fields) {
 ///
 /// Must run after [`requests_from_limits`] for every container.
 pub(crate) fn pod_level(spec: &mut Fields) {
+    pod_level_requests(spec, true);
+}
+
+/// Like [`pod_level`], but requests are also completed without pod-level limits. A resource that every container limits
+/// then gets their sum as its limit, or its request if that is higher.
+pub(crate) fn complete_pod_level(spec: &mut Fields) {
+    pod_level_requests(spec, false);
+    let Some(resources) = spec.get("resources") else { return };
+    let requests = read(&resources["requests"]);
+    let is_limited = |name: &String| {
+        let lists = ["initContainers", "containers", "ephemeralContainers"].into_iter();
+        let mut containers = lists.filter_map(|list| spec.get(list)?.as_array()).flatten();
+        containers.all(|container| !container["resources"]["limits"][name].is_null())
+    };
+    let mut limits = aggregate(spec, "limits");
+    limits.retain(|name, limit| {
+        let request = requests.get(name);
+        *limit = request.map_or(*limit, |request| (*limit).max(*request));
+        request.is_some() && is_pod_level(name) && is_limited(name)
+    });
+    if let Some(resources) = object(spec, "resources") {
+        add_missing(resources, "limits", Some(&written(&limits)));
+    }
+}
+
+fn pod_level_requests(spec: &mut Fields, needs_limits: bool) {
     let partly_set =
         object(spec, "resources").is_some_and(|r| REQUIREMENTS.iter().any(|list| !is_empty_or_missing(r, list)));
     if !partly_set {
@@ -70,19 +96,21 @@ pub(crate) fn pod_level(spec: &mut Fields) {
     huge.retain(|name, _| name.starts_with(HUGE_PAGES) && !requested(name));
     add_missing(resources, "limits", Some(&written(&huge)));
 
-    if is_empty_or_missing(resources, "limits") {
+    if needs_limits && is_empty_or_missing(resources, "limits") {
         return;
     }
     let mut shared = requests;
     shared.retain(|name, _| is_overcommittable(name));
     add_missing(resources, "requests", Some(&written(&shared)));
     let limits: Option<Fields> = resources.get("limits").and_then(Value::as_object).map(|limits| {
-        let known = limits
-            .iter()
-            .filter(|(name, _)| is_overcommittable(name) || name.starts_with(HUGE_PAGES));
+        let known = limits.iter().filter(|(name, _)| is_pod_level(name));
         known.map(|(name, amount)| (name.clone(), amount.clone())).collect()
     });
     add_missing(resources, "requests", limits.as_ref());
+}
+
+fn is_pod_level(name: &str) -> bool {
+    is_overcommittable(name) || name.starts_with(HUGE_PAGES)
 }
 
 /// Returns true for the pod-level resources that can be overcommitted.
@@ -161,5 +189,23 @@ mod tests {
         round_requirements(map.as_object_mut().unwrap());
         let expected = json!({"limits": {"cpu": "1m", "memory": "1024", "x": "?"}, "requests": []});
         assert_eq!(map["resources"], expected);
+    }
+
+    #[test]
+    fn fixed_defaulting_completes_requests_and_the_limits_that_all_containers_have() {
+        let container = |limits: Value| json!({"resources": {"requests": {"memory": "1Mi"}, "limits": limits}});
+        let containers = [
+            container(json!({"cpu": "1", "memory": "2Mi"})),
+            container(json!({"cpu": "1"})),
+        ];
+        for (request, limit) in [("1", "2"), ("3", "3")] {
+            let mut pod = json!({"spec": {"containers": containers, "resources": {"requests": {"cpu": request}}}});
+            crate::pod_level_resources(&mut pod);
+            let expected = json!({"requests": {"cpu": request, "memory": "2Mi"}, "limits": {"cpu": limit}});
+            assert_eq!(pod["spec"]["resources"], expected);
+        }
+        let mut pod = json!({"spec": {"containers": containers, "resources": {}}});
+        crate::pod_level_resources(&mut pod);
+        assert_eq!(pod["spec"]["resources"], json!({}));
     }
 }

@@ -1,5 +1,6 @@
 //! The admission chain: NamespaceLifecycle, the other built-in plugins, admission policies and webhooks.
 
+mod active;
 mod annotation;
 mod csr_signature;
 mod lookup;
@@ -35,8 +36,8 @@ pub(crate) fn uses_managed_fields(context: &Context, subresource: &str) -> Resul
     Ok(admitters.any(|admitter| {
         admitter.handles(&resource.group, &resource.plural, subresource) && admitter.uses_managed_fields()
     }) || may_call_webhooks(context)?
-        || any_concerned(&server.policies.current(&server.storage)?)
-        || (policies::may_mutate(context)? && any_concerned(&server.policies.mutating(&server.storage)?)))
+        || any_concerned(&active::validating_policies(context)?)
+        || (policies::may_mutate(context)? && any_concerned(&active::mutating_policies(context)?)))
 }
 
 /// NamespaceLifecycle admission: rejects a creation in a missing or terminating namespace. Returns the precondition

@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 
 use review::ReviewVersion;
 
-use super::annotation;
 use super::lookup::StoreLookup;
 use super::policies::{
     Attributes, CachingAuthorizer, Matched, by_rules, conditions_hold, in_namespace, selects_object, versions,
 };
 use super::reinvocation::Reinvocation;
+use super::{active, annotation};
 use crate::admission_config::webhook::Webhook;
 use crate::base::random;
 use crate::context::Context;
@@ -25,36 +25,18 @@ use crate::context::extension::{FailedCall, Write};
 use crate::protocol::options::FieldValidation;
 use crate::protocol::status::{GroupResource, Status};
 
-/// Resources that are exempt from webhooks. Otherwise a webhook that denies everything could never be removed.
-const EXEMPT: [&str; 6] = [
-    "validatingwebhookconfigurations",
-    "mutatingwebhookconfigurations",
-    "validatingadmissionpolicies",
-    "validatingadmissionpolicybindings",
-    "mutatingadmissionpolicies",
-    "mutatingadmissionpolicybindings",
-];
 /// Maximum size of a webhook's response.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-
-/// Returns whether webhooks apply to the request at all. They are skipped when the response of an earlier attempt is
-/// replayed.
-fn webhooks_apply(context: &Context) -> bool {
-    let resource = &context.resource;
-    let exempt = resource.group == "admissionregistration.k8s.io" && EXEMPT.contains(&&*resource.plural);
-    !exempt && !context.storage().is_replaying()
-}
 
 /// Returns whether a webhook may match the request. If so, the caller reads linearizably first: other admission can be
 /// retried after a stale read, but a webhook should be called only once.
 pub(crate) fn may_call_webhooks(context: &Context) -> Result<bool, Status> {
-    if !webhooks_apply(context) {
-        return Ok(false);
-    }
-    let (server, resource) = (&context.server, &context.resource);
-    let storage = &server.storage;
+    let resource = &context.resource;
     let about = |webhook: &std::sync::Arc<Webhook>| webhook.concerns(&resource.group, &resource.plural);
-    Ok(server.webhooks.mutating(storage)?.iter().any(about) || server.webhooks.validating(storage)?.iter().any(about))
+    Ok(
+        active::mutating_webhooks(context)?.iter().any(about)
+            || active::validating_webhooks(context)?.iter().any(about),
+    )
 }
 
 /// Failure or denial of a webhook.
@@ -224,10 +206,10 @@ pub(super) async fn mutate(
     reinvocation: &mut Reinvocation,
 ) -> Result<(), Status> {
     let context = attributes.context;
-    if !webhooks_apply(context) || !context.admits_with(Plugin::MutatingAdmissionWebhook) {
+    if !context.admits_with(Plugin::MutatingAdmissionWebhook) {
         return Ok(());
     }
-    let webhooks = context.server.webhooks.mutating(&context.server.storage)?;
+    let webhooks = active::mutating_webhooks(context)?;
     let round = reinvocation.round();
     for (i, webhook) in webhooks.iter().enumerate() {
         let changed = {
@@ -334,10 +316,10 @@ async fn change(
 /// Calls the validating webhooks concurrently. Returns the first denial.
 pub(super) async fn validate(attributes: &Attributes<'_>) -> Result<(), Status> {
     let context = attributes.context;
-    if !webhooks_apply(context) || !context.admits_with(Plugin::ValidatingAdmissionWebhook) {
+    if !context.admits_with(Plugin::ValidatingAdmissionWebhook) {
         return Ok(());
     }
-    let webhooks = context.server.webhooks.validating(&context.server.storage)?;
+    let webhooks = active::validating_webhooks(context)?;
     let mut matching = Vec::new();
     for webhook in webhooks.iter() {
         if let Some(versioned) = versioned(webhook, attributes).await? {

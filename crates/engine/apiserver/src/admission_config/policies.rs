@@ -15,12 +15,12 @@ use crate::storage::change_detector::ChangeDetector;
 use crate::storage::{Storage, parse_stored};
 
 /// A policy with its bindings.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct PolicyHook {
     /// The policy.
     pub policy: Arc<Policy>,
     /// The policy's bindings, sorted by name.
-    pub bindings: Vec<Binding>,
+    pub bindings: Arc<[Binding]>,
 }
 
 /// The active policies.
@@ -94,7 +94,7 @@ fn read(state: &mut State, storage: &Storage, prefix: &'static str) -> Result<()
         }
     }
     let hooks = compiled.values().filter_map(|(_, policy)| {
-        let bindings = bindings.remove(&policy.name)?;
+        let bindings = bindings.remove(&policy.name)?.into();
         let policy = policy.clone();
         Some(PolicyHook { policy, bindings })
     });

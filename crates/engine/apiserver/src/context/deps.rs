@@ -14,6 +14,7 @@ use revoada_core::env::{Clock, Entropy};
 
 use super::heartbeat::Heartbeats;
 use super::observers::Observers;
+use crate::admission_config::manifests::StaticAdmission;
 use crate::authorizer::Authorizer;
 use crate::outbound::{Outbound, ProxyCertificate};
 use crate::storage::MemberName;
@@ -51,6 +52,8 @@ pub struct Options {
     pub without_metrics_api: bool,
     /// Cluster-wide defaults and exemptions of Pod Security admission; `None` for none.
     pub pod_security: Option<tokio::sync::watch::Receiver<Arc<engenho_podsecurity::Config>>>,
+    /// The admission webhooks and policies from the operator's manifests.
+    pub static_admission: StaticAdmission,
     /// Set to the reason when the member halts. All health endpoints then fail.
     pub halted: Option<tokio::sync::watch::Receiver<Option<String>>>,
     /// Gives projected tokens their requested lifetime, like `--service-account-extend-token-expiration=false`.
@@ -98,6 +101,7 @@ impl Options {
             store_quota: Default::default(),
             without_metrics_api: false,
             pod_security: None,
+            static_admission: StaticAdmission::default(),
             halted: None,
             without_token_extension: false,
             extensions: Default::default(),

@@ -162,6 +162,7 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         RetryMode::Applied(applied) => Box::pin(replay::respond(&context, endpoint, applied)).await,
         RetryMode::Plain | RetryMode::Slots(_) | RetryMode::HalfDone => dispatch::run(&context, endpoint).await,
     };
+    let served = served.map_err(|status| crate::registry::corrupt::explain(&context, status));
     let mut response =
         served.unwrap_or_else(|status| respond::error(&status, negotiate::error_output(&context.headers)));
     context.finish(&mut response);

@@ -1,16 +1,17 @@
-//! gzip compression of large responses (KEP-2338). Watches and other streams are never compressed.
+//! gzip compression of large responses (KEP-2338). The `watch` verb compresses its own stream.
 
 use std::io::Write;
 
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, StreamBody};
 
 use crate::handlers::proxy::passes_through;
 use crate::protocol::body::{self, Body, BoxError};
+use crate::protocol::gzip;
 
 /// Maximum size of a response that is sent uncompressed (upstream's threshold).
 const PLAIN_BYTES_MAX: u64 = 128 << 10;
@@ -19,11 +20,7 @@ const YIELD_BYTES: usize = 256 << 10;
 
 /// Returns whether the response to a request may be compressed.
 pub(super) fn is_accepted(request: &Request<Body>) -> bool {
-    let lists = request.headers().get_all(header::ACCEPT_ENCODING).iter();
-    let mut codings = lists
-        .filter_map(|list| list.to_str().ok())
-        .flat_map(|list| list.split(','));
-    codings.any(|coding| coding.trim() == "gzip") && request.method() != Method::HEAD && !passes_through(request)
+    gzip::is_accepted(request.headers()) && request.method() != Method::HEAD && !passes_through(request)
 }
 
 /// Compresses a response as it is sent, if its size is known to exceed the threshold.
@@ -34,10 +31,7 @@ pub(super) fn compress(mut response: Response<Body>) -> Response<Body> {
     {
         return response;
     }
-    let headers = response.headers_mut();
-    headers.remove(header::CONTENT_LENGTH);
-    headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    gzip::announce(response.headers_mut());
     response.map(|plain| {
         let begun = (plain, Bytes::new(), GzEncoder::new(Vec::new(), Compression::fast()));
         body::boxed(StreamBody::new(futures_util::stream::try_unfold(Some(begun), next)))

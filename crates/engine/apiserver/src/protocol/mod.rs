@@ -2,6 +2,7 @@
 
 pub(crate) mod codec;
 pub(crate) mod forbidden;
+pub(crate) mod gzip;
 pub mod identity;
 pub(crate) mod negotiate;
 pub(crate) mod options;

@@ -1,9 +1,10 @@
 //! DeleteOptions: decoding, validation and preconditions.
 
-use engenho_features::KubernetesVersion;
+use engenho_features::{Feature, KubernetesVersion};
 use engenho_patch::typecheck;
 use serde_json::{Value, json};
 
+use super::corrupt;
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::codec::{self, Format};
@@ -35,6 +36,8 @@ pub(crate) struct DeleteOptions {
     pub propagation: Option<Propagation>,
     /// True if the deprecated `orphanDependents` is `false`. An unfinished deletion then returns a 202.
     pub is_legacy_cascade: bool,
+    /// True for the deletion of an object that cannot be read.
+    pub is_unsafe: bool,
     uid: Option<String>,
     resource_version: Option<String>,
 }
@@ -82,7 +85,36 @@ impl DeleteOptions {
         }
         let mut options = Self::decode(&body, query)?;
         options.grace_s = options.grace_s.or(integer(query, "gracePeriodSeconds")?);
+        options.is_unsafe = context.features().enabled(Feature::AllowUnsafeMalformedObjectDeletion)
+            && body[corrupt::OPTION].as_bool().or(query.bool(corrupt::OPTION)) == Some(true);
+        if options.is_unsafe {
+            options.check_unsafe(context, &body)?;
+        }
         Ok(options)
+    }
+
+    /// Rejects the options that an unsafe deletion could not honour.
+    fn check_unsafe(&self, context: &Context, body: &Value) -> Result<(), Status> {
+        let is_set = |field: &str| !body[field].is_null() || !context.info.query.get(field).is_empty();
+        let refuses_dry_run = self.dry_run && context.features().version() < KubernetesVersion::V1_37;
+        let others = [
+            "propagationPolicy",
+            "orphanDependents",
+            "gracePeriodSeconds",
+            "preconditions",
+        ];
+        let conflicts = refuses_dry_run.then_some("dryRun").into_iter();
+        let conflicts = conflicts.chain(others.into_iter().filter(|field| is_set(field)));
+        let mut details = Vec::from_iter(conflicts.map(|field| format!("cannot be set together with .{field}")));
+        if details.is_empty() && context.info.path_name.is_empty() {
+            details.push("is not allowed with DELETECOLLECTION, try again after removing the option".to_owned());
+        }
+        let invalid = |detail: &String| FieldError::invalid(corrupt::OPTION, true, detail);
+        let errors = Vec::from_iter(details.iter().map(invalid));
+        match errors.is_empty() {
+            true => Ok(()),
+            false => Err(invalid_options("DeleteOptions", &errors)),
+        }
     }
 
     /// Parses the `deleteOptions` of an Eviction. `dry_run` comes from the Eviction request itself.
@@ -127,6 +159,7 @@ impl DeleteOptions {
             grace_s: body["gracePeriodSeconds"].as_i64(),
             propagation,
             is_legacy_cascade: orphan == Some(false),
+            is_unsafe: false,
             uid: precondition("uid"),
             resource_version: precondition("resourceVersion"),
         })

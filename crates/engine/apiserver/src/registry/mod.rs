@@ -3,6 +3,7 @@
 //! Each operation runs admission, the kind's strategy and hooks, and validation. It then commits one transaction and
 //! retries on conflict, until the request times out.
 
+pub(crate) mod corrupt;
 pub(crate) mod create;
 pub(crate) mod delete;
 pub(crate) mod delete_options;

@@ -463,6 +463,33 @@ fn resize_changes_pod_level_resources_in_1_36() {
 }
 
 #[test]
+fn pod_level_resources_are_completed_on_create_and_kept_on_update_in_1_37() {
+    let at = |endpoint, version| strategy_at(endpoint, Features::for_version(version));
+    let both = json!({"cpu": "1", "memory": "1Gi"});
+    let created = |version, resources: Value| {
+        let container = json!({"name": "c", "resources": {"requests": both, "limits": both}});
+        let mut pod = json!({"spec": {"containers": [container], "resources": resources}});
+        at("/v1/pods", version).prepare_for_create(&mut pod, &request());
+        pod
+    };
+    for (version, class) in [
+        (KubernetesVersion::V1_36, "BestEffort"),
+        (KubernetesVersion::V1_37, "Guaranteed"),
+    ] {
+        assert_eq!(created(version, json!({}))["status"]["qosClass"], class);
+    }
+    let old = created(KubernetesVersion::V1_37, json!({"requests": {"cpu": "1"}}));
+    assert_eq!(old["spec"]["resources"], json!({"requests": both, "limits": both}));
+    assert_eq!(old["status"]["qosClass"], "Guaranteed");
+    for endpoint in ["/v1/pods", "/v1/pods/resize"] {
+        let mut new = old.clone();
+        new["spec"].as_object_mut().unwrap().remove("resources");
+        at(endpoint, KubernetesVersion::V1_37).prepare_for_update(&mut new, &old, &request());
+        assert_eq!(new, old, "{endpoint}");
+    }
+}
+
+#[test]
 fn service_cidr_status_is_wiped_in_1_36() {
     let new = json!({"status": {"conditions": [{"type": "Ready"}]}});
     let [before, after] = updated_by_version("networking.k8s.io/v1/servicecidrs", &new, &json!({"status": {}}));

@@ -295,3 +295,31 @@ async fn resumed_lease_watch_replays_deletions_or_expires() {
         Lines::open(&w, &path).await.expect("ADDED", "lock").await;
     }
 }
+
+#[tokio::test]
+async fn watch_list_is_compressed_from_1_37() {
+    use engenho_features::KubernetesVersion::{V1_36, V1_37};
+    let watch_list = "&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
+    for (version, more, is_compressed) in [
+        (V1_36, watch_list, false),
+        (V1_37, "", false),
+        (V1_37, watch_list, true),
+    ] {
+        let w = World::at(version).await;
+        create(&w, CMS, config_map("first")).await;
+        let mut sent = request("GET", &format!("{CMS}?watch=true{more}"), "application/json", None);
+        sent.headers_mut().insert("accept-encoding", "gzip".parse().unwrap());
+        let response = w.send(sent).await;
+        assert_eq!(response.headers().contains_key("content-encoding"), is_compressed);
+        if is_compressed {
+            let mut body = response.into_body();
+            create(&w, CMS, config_map("second")).await;
+            // Each chunk is complete by itself.
+            for name in ["first", "second"] {
+                let chunk = body.frame().await.unwrap().unwrap().into_data().unwrap();
+                let lines = std::io::read_to_string(flate2::read::GzDecoder::new(&chunk[..])).unwrap();
+                assert!(lines.contains(name) && lines.ends_with('\n'), "{lines}");
+            }
+        }
+    }
+}

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use engenho_apiserver::body::{Body, full};
-use engenho_apiserver::object;
+use engenho_apiserver::{ManifestPlugin, Manifests, object};
+use engenho_features::KubernetesVersion;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -119,6 +120,35 @@ async fn webhook_can_deny_reviews() {
         let (code, response) = world.call("POST", path, Some(json!({"spec": spec}))).await;
         assert_eq!(code, 418, "{response}");
     }
+}
+
+#[tokio::test]
+async fn static_webhook_sees_admission_configuration_but_no_reviews_in_1_37() {
+    let (server, _) = hooks().await;
+    let world = World::at(KubernetesVersion::V1_37).await;
+    let rules = json!({"rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]});
+    let mut configuration = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": VALIDATING,
+        "metadata": {"name": "a.static.k8s.io"}, "webhooks": [webhook(&server, "deny", "/deny", rules)]});
+    let plugin = ManifestPlugin::ValidatingAdmissionWebhook;
+    let mut manifests = Manifests::default();
+    manifests.set(plugin, &[configuration.clone()]).unwrap();
+    world.api.options().static_admission.set(manifests);
+    let stored = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    for (path, body, expected) in [
+        (MAPS, map("a"), 418),
+        (stored, json!({"metadata": {"name": "b"}}), 418),
+        (
+            "/apis/authentication.k8s.io/v1/tokenreviews",
+            json!({"spec": {"token": "a"}}),
+            201,
+        ),
+    ] {
+        let (code, response) = world.call("POST", path, Some(body)).await;
+        assert_eq!(code, expected, "{response}");
+    }
+    configuration["webhooks"][0]["clientConfig"] = json!({"service": {"namespace": "a", "name": "b"}});
+    let error = Manifests::default().set(plugin, &[configuration]).unwrap_err();
+    assert!(error.reason.starts_with("clientConfig.service"), "{error}");
 }
 
 #[tokio::test]

@@ -43,10 +43,21 @@ mod tests;
 #[cfg(test)]
 mod version_tests;
 
+pub use self::core::pod::resize::has_pod_level_qos;
 pub use engenho_cel::pattern_states;
 use engenho_features::{Feature, Features};
 pub use field::{FieldError, Path};
 use serde_json::Value;
+
+/// The end of the names of admission webhooks and policies that come from the operator's manifests.
+pub const STATIC_SUFFIX: &str = ".static.k8s.io";
+
+/// Returns the error for such a name in the API.
+pub fn static_name_message() -> String {
+    format!(
+        "names ending with {STATIC_SUFFIX:?} are reserved for static manifest-based configurations and cannot be managed via the API"
+    )
+}
 
 /// The validation of one Kubernetes version and its feature gates.
 #[derive(Debug, Clone, Copy)]
@@ -90,7 +101,15 @@ impl Validator {
     /// Validates an object on create. The object must already be defaulted.
     pub fn create(&self, group: &str, version: &str, plural: &str, object: &Value) -> Vec<FieldError> {
         let rules = kinds::of(group, version, plural).create;
-        rules.map_or_else(Vec::new, |rules| self.reworded(rules(object, self.features)))
+        let mut errors = rules.map_or_else(Vec::new, |rules| self.reworded(rules(object, self.features)));
+        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        if group == "admissionregistration.k8s.io"
+            && name.ends_with(STATIC_SUFFIX)
+            && self.features.enabled(Feature::ManifestBasedAdmissionControlConfig)
+        {
+            errors.push(FieldError::invalid("metadata.name", name, &static_name_message()));
+        }
+        errors
     }
 
     /// Validates an update from `old` to `new`.

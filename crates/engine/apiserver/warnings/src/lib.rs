@@ -47,8 +47,8 @@ impl Warnings {
 
     /// The warnings of every kind in `admissionregistration.k8s.io`.
     const ADMISSION: Self = Self {
-        create: Some(admission::reserved_name),
-        update: Some(|new, _, features| admission::reserved_name(new, features)),
+        create: Some(admission::configuration),
+        update: Some(|new, _, features| admission::configuration(new, features)),
         subresources: &[],
     };
 }

@@ -223,6 +223,7 @@ async fn start(
         further_tokens: access.further_tokens,
         authorizers: Arc::clone(&access.authorizers),
         pod_security: Some(watch::channel(Arc::new(admission.pod_security)).1),
+        static_admission: engenho_apiserver::StaticAdmission::new(admission.manifests),
         outbound: Some(outbound),
         observers: observers.clone(),
         etcd: Default::default(),

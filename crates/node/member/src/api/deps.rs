@@ -48,6 +48,7 @@ impl ApiServerConfig {
                 without_token_extension: self.without_token_extension,
                 extensions: self.extensions,
                 pod_security: self.pod_security,
+                static_admission: self.static_admission,
                 addresses: vec![ServerAddress {
                     client_cidr: "0.0.0.0/0".to_owned(),
                     server_address: self.address.to_string(),

@@ -10,7 +10,7 @@ use engenho_admin_service::RemoteAdmin;
 use engenho_apiconfig::authentication::Authentication;
 use engenho_apiconfig::{admission, audit, authorization, hardened};
 use engenho_apiserver::outbound::Outbound;
-use engenho_apiserver::{AuditLog, AuthorizerChain, Observers, Rotation, VersionInfo, pod_security};
+use engenho_apiserver::{AuditLog, AuthorizerChain, Observers, Rotation, StaticAdmission, VersionInfo, pod_security};
 use engenho_attest::Attestation;
 use engenho_control::Extension;
 use engenho_control::runtime::quarantine;
@@ -57,6 +57,7 @@ pub(crate) struct ReloadableConfig {
     pub authentication: Arc<Authentication>,
     pub authorizers: Arc<AuthorizerChain>,
     pub pod_security: watch::Sender<Arc<pod_security::Config>>,
+    pub static_admission: StaticAdmission,
     /// The file that the AdmissionConfiguration refers to, if any.
     pub admission_included: Option<PathBuf>,
     pub audit: Option<Arc<AuditLog>>,
@@ -79,6 +80,7 @@ impl ControlPlane {
         let authorizers = authorization::read(config.live.authorization.as_deref(), cx.name, &outbound)?;
         let admission = admission::read_for_profile(config.live.admission.as_deref(), config.is_hardened)?;
         let pod_security = watch::Sender::new(Arc::new(admission.pod_security));
+        let static_admission = StaticAdmission::new(admission.manifests);
         let attestation = Arc::clone(calls.attestation.get_or_init(|| Attestation::new(cx.member.clone())));
         let (mut extensions, remote_admin) = (
             attestation.extensions(MemberImages::new(cx, pods)),
@@ -113,6 +115,7 @@ impl ControlPlane {
             further_tokens: authentication.further(),
             authorizers: Arc::clone(&authorizers),
             pod_security: Some(pod_security.subscribe()),
+            static_admission: static_admission.clone(),
             without_metrics_api: config.without_metrics_api,
             encrypted_resources: config.encrypted_resources.clone(),
             outbound: Some(outbound),
@@ -185,6 +188,7 @@ impl ControlPlane {
             authentication: Arc::clone(&authentication),
             authorizers,
             pod_security,
+            static_admission,
             admission_included: admission.included,
             audit: observers.audit.clone(),
         };

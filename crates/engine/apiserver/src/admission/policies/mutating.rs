@@ -1,7 +1,6 @@
 //! MutatingAdmissionPolicy admission: applies the mutations of the bound policies, in the order of their names.
 
 use engenho_cel::EvalError;
-use engenho_features::Feature;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -10,8 +9,9 @@ use super::authorizer::CachingAuthorizer;
 use super::evaluate::{self, Inputs};
 use super::matching::Matched;
 use super::patch::{self, Failure};
-use super::selection::{Selector, policies_apply};
+use super::selection::Selector;
 use super::versions;
+use crate::admission::active;
 use crate::admission::reinvocation::Reinvocation;
 use crate::admission_config::policy::{Binding, Policy};
 use crate::base::object;
@@ -23,11 +23,8 @@ const CAUSES_MAX: usize = 64;
 
 /// Returns whether a mutating policy may match the request.
 pub(in crate::admission) fn may_mutate(context: &Context) -> Result<bool, Status> {
-    let server = &context.server;
-    Ok(context.features().enabled(Feature::MutatingAdmissionPolicy)
-        && context.admits_with(engenho_admission::Plugin::MutatingAdmissionPolicy)
-        && policies_apply(context)
-        && !server.policies.mutating(&server.storage)?.is_empty())
+    Ok(context.admits_with(engenho_admission::Plugin::MutatingAdmissionPolicy)
+        && !active::mutating_policies(context)?.is_empty())
 }
 
 /// Runs one round of the mutating policies.
@@ -65,7 +62,7 @@ pub(in crate::admission) async fn mutate(
 /// Returns the object if a patch was applied. Selectors see the object as it was before the first policy.
 async fn dispatch(attributes: Attributes<'_>, reinvocation: &mut Reinvocation) -> Result<Option<Value>, Status> {
     let context = attributes.context;
-    let hooks = context.server.policies.mutating(&context.server.storage)?;
+    let hooks = active::mutating_policies(context)?;
     let selector = Selector::new(attributes);
     let mut denials = Denials::default();
     let mut selected = Vec::new();

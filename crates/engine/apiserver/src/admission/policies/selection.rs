@@ -11,27 +11,7 @@ use super::params;
 use crate::admission::lookup::StoreLookup;
 use crate::admission_config::policies::PolicyHook;
 use crate::admission_config::policy::Binding;
-use crate::context::Context;
 use crate::protocol::status::{GroupResource, Status};
-
-/// Resources that are exempt from policies. Otherwise a policy that denies everything could never be removed.
-const EXEMPT: [&str; 4] = [
-    "validatingadmissionpolicies",
-    "validatingadmissionpolicybindings",
-    "mutatingadmissionpolicies",
-    "mutatingadmissionpolicybindings",
-];
-
-/// The groups of TokenReviews and access reviews. Only webhooks see those.
-const REVIEW_GROUPS: [&str; 2] = ["authentication.k8s.io", "authorization.k8s.io"];
-
-/// Returns whether policies apply to the request at all. They are skipped when the response of an earlier attempt is
-/// replayed.
-pub(super) fn policies_apply(context: &Context) -> bool {
-    let resource = &context.resource;
-    let exempt = resource.group == "admissionregistration.k8s.io" && EXEMPT.contains(&&*resource.plural);
-    !exempt && !REVIEW_GROUPS.contains(&&*resource.group) && !context.storage().is_replaying()
-}
 
 /// The match of one policy.
 pub(super) struct Selection<'a> {
@@ -97,7 +77,7 @@ impl<'a> Selector<'a> {
             )));
         }
         let mut bindings = Vec::new();
-        for binding in &hook.bindings {
+        for binding in hook.bindings.iter() {
             let bound = match &binding.resources {
                 Some(resources) => matches(resources, attributes, &namespace).map(|matched| matched.is_some()),
                 None => Ok(true),

@@ -10,7 +10,8 @@ use super::attributes::Attributes;
 use super::authorizer::CachingAuthorizer;
 use super::evaluate::{Annotation, Decision, Inputs, Outcome, evaluate};
 use super::matching::Matched;
-use super::selection::{Selector, policies_apply};
+use super::selection::Selector;
+use crate::admission::active;
 use crate::admission_config::policies::PolicyHook;
 use crate::admission_config::policy::{Binding, Policy};
 use crate::protocol::status::{Cause, Status};
@@ -44,10 +45,10 @@ impl Denied {
 /// Evaluates all matching policies and records their warnings and audit annotations. Returns the first denial.
 pub(crate) async fn check(attributes: &Attributes<'_>) -> Result<(), Status> {
     let context = attributes.context;
-    if !policies_apply(context) || !context.admits_with(engenho_admission::Plugin::ValidatingAdmissionPolicy) {
+    if !context.admits_with(engenho_admission::Plugin::ValidatingAdmissionPolicy) {
         return Ok(());
     }
-    let hooks = context.server.policies.current(&context.server.storage)?;
+    let hooks = active::validating_policies(context)?;
     if hooks.is_empty() {
         return Ok(());
     }

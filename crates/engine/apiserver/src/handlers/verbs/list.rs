@@ -23,6 +23,7 @@ use crate::protocol::negotiate::Shape;
 use crate::protocol::options::{ListOptions, RevisionMatch};
 use crate::protocol::respond;
 use crate::protocol::status::{FieldError, Status};
+use crate::registry::corrupt;
 use crate::storage::parse_stored;
 use crate::strategy::{self, custom};
 
@@ -208,14 +209,15 @@ pub(crate) async fn read(context: &Context, options: &ListOptions, selector: &Se
         page.revision = at.unwrap_or(read.revision);
         at = Some(page.revision);
         let mut cut = None;
-        let mut values = converted(context, &read.kvs).await?.into_iter();
+        let explain = |status| corrupt::explain_list(context, &read.kvs, status);
+        let mut values = converted(context, &read.kvs).await.map_err(explain)?.into_iter();
         for (i, kv) in read.kvs.iter().enumerate() {
             tokio::task::consume_budget().await;
             let item = Item {
                 value: values.next(),
-                ..Item::of(context, kv)?
+                ..Item::of(context, kv).map_err(explain)?
             };
-            if let Some(item) = item.select(context, selector)? {
+            if let Some(item) = item.select(context, selector).map_err(explain)? {
                 page.items.push(item);
             }
             if limit > 0 && page.items.len() == limit && (i + 1 < read.kvs.len() || read.more) {

@@ -2,12 +2,12 @@
 //! takes the place of upstream's watch cache.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_features::Feature;
 use engenho_store::{Event, EventKind, KeyRange, RangeRequest, WatchBatch, WatchError, Watcher};
 use futures_util::stream;
 use http::{Method, Response, StatusCode};
@@ -31,8 +31,8 @@ use crate::metrics::{InFlight, Labels, WatchCounters};
 use crate::protocol::body::{Body, boxed};
 use crate::protocol::negotiate::{Media, STREAM_TYPES, Shape};
 use crate::protocol::options::ListOptions;
-use crate::protocol::respond;
 use crate::protocol::status::Status;
+use crate::protocol::{gzip, respond};
 use crate::storage::{is_encrypted_value, parse_stored};
 use crate::strategy::custom::{self, served};
 use crate::strategy::{hooks, leases};
@@ -127,9 +127,15 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     {
         watch.push_error(&status);
     }
-    let stream = stream::unfold(watch, |mut watch| async move {
+    let is_compressed = initial
+        && options.bookmarks
+        && handshake.is_none()
+        && context.features().enabled(Feature::WatchListCompression)
+        && gzip::is_accepted(&context.headers);
+    let stream = stream::unfold(watch, move |mut watch| async move {
         let chunk = watch.next().await?;
-        Some((Ok::<_, Infallible>(Frame::data(chunk)), watch))
+        let chunk = if is_compressed { gzip::member(&chunk) } else { Ok(chunk) };
+        Some((chunk.map(Frame::data), watch))
     });
     if let Some(handshake) = handshake {
         return Ok(handshake.accept(boxed(StreamBody::new(stream)), server.drain.child_token()));
@@ -140,6 +146,9 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     };
     let mut response = respond::bytes(StatusCode::OK, content_type, Bytes::new());
     *response.body_mut() = boxed(StreamBody::new(stream));
+    if is_compressed {
+        gzip::announce(response.headers_mut());
+    }
     Ok(response)
 }
 

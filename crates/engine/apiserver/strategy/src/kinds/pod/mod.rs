@@ -6,7 +6,7 @@ mod label_keys;
 mod qos;
 
 use engenho_apimachinery::json::{int, items, text};
-use engenho_features::Feature;
+use engenho_features::{Feature, Features};
 use serde_json::{Value, json};
 
 pub(crate) use self::disabled::drop_disabled_fields;
@@ -46,7 +46,10 @@ const RESIZE: Subresource = Subresource {
 pub(super) const POD: Kind = Kind {
     variant: Some(|features| {
         let is_enabled = features.enabled(Feature::InPlacePodLevelResourcesVerticalScaling);
-        is_enabled.then_some(&WITH_POD_LEVEL_RESIZE)
+        is_enabled.then_some(match features.enabled(Feature::PodLevelResourcesFixDefaulting) {
+            true => &WITH_DEFAULTED_RESIZE,
+            false => &WITH_POD_LEVEL_RESIZE,
+        })
     }),
     ..BASE
 };
@@ -56,10 +59,22 @@ const WITH_POD_LEVEL_RESIZE: Kind = Kind {
         STATUS,
         EPHEMERAL_CONTAINERS,
         Subresource {
+            on_update: Some(keep_all_but_any_resources),
+            ..RESIZE
+        },
+    ],
+    ..BASE
+};
+
+const WITH_DEFAULTED_RESIZE: Kind = Kind {
+    subresources: &[
+        STATUS,
+        EPHEMERAL_CONTAINERS,
+        Subresource {
             on_update: Some(|new, old, request| {
-                let sent = new["spec"]["resources"].clone();
-                keep_all_but_resources(new, old, request);
-                json::put(new, "spec.resources", sent);
+                keep_all_but_any_resources(new, old, request);
+                keep_omitted_resources(new, old);
+                engenho_defaults::pod_level_resources(new);
             }),
             ..RESIZE
         },
@@ -73,6 +88,7 @@ const BASE: Kind = Kind {
     generation: Generation::SPEC,
     pod_spec: Some("spec"),
     gates: disabled::STATUS_GATES,
+    on_write: Some(complete_resources),
     on_create: Some(prepare_for_create),
     subresources: &[STATUS, EPHEMERAL_CONTAINERS, RESIZE],
     selectable: Selectable {
@@ -97,13 +113,32 @@ const BASE: Kind = Kind {
     ..Kind::DEFAULT
 };
 
+/// Completes the pod-level resources, and gives a new pod its QoS class. As upstream, one that the client sent is kept.
+fn complete_resources(new: &mut Value, old: &Value, features: Features) {
+    if features.enabled(Feature::PodLevelResourcesFixDefaulting) {
+        if old.is_null() {
+            engenho_defaults::pod_level_resources(new);
+        } else if keep_omitted_resources(new, old) {
+            Generation::SPEC.advance(new, old);
+        }
+    }
+    if old.is_null() && text(&new["status"]["qosClass"]).is_empty() {
+        let status = json!({"qosClass": qos::class(&new["spec"], features)});
+        json::set(new, "status", status);
+    }
+}
+
+/// Keeps the pod-level resources that a client leaves out, perhaps because it predates them. Returns whether it did.
+fn keep_omitted_resources(new: &mut Value, old: &Value) -> bool {
+    let is_omitted = new["spec"]["resources"].is_null() && !old["spec"]["resources"].is_null();
+    if is_omitted {
+        json::restore(new, old, "spec.resources");
+    }
+    is_omitted
+}
+
 fn prepare_for_create(pod: &mut Value, request: &Request<'_>) -> Vec<String> {
-    // As upstream, a QoS class that the client sent is kept.
-    let class = match text(&pod["status"]["qosClass"]) {
-        "" => qos::class(&pod["spec"]),
-        sent => sent,
-    };
-    let status = json!({"phase": "Pending", "qosClass": class});
+    let status = json!({"phase": "Pending", "qosClass": pod["status"]["qosClass"]});
     json::set(pod, "status", status);
     if json::is_set(&pod["spec"]["schedulingGates"]) {
         let gated = json!({
@@ -165,6 +200,13 @@ fn keep_all_but_resources(new: &mut Value, old: &Value, _: &Request<'_>) {
         }
     }
     json::set(new, "spec", spec);
+}
+
+/// Like [`keep_all_but_resources`], but the pod-level resources may change too.
+fn keep_all_but_any_resources(new: &mut Value, old: &Value, request: &Request<'_>) {
+    let sent = new["spec"]["resources"].clone();
+    keep_all_but_resources(new, old, request);
+    json::put(new, "spec.resources", sent);
 }
 
 /// Returns the grace period of a pod deletion. An unscheduled or finished pod is deleted immediately.

@@ -3,6 +3,8 @@
 use engenho_apimachinery::json::items;
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::{Amounts, add, read};
+use engenho_features::Features;
+use engenho_validation::has_pod_level_qos;
 use serde_json::Value;
 
 /// Returns the positive quantities of `cpu` and `memory` in a resource list.
@@ -14,8 +16,8 @@ fn compute_resources(list: &Value) -> Amounts {
 
 /// Returns Guaranteed if CPU and memory are limited everywhere and the limits equal the requests, BestEffort if nothing
 /// is requested or limited, and Burstable otherwise. Pod-level resources replace those of the containers.
-pub(super) fn class(spec: &Value) -> &'static str {
-    let requirements: Vec<&Value> = if spec["resources"].is_object() {
+pub(super) fn class(spec: &Value, features: Features) -> &'static str {
+    let requirements: Vec<&Value> = if has_pod_level_qos(spec, features) {
         vec![&spec["resources"]]
     } else {
         let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
@@ -46,7 +48,7 @@ mod tests {
     #[test]
     fn qos_class_follows_requests_and_limits() {
         let both = json!({"requests": {"cpu": "100m", "memory": "1Gi"}, "limits": {"cpu": "0.1", "memory": "1024Mi"}});
-        let of = |spec: Value| class(&spec);
+        let of = |spec: Value| class(&spec, Features::V1_34);
         assert_eq!(of(json!({"containers": [{"resources": both}]})), "Guaranteed");
         assert_eq!(of(json!({"containers": [{"resources": both}, {}]})), "Burstable");
         assert_eq!(of(json!({"containers": [{}]})), "BestEffort");

@@ -212,10 +212,20 @@ fn resized_without_restart(container: &Value, path: &Path, errors: &mut Errors) 
     }
 }
 
+/// Returns whether the pod-level resources decide a pod's QoS class. Before the fix, empty ones did too.
+pub fn has_pod_level_qos(spec: &Value, features: Features) -> bool {
+    let resources = &spec["resources"];
+    let is_set = |list: &&str| !entries(&resources[*list]).is_empty();
+    match features.enabled(Feature::PodLevelResourcesFixKubeletQOSClass) {
+        true => ["requests", "limits"].iter().any(is_set),
+        false => given(resources),
+    }
+}
+
 /// Returns the QoS class of a pod: Guaranteed if every container's requests equal its limits, BestEffort if there are
 /// none, otherwise Burstable. Pod-level resources replace those of the containers.
 fn quality_of_service(spec: &Value, features: Features) -> &'static str {
-    let containers: Vec<&Value> = if since_1_36(features) && given(&spec["resources"]) {
+    let containers: Vec<&Value> = if since_1_36(features) && has_pod_level_qos(spec, features) {
         vec![spec]
     } else {
         items(&spec["containers"])
