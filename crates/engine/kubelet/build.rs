@@ -1,4 +1,4 @@
-//! Compiles the device plugin, DRA and pod resources gRPC APIs with protox, so that no protoc is needed.
+//! Compiles the device plugin, DRA, pod resources and pods gRPC APIs with protox, so that no protoc is needed.
 
 /// Messages of an Allocate response. They derive serde traits because they are stored in pod checkpoints.
 const CHECKPOINTED: [&str; 4] = ["ContainerAllocateResponse", "Mount", "DeviceSpec", "CdiDevice"];
@@ -22,13 +22,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     builder.compile_fds(descriptors)?;
 
-    // The pod resources package is named just `v1`, so it gets its own output directory.
-    let file = "podresources/v1/api.proto";
-    println!("cargo:rerun-if-changed={root}/{file}");
-    let out = std::path::Path::new(&std::env::var("OUT_DIR")?).join("podresources");
-    std::fs::create_dir_all(&out)?;
-    tonic_prost_build::configure()
-        .out_dir(out)
-        .compile_fds(protox::compile([file], [root])?)?;
+    // These packages are named by their version alone, so each gets its own output directory.
+    for (api, version) in [("podresources", "v1"), ("pods", "v1alpha1")] {
+        let file = format!("{api}/{version}/api.proto");
+        println!("cargo:rerun-if-changed={root}/{file}");
+        let out = std::path::Path::new(&std::env::var("OUT_DIR")?).join(api);
+        std::fs::create_dir_all(&out)?;
+        tonic_prost_build::configure()
+            .out_dir(out)
+            .compile_fds(protox::compile([file], [root])?)?;
+    }
     Ok(())
 }

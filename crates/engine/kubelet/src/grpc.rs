@@ -4,8 +4,11 @@
 //! authority, and has no option to accept it. [`Lenient`] removes the header before h2 sees it.
 
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{Stream, TryStreamExt};
@@ -15,6 +18,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::codec::{Decoder, FramedRead};
 use tokio_util::io::StreamReader;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::transport::server::Connected;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -31,6 +36,10 @@ const BLOCK_BYTES_MAX: usize = 16_384;
 const FRAME_BYTES_MAX: usize = 1 << 20;
 /// HPACK's default size of the dynamic table.
 const TABLE_BYTES_MAX: usize = 4096;
+/// Delay before the socket is created again after a failure.
+const RETRY: Duration = Duration::from_secs(60);
+/// Concurrent calls on one connection.
+const CALLS_MAX: usize = 8;
 
 /// A connection whose requests may have any `:authority`.
 pub struct Lenient {
@@ -50,6 +59,27 @@ impl Lenient {
 /// Returns the connections of a listener, for a tonic server.
 pub(crate) fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<Lenient>> {
     UnixListenerStream::new(listener).map_ok(Lenient::new)
+}
+
+/// Serves an API on a socket, in a directory that other users cannot enter, until `stop` is cancelled.
+pub(crate) async fn serve(socket: &Path, routes: Routes, stop: &CancellationToken) {
+    while let Err(error) = listen(socket, routes.clone(), stop).await {
+        tracing::warn!(socket = %socket.display(), %error, "failed to serve a gRPC API of the kubelet");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn listen(socket: &Path, routes: Routes, stop: &CancellationToken) -> io::Result<()> {
+    let dir = socket.parent().unwrap_or(socket);
+    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
+    let _ = std::fs::remove_file(socket);
+    let incoming = incoming(UnixListener::bind(socket)?);
+    tonic::transport::Server::builder()
+        .concurrency_limit_per_connection(CALLS_MAX)
+        .add_routes(routes)
+        .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned())
+        .await
+        .map_err(io::Error::other)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

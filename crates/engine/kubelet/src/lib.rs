@@ -61,6 +61,7 @@ mod pod_resources;
 mod pod_resources_v1;
 mod pod_view;
 mod pods;
+mod pods_api;
 mod prober;
 mod qos;
 mod server;

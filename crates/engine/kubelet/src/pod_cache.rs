@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::RwLock;
+use tokio::sync::watch;
 
 use crate::pod_view::PodView;
 
@@ -14,12 +15,14 @@ pub(crate) struct PodCache {
     pods: RwLock<BTreeMap<String, Arc<PodView>>>,
     /// UIDs of the cached pods that are gone from their source. Changed only while `pods` is locked.
     removed: RwLock<BTreeSet<String>>,
+    changed: watch::Sender<()>,
 }
 
 impl PodCache {
     /// Replaces the view of a pod.
     pub(crate) fn set(&self, uid: &str, view: PodView) {
         self.pods.write().insert(uid.to_owned(), Arc::new(view));
+        self.changed.send_replace(());
     }
 
     /// Removes a pod.
@@ -27,6 +30,7 @@ impl PodCache {
         let mut pods = self.pods.write();
         pods.remove(uid);
         self.removed.write().remove(uid);
+        self.changed.send_replace(());
     }
 
     /// Records that a cached pod is gone from its source.
@@ -34,7 +38,23 @@ impl PodCache {
         let pods = self.pods.read();
         if pods.contains_key(uid) {
             self.removed.write().insert(uid.to_owned());
+            self.changed.send_replace(());
         }
+    }
+
+    /// Subscribes to the changes after this call.
+    pub(crate) fn watch(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    /// Returns the pods that their source still has, by UID.
+    pub(crate) fn desired(&self) -> BTreeMap<String, Arc<Pod>> {
+        let pods = self.pods.read();
+        let removed = self.removed.read();
+        let desired = pods.iter().filter(|(uid, _)| !removed.contains(*uid));
+        desired
+            .map(|(uid, view)| (uid.clone(), Arc::clone(&view.pod)))
+            .collect()
     }
 
     /// Returns the UIDs of the pods that are gone from their source and not cleaned up yet.

@@ -1,14 +1,12 @@
 //! The pod resources API (`PodResourcesLister`), which lists each container's devices for exporters and network
 //! plugins.
 
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use tokio::net::UnixListener;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::devices::DeviceManager;
@@ -16,11 +14,6 @@ use crate::dra::Dra;
 use crate::pod_cache::PodCache;
 use crate::pod_resources_v1 as v1;
 use crate::pod_resources_v1::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
-
-/// Delay before the socket is created again after a failure.
-const RETRY: Duration = Duration::from_secs(60);
-/// Concurrent calls on one connection.
-const CALLS_MAX: usize = 8;
 
 /// The `PodResourcesLister` gRPC service.
 #[derive(Clone)]
@@ -33,27 +26,8 @@ pub(crate) struct Lister {
 impl Lister {
     /// Serves the API on `kubelet.sock` in `dir` until `stop` is cancelled.
     pub(crate) async fn run(self, dir: PathBuf, stop: CancellationToken) {
-        while let Err(error) = self.serve(&dir, &stop).await {
-            tracing::warn!(%error, "failed to serve the pod resources API");
-            tokio::time::sleep(RETRY).await;
-        }
-    }
-
-    async fn serve(
-        &self,
-        dir: &Path,
-        stop: &CancellationToken,
-    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        std::fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
-        let socket = dir.join("kubelet.sock");
-        let _ = std::fs::remove_file(&socket);
-        let incoming = crate::grpc::incoming(UnixListener::bind(socket)?);
-        tonic::transport::Server::builder()
-            .concurrency_limit_per_connection(CALLS_MAX)
-            .add_service(PodResourcesListerServer::new(self.clone()))
-            .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned())
-            .await?;
-        Ok(())
+        let routes = Routes::new(PodResourcesListerServer::new(self));
+        crate::grpc::serve(&dir.join("kubelet.sock"), routes, &stop).await;
     }
 
     /// Returns the pods that have not finished.
