@@ -1,7 +1,7 @@
 //! Encoding of zero values (`omitempty`) in the API's Go types, which OpenAPI does not describe.
 //!
 //! `zeros.txt` has one line per definition, in the order of the schema table: its name, then `omitted=`, `null=`
-//! and `written=` with field names. `cargo xtask forge --go-types` generates it.
+//! and `written=` with field names. `cargo xtask forge` generates it.
 
 use engenho_features::KubernetesVersion;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use engenho_features::{Feature, Features, KubernetesVersion};
+use engenho_features::{Feature, Features, GateOverrides, KubernetesVersion};
 use serde::Deserialize;
 
 const UPDATE_COMMAND: &str = "ENGENHO_UPDATE_REFERENCE=1 cargo test -p engenho-features";
@@ -165,4 +165,19 @@ fn missing_gates_are_listed_only_for_served_versions() {
             "| `WatchList` | 1.36 | c |"
         ]
     );
+}
+
+#[test]
+fn every_accepted_override_can_be_carried_to_every_later_version() {
+    for pair in KubernetesVersion::SERVED.windows(2) {
+        for &feature in Feature::ALL {
+            for enabled in [false, true] {
+                let before = GateOverrides::from_iter([(feature, enabled)]).carried_to(pair[0]);
+                if Features::with_gates(pair[0], &before).is_ok() {
+                    let after = Features::with_gates(pair[1], &before.carried_to(pair[1]));
+                    assert!(after.is_ok(), "{before} in {}: {after:?}", pair[1]);
+                }
+            }
+        }
+    }
 }
