@@ -84,6 +84,11 @@ impl<'a> Edit<'a> {
         self.record(is_changed, reason)
     }
 
+    pub(crate) fn block(&mut self, code: &'static str, problem: &str, remedy: &str) {
+        self.findings
+            .push(Finding::new(Severity::Blocker, code, problem, remedy));
+    }
+
     pub(crate) fn warn(&mut self, code: &'static str, problem: &str, remedy: &str) {
         self.findings
             .push(Finding::new(Severity::Warning, code, problem, remedy));

@@ -72,3 +72,25 @@ pub struct Target {
 
 /// The gateway's check of an Ingress's annotations. It returns warnings, and errors for which it refuses the Ingress.
 pub type AnnotationCheck = fn(&BTreeMap<String, String>) -> Vec<Result<String, String>>;
+
+/// Returns what replaces a flag of k3s, by its name without the leading hyphens.
+pub type FlagAdvice = fn(&str) -> Option<&'static str>;
+
+/// What the user, this machine and engenho's other parts contribute to an import.
+#[derive(Clone, Debug, Default)]
+pub struct Inputs {
+    /// The source's time zone, if the user has named it.
+    pub time_zone: Option<String>,
+    /// This machine's time zone, if it has a name.
+    pub host_time_zone: Option<String>,
+    /// This machine's boot ID.
+    pub boot_id: String,
+    /// The values of the target's cluster settings.
+    pub stored_settings: BTreeMap<String, String>,
+    /// The command line's advice on k3s's flags.
+    pub k3s_advice: Option<FlagAdvice>,
+    /// Returns whether a CronJob can have a time zone.
+    pub is_time_zone: Option<fn(&str) -> bool>,
+    /// Returns the JSON in Helm's record of a release.
+    pub decode_release: Option<fn(&Value) -> Option<String>>,
+}

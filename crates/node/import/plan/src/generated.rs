@@ -126,6 +126,9 @@ pub(crate) fn skip(survey: &Survey, bootstrap: &Bootstrap, edit: &mut Edit<'_>) 
         ("", "ConfigMap") => is_in(CONFIG_MAPS, &key(object)),
         ("", kind @ "ServiceAccount") | (RBAC | "scheduling.k8s.io", kind) => bootstrap.contains(kind, object),
         ("flowcontrol.apiserver.k8s.io", _) => annotation(object, "apf.kubernetes.io/autoupdate-spec") == "true",
+        ("certificates.k8s.io", "ClusterTrustBundle") => {
+            object["spec"]["signerName"] == "kubernetes.io/kube-apiserver-serving"
+        }
         (NETWORKING, "ServiceCIDR") => name(object) == "kubernetes",
         API_SERVICE => !object["spec"]["service"].is_object(),
         _ => false,

@@ -15,7 +15,7 @@ pub(crate) const TRANSIENT: &str = "events events.events.k8s.io nodes components
     ipaddresses.networking.k8s.io csinodes.storage.k8s.io csistoragecapacities.storage.k8s.io \
     volumeattachments.storage.k8s.io resourceslices.resource.k8s.io certificatesigningrequests.certificates.k8s.io \
     podcertificaterequests.certificates.k8s.io *.internal.apiserver.k8s.io *.revoada.engenho.io *.storage.engenho.io \
-    *.tameshi.engenho.io backups.backup.engenho.io";
+    *.storagemigration.k8s.io *.tameshi.engenho.io backups.backup.engenho.io";
 
 /// The stages in which objects can be created through an API. Unlisted built-in resources belong to [`SETTINGS`], and
 /// custom ones to [`CUSTOM`]. Everything that can reject or alter another object comes last.

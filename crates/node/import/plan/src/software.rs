@@ -1,5 +1,6 @@
 //! Software of the user's own that overlaps with a built-in component.
 
+use engenho_apimachinery::distributions::repository;
 use engenho_apimachinery::json::{items, text, texts};
 use serde_json::Value;
 
@@ -21,7 +22,6 @@ pub(crate) enum Software {
     LoadBalancer,
     HelmController,
     LocalPath,
-    Upgrader,
 }
 
 /// The ends of image repositories.
@@ -55,20 +55,12 @@ const IMAGES: &[(&str, Software)] = &[
         Software::HelmController,
     ),
     ("*/local-path-provisioner", Software::LocalPath),
-    ("*/system-upgrade-controller", Software::Upgrader),
 ];
 
 impl Software {
     pub(crate) fn is_ingress_controller(self) -> bool {
         matches!(self, Self::Traefik | Self::IngressNginx | Self::Ingress)
     }
-}
-
-/// Returns an image's name without its tag and digest.
-pub(crate) fn repository(image: &str) -> &str {
-    let image = image.split('@').next().unwrap_or_default();
-    let tagged = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
-    tagged.map_or(image, |(repository, _)| repository)
 }
 
 /// Returns the known software of a container.

@@ -9,8 +9,9 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::distribution::{Components, Distribution};
-use crate::facts::{Resource, Source};
+use crate::facts::{Inputs, Resource, Source};
 use crate::object::*;
+use crate::settings::Settings;
 use crate::software::{self, Software};
 
 pub(crate) const DEFAULT_STORAGE_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
@@ -37,6 +38,7 @@ const READS: &[(&str, &str, Option<&str>)] = &[
     (NETWORKING, "ingressclasses", None),
     (STORAGE, "storageclasses", None),
     ("cilium.io", "ciliumloadbalancerippools", None),
+    ("k0s.k0sproject.io", "clusterconfigs", Some(SYSTEM)),
 ];
 
 /// One list that a survey needs.
@@ -78,7 +80,9 @@ pub(crate) struct Crd {
 #[derive(Default)]
 pub struct Survey {
     pub(crate) source: Source,
+    pub(crate) inputs: Inputs,
     pub(crate) components: Components,
+    pub(crate) settings: Settings,
     pub(crate) nodes: Vec<Value>,
     pub(crate) crds: BTreeMap<String, Crd>,
     pub(crate) aggregated_groups: BTreeSet<String>,
@@ -128,6 +132,13 @@ impl Survey {
         }
     }
 
+    /// Adds the facts that the source's API does not have.
+    #[must_use]
+    pub fn with_inputs(mut self, inputs: Inputs) -> Self {
+        self.inputs = inputs;
+        self
+    }
+
     /// Returns the lists whose objects [`Self::observe`] must see, in this order.
     pub fn reads(&self) -> Vec<Read> {
         let all = || self.source.resources.iter();
@@ -161,6 +172,7 @@ impl Survey {
         if is_replaced {
             self.replaced.insert(uid(object));
         }
+        self.settings.observe(resource, object, is_replaced);
         if self.components.is_packaged(resource, object) {
             self.observe_packaged(resource, object);
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 
-use crate::report::{Report, Row, Severity, Tally, printable};
+use crate::report::{Finding, Report, Row, Severity, Tally, printable};
 
 /// Objects that are named for one finding, or for one reason and resource.
 const SHOWN_MAX: usize = 5;
@@ -39,26 +39,38 @@ impl Display for Report {
         }
         self.write_reasons(f, "Skipped", |row| &row.skips)?;
         self.write_reasons(f, "Changed", |row| &row.changes)?;
-        for (severity, word) in [
-            (Severity::Note, "note"),
-            (Severity::Warning, "warning"),
-            (Severity::Blocker, "blocker"),
-        ] {
+        for severity in [Severity::Note, Severity::Warning, Severity::Blocker] {
             for finding in self.findings().filter(|finding| finding.severity == severity) {
-                writeln!(f, "\n{word}: {}", finding.problem)?;
-                if finding.count > 0 {
-                    let shown = if SHOWN_WHOLE.contains(&&*finding.code) {
-                        usize::MAX
-                    } else {
-                        SHOWN_MAX
-                    };
-                    writeln!(f, "  affects: {}", list(&finding.examples, finding.count, shown))?;
-                }
-                writeln!(f, "  remedy: {}", finding.remedy)?;
+                writeln!(f)?;
+                write_finding(f, finding)?;
             }
         }
         Ok(())
     }
+}
+
+impl Display for Severity {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Blocker => "blocker",
+            Self::Warning => "warning",
+            Self::Note => "note",
+        })
+    }
+}
+
+/// Writes a line each for the problem, the objects if there are any, and the remedy.
+pub(crate) fn write_finding(f: &mut Formatter<'_>, finding: &Finding) -> fmt::Result {
+    writeln!(f, "{}: {}", finding.severity, finding.problem)?;
+    if finding.count > 0 {
+        let shown = if SHOWN_WHOLE.contains(&&*finding.code) {
+            usize::MAX
+        } else {
+            SHOWN_MAX
+        };
+        writeln!(f, "  affects: {}", list(&finding.examples, finding.count, shown))?;
+    }
+    writeln!(f, "  remedy: {}", finding.remedy)
 }
 
 impl Report {

@@ -25,9 +25,25 @@ pub(crate) fn check(survey: &Survey, target: Option<&Target>, version: Kubernete
         let problem = format!("the source runs Kubernetes 1.{theirs}, which is newer than {version} here");
         let remedy = match version < KubernetesVersion::DEFAULT {
             true => upgrade_remedy(),
+            false if KubernetesVersion::SERVED.iter().any(|other| other.minor() == theirs) => format!(
+                "check that your charts and operators support {version}, or {create} with `--kubernetes-version 1.{theirs}`"
+            ),
             false => format!("check that your charts and operators support {version}"),
         };
         report.add(Finding::new(Warning, "newer-version", problem, remedy));
+    }
+    if let Some(theirs) = minor(&survey.source.version).filter(|theirs| *theirs < version.minor()) {
+        let steps = version.minor() - theirs;
+        let unit = if steps == 1 { "version" } else { "versions" };
+        let problem = format!("the import raises Kubernetes by {steps} minor {unit}, from 1.{theirs} to {version}");
+        let mut served = KubernetesVersion::SERVED.iter();
+        let nearer = served.find(|other| (theirs..version.minor()).contains(&other.minor()));
+        let nearer = nearer.map(|other| format!(", or {create} with `--kubernetes-version {other}`"));
+        let remedy = format!(
+            "check that your operators and files support {version}{}",
+            nearer.unwrap_or_default()
+        );
+        report.add(Finding::new(Warning, "older-version", problem, remedy));
     }
     check_service_ranges(survey, target, create, report);
     let ours = target.map_or(DEFAULT_DOMAIN, |target| &target.domain);
@@ -50,8 +66,8 @@ pub(crate) fn check(survey: &Survey, target: Option<&Target>, version: Kubernete
     report.add(Finding::new(
         Note,
         "credentials",
-        "the source's kubeconfigs are not valid here, and its flags and registry settings are not copied",
-        "issue kubeconfigs with `engenho kubeconfig`, and configure OIDC, audit and registries on the members",
+        "the source's kubeconfigs are not valid here, and its registry settings are not copied",
+        "issue kubeconfigs with `engenho kubeconfig`, and store a registries.yaml with `engenho config set registries FILE`",
     ));
     match survey.components.distribution {
         Distribution::MicroK8s => report.add(Finding::new(

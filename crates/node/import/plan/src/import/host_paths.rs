@@ -1,7 +1,9 @@
-//! Findings on the host paths of pods that belong to the source's runtime, kubelet, network or control plane.
+//! Findings on the host paths of pods that belong to the source's runtime, network or control plane. The
+//! kubelet itself serves those in the usual directories of other kubelets.
 
 use std::path::Path;
 
+use engenho_apimachinery::distributions::in_kubelet_root;
 use engenho_apimachinery::json::{items, text, texts};
 use serde_json::Value;
 
@@ -30,15 +32,16 @@ const NETWORK: Part = Part {
     owner: "the source's CNI plugins, which the built-in pod network does not run",
     remedy: "install a pod network, run the members with `--cni /etc/cni/net.d`, and use that and /opt/cni/bin",
 };
+/// A kubelet's directory that the user chose, which shows in the mounts of its plugins.
+const KUBELET: Part = Part {
+    paths: "",
+    owner: "the source's kubelet",
+    remedy: "change the kubelet's directory to /var/lib/kubelet, also in arguments; in a chart, remove that setting",
+};
 /// The first match counts.
-const PARTS: [Part; 7] = [
+const PARTS: [Part; 6] = [
     RUNTIME,
     NETWORK,
-    Part {
-        paths: "/var/lib/k0s/kubelet /var/snap/microk8s/common/var/lib/kubelet /var/lib/rancher/k3s/agent/kubelet",
-        owner: "the source's kubelet",
-        remedy: "change the kubelet's directory to /var/lib/kubelet, also in arguments; in a chart, remove that setting",
-    },
     Part {
         paths: "/var/lib/containerd /var/lib/rancher/k3s/agent/containerd /var/lib/rancher/rke2/agent/containerd \
             /var/lib/k0s/containerd /var/snap/microk8s/common/var/lib/containerd /etc/containerd /etc/k0s/containerd.d \
@@ -96,6 +99,10 @@ pub(crate) fn check_pod_spec(edit: &mut Edit<'_>, spec: &Value) {
         .any(|software| matches!(software, Software::Calico | Software::PodNetwork));
     for path in &paths {
         match PARTS.iter().find(|part| part.has(path)) {
+            _ if in_kubelet_root(Path::new(path)).is_some() => {}
+            None if is_in("*/plugins_registry */plugins_registry/", path) && !is_in(SYSTEM_PATHS, path) => {
+                KUBELET.warn(edit, path)
+            }
             Some(_) if is_network && is_in("/etc/cni* /opt/cni*", path) => {}
             Some(part) => part.warn(edit, path),
             None if is_in(SYSTEM_PATHS, resolved(path)) => {}

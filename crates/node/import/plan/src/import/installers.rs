@@ -66,16 +66,6 @@ pub(crate) fn approvals(plan: &Plan) -> impl Iterator<Item = (String, Value)> {
     })
 }
 
-pub(crate) fn release(edit: &mut Edit<'_>) {
-    if label(edit.object, "owner") == "helm" && label(edit.object, "status").starts_with("pending-") {
-        edit.warn(
-            "release-pending",
-            "a Helm operation has not finished, which blocks the next upgrade of its release",
-            "repeat the import when it has, or run `helm rollback` here",
-        );
-    }
-}
-
 /// Reports the user's file in a manifests folder that an object comes from.
 pub(crate) fn report_manifest(plan: &Plan, edit: &mut Edit<'_>) {
     let stack = label(edit.object, K0S_STACK);

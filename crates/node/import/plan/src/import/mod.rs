@@ -8,7 +8,9 @@ mod ingress;
 mod installers;
 mod network;
 mod nodes;
+mod releases;
 mod storage;
+mod time_zone;
 mod unsupported;
 mod workloads;
 
@@ -65,6 +67,7 @@ impl Plan {
         let (resources, mut report) = resources::select(&survey, catalog);
         let nodes = Nodes::new(&survey.nodes, target.as_ref(), &mut report);
         cluster::check(&survey, target.as_ref(), catalog.kubernetes_version(), &mut report);
+        crate::settings::report(&survey, catalog.kubernetes_version(), &mut report);
         let kind = |resource: &Resource| (resource.group.clone(), resource.kind.clone());
         let mut absent_kinds = BTreeSet::from_iter(survey.source.resources.iter().map(kind));
         for resource in &resources {
@@ -86,7 +89,7 @@ impl Plan {
         }
     }
 
-    /// Returns a new report with the findings on the whole cluster, which include all of this plan's blockers.
+    /// Returns a new report with the findings on the whole cluster.
     pub fn report(&self) -> Report {
         self.report.clone()
     }
@@ -273,12 +276,16 @@ impl Plan {
             ("", "Pod") => workloads::pod(self, edit),
             ("apps", _) | ("", "ReplicationController") => workloads::replicas(edit),
             ("batch", "Job") => workloads::job(edit),
-            ("batch", "CronJob") => workloads::cron_job(self, edit),
+            ("batch", "CronJob") => {
+                workloads::cron_job(edit);
+                time_zone::cron_job(self, edit);
+            }
             ("resource.k8s.io", "ResourceClaim") => workloads::resource_claim(edit),
             ("", "Secret") => {
                 generated::clear_token(edit);
-                installers::release(edit);
+                releases::check(self, edit);
             }
+            ("", "ConfigMap") => releases::check(self, edit),
             (HELM, _) => installers::helm_chart(self, edit),
             ("", "Namespace") => network::namespace(self, edit),
             ("", "Service") => {

@@ -39,6 +39,13 @@ pub(crate) fn namespace(plan: &Plan, edit: &mut Edit<'_>) {
 }
 
 pub(crate) fn service(plan: &Plan, edit: &mut Edit<'_>) {
+    if plan.survey.has_service_lb && !label(edit.object, "svccontroller.k3s.cattle.io/lbpool").is_empty() {
+        edit.warn(
+            "load-balancer-pool",
+            "ServiceLB's pools of Nodes do not exist here, so these Services get the addresses of all Nodes",
+            "run the members with `--lb-pool`, which gives each Service one address",
+        );
+    }
     if !has_other_load_balancer(plan, edit.object) {
         check_balanced_ports(plan, edit);
     }
@@ -59,7 +66,7 @@ pub(crate) fn service(plan: &Plan, edit: &mut Edit<'_>) {
         edit.warn(
             "node-port",
             &format!("node ports outside {first}-{last} are kept, but a new Service cannot get one"),
-            "update these Services instead of creating them again, and check that no member or host process has the port",
+            "widen the range with `engenho config set service-node-port-range FIRST-LAST`",
         );
     }
 }

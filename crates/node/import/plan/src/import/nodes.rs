@@ -31,6 +31,16 @@ pub(crate) struct Nodes {
 impl Nodes {
     pub(crate) fn new(source: &[Value], target: Option<&Target>, report: &mut Report) -> Self {
         let mut nodes = Self::default();
+        let is_taken = |old: &str| target.is_some_and(|target| target.nodes.iter().any(|new| name(new) == old));
+        for old in source
+            .iter()
+            .map(name)
+            .filter(|old| old.contains('.') && old.len() <= 63 && !is_taken(old))
+        {
+            let problem = "a Node's name has dots, but a member is named after its hostname up to the first dot";
+            let remedy = "to keep the name, pass it to `--name` when that machine creates or joins the cluster";
+            report.add_for(Finding::new(Severity::Warning, "node-name", problem, remedy), old);
+        }
         let Some(target) = target else {
             nodes.expected = source.to_vec();
             for node in &mut nodes.expected {

@@ -157,6 +157,13 @@ pub(crate) fn volume(plan: &Plan, edit: &mut Edit<'_>) {
             "install it, and allow the new nodes on the NFS server",
         );
     }
+    if at(edit.object, "spec.iscsi").is_object() {
+        edit.note(
+            "iscsi",
+            "iSCSI volumes need iscsiadm and iscsid on each node",
+            "install open-iscsi, and allow the new nodes' initiator names on the target",
+        );
+    }
     match text(at(edit.object, "spec.csi.driver")).to_owned().as_str() {
         "" => {}
         OUR_DRIVER => edit.warn(

@@ -1,19 +1,15 @@
 //! Software that depends on the source's distribution or machines, and cannot simply run here.
 
-use engenho_apimachinery::json::{at, items, text};
+use engenho_apimachinery::distributions::{is_upgrade_job, is_upgrade_plan, repository};
+use engenho_apimachinery::json::{items, text};
 
 use crate::decision::{Edit, Reason, reason};
 use crate::object::{containers, is_finished, is_in, pod_spec};
-use crate::software::repository;
 
 const UPGRADE: Reason = reason(
     "source-upgrade",
     "it would upgrade the source's distribution on these machines",
 );
-const UPGRADE_REMEDY: &str =
-    "remove it from the files that you or Flux or Argo CD apply, before `engenho import finish`; use `engenho upgrade`";
-/// The images with which a Plan of system-upgrade-controller upgrades a distribution.
-const UPGRADERS: &str = "*k3s-upgrade *rke2-upgrade */talosctl */tnu */talos-node-updater *siderolabs/installer";
 
 /// A finding's code, problem and remedy.
 type Advice = (&'static str, &'static str, &'static str);
@@ -35,9 +31,22 @@ const IMAGES: &[(&str, Advice)] = &[
         "*/talosctl */talos-backup */tuppr */talos-cloud-controller-manager",
         TALOS_API,
     ),
+    ("*/kata-deploy *nvidia/gpu-operator", CONTAINERD),
     (
-        "*/spegel */eraser-manager */kata-deploy *nvidia/gpu-operator *nvidia/k8s/container-toolkit",
-        CONTAINERD,
+        "*/spegel */eraser-manager",
+        (
+            CONTAINERD.0,
+            CONTAINERD.1,
+            "remove it: members share their images and remove unused ones by themselves",
+        ),
+    ),
+    (
+        "*nvidia/k8s/container-toolkit",
+        (
+            CONTAINERD.0,
+            CONTAINERD.1,
+            "remove it, and install the NVIDIA Container Toolkit on the hosts",
+        ),
     ),
     (
         "*rancher/rancher-agent",
@@ -52,21 +61,23 @@ const IMAGES: &[(&str, Advice)] = &[
 /// Returns the reason to skip an object that would upgrade the source's distribution, and with it drain or reboot machines.
 pub(crate) fn skip(edit: &mut Edit<'_>) -> Option<Reason> {
     let is_upgrade = match edit.resource.group_kind() {
-        ("upgrade.cattle.io", "Plan") => ["spec.prepare.image", "spec.upgrade.image"]
-            .iter()
-            .any(|path| is_in(UPGRADERS, repository(text(at(edit.object, path))))),
-        (_, "TalosUpgrade" | "KubernetesUpgrade") => edit.resource.group == "tuppr.home-operations.com",
-        // A Plan's unfinished run would start again.
-        ("batch", "Job") => {
-            let spec = at(edit.object, "spec.template.spec");
-            !crate::object::label(edit.object, "upgrade.cattle.io/plan").is_empty()
-                && containers(spec).any(|container| is_in(UPGRADERS, repository(text(&container["image"]))))
+        ("upgrade.cattle.io", "Plan") => is_upgrade_plan(edit.object),
+        ("batch", "Job") => is_upgrade_job(edit.object),
+        ("tuppr.home-operations.com", "TalosUpgrade" | "KubernetesUpgrade") => {
+            let problem = "an upgrade of Talos is not copied, and fails here if it is applied again";
+            edit.warn(
+                UPGRADE.code,
+                problem,
+                "remove it from your files, and use `engenho upgrade`",
+            );
+            return Some(UPGRADE);
         }
         _ => false,
     };
     is_upgrade.then(|| {
-        let problem = "an upgrade of the source's distribution is not copied; applied again, it would drain or reboot these machines";
-        edit.warn(UPGRADE.code, problem, UPGRADE_REMEDY);
+        let problem =
+            "`engenho upgrade` replaces the source's upgrade Plans, which do nothing here if they are applied again";
+        edit.note(UPGRADE.code, problem, "remove them from your files when you like");
         UPGRADE
     })
 }

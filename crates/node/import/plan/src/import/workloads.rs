@@ -2,11 +2,11 @@
 
 use engenho_apimachinery::json::{at, fields, int, items, text};
 use engenho_apimachinery::json_selector::format_labels;
+use engenho_apimachinery::pod_grants::{VISIBLE_DEVICES, manages_devices, names_gpus};
 use serde_json::Value;
 
 use super::{Plan, host_paths, nodes, storage};
 use crate::decision::{Edit, Reason, reason};
-use crate::distribution::Distribution;
 use crate::object::*;
 use crate::originals::rewrite_immutable;
 use crate::software::{self, Software};
@@ -93,23 +93,12 @@ fn warn_of_rerun(edit: &mut Edit<'_>) {
     );
 }
 
-pub(crate) fn cron_job(plan: &Plan, edit: &mut Edit<'_>) {
+pub(crate) fn cron_job(edit: &mut Edit<'_>) {
     if *at(edit.object, "spec.suspend") != true {
         edit.note(
             "missed-run",
             "runs of CronJobs that are due before `engenho import finish` are not made up for",
             "start one that the source has missed with `kubectl create job --from cronjob/NAME`",
-        );
-    }
-    let uses_host_zone = matches!(
-        plan.distribution(),
-        Distribution::K3s | Distribution::K0s | Distribution::MicroK8s
-    );
-    if uses_host_zone && at(edit.object, "spec.timeZone").is_null() {
-        edit.note(
-            "time-zone",
-            "a CronJob without a time zone runs in UTC here, and in the host's zone in the source",
-            "set `spec.timeZone`",
         );
     }
 }
@@ -131,20 +120,9 @@ pub(crate) fn check_pod_spec(plan: &Plan, edit: &mut Edit<'_>) {
     for software in software::of(spec) {
         report_overlap(edit, spec, software);
     }
-    let mut limits = containers(spec).flat_map(|container| fields(&container["resources"]["limits"]));
-    let requests_gpus = limits.any(|(name, _)| name.starts_with("nvidia.com/"));
+    check_gpus(edit, spec);
     match text(&spec["runtimeClassName"]) {
-        "" if requests_gpus => edit.warn(
-            "runtime-class",
-            "pods that request NVIDIA GPUs have no RuntimeClass, and the embedded runtime's default handler gives none",
-            "set `runtimeClassName: nvidia` on them and on the device plugin, or use containerd with `--runtime cri:SOCKET`",
-        ),
-        "" | "runc" | "wasi" | "tlisp" => {}
-        "nvidia" => edit.note(
-            "runtime-class",
-            "pods of the RuntimeClass nvidia need the NVIDIA Container Toolkit",
-            "install it on their nodes before the members start",
-        ),
+        "" | "runc" | "wasi" | "tlisp" | "nvidia" => {}
         class => edit.warn(
             "runtime-class",
             &format!("the embedded runtime may have no handler for the RuntimeClass {class}"),
@@ -164,6 +142,35 @@ pub(crate) fn check_pod_spec(plan: &Plan, edit: &mut Edit<'_>) {
         storage::check_type(edit, storage::unsupported_type(volume));
     }
     host_paths::check_pod_spec(edit, spec);
+}
+
+fn check_gpus(edit: &mut Edit<'_>, spec: &Value) {
+    let requests = |container: &Value| {
+        let mut limits = fields(&container["resources"]["limits"]);
+        limits.any(|(name, _)| name.starts_with("nvidia.com/"))
+    };
+    let class = text(&spec["runtimeClassName"]);
+    if class == "nvidia" || containers(spec).any(requests) {
+        edit.note(
+            "runtime-class",
+            "pods that use NVIDIA GPUs need the NVIDIA Container Toolkit and its CDI spec, but no RuntimeClass",
+            "before their members start, install it and run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`",
+        );
+    }
+    let is_unallocated = |container: &Value| {
+        names_gpus(software::variable(container, VISIBLE_DEVICES))
+            && !requests(container)
+            && !manages_devices(spec, container)
+    };
+    if class.is_empty() && containers(spec).any(is_unallocated) {
+        edit.warn(
+            "gpu-unallocated",
+            &format!(
+                "pods that only set {VISIBLE_DEVICES} get no GPU here, although a default NVIDIA runtime gives them one"
+            ),
+            "request nvidia.com/gpu, or set `runtimeClassName: nvidia` to share GPUs without an allocation",
+        );
+    }
 }
 
 fn check_placement(plan: &Plan, edit: &mut Edit<'_>, spec: &Value) {
@@ -213,11 +220,6 @@ fn report_overlap(edit: &mut Edit<'_>, spec: &Value, software: Software) {
             "metrics-server",
             "your metrics-server is copied, although its API is built in",
             "uninstall it here, or run `engenho config set disable metrics-api`",
-        ),
-        Software::Upgrader => edit.warn(
-            "system-upgrade",
-            "system-upgrade-controller would run the source's upgrade Plans on these nodes",
-            "remove those Plans from the files that you or Flux or Argo CD apply, before `engenho import finish`; use `engenho upgrade`",
         ),
         _ => {}
     }

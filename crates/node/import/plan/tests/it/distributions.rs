@@ -45,7 +45,7 @@ copy!policy-gateway NetworkPolicy a/web
 -replaced ClusterRoleBinding helm-kube-system-db
   annotations: {objectset.rio.cattle.io/owner-gvk: "helm.cattle.io/v1, Kind=HelmChart"}
 copy Secret fleet/git finalizers: [wrangler.cattle.io/fleet]
-copy!time-zone CronJob a/backup spec: {suspend: true}
+copy!time-zone CronJob a/backup spec: {suspend: true, schedule: '@daily'}
 "#;
     let addon = "annotations: {objectset.rio.cattle.io/owner-gvk: 'k3s.cattle.io/v1, Kind=Addon', \
         objectset.rio.cattle.io/owner-name:";

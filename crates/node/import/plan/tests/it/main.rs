@@ -11,14 +11,17 @@ mod dns;
 mod export;
 mod ingress;
 mod objects;
+mod releases;
 mod report;
+mod settings;
 mod switch;
+mod unedited;
 
 use std::collections::BTreeMap;
 
 use engenho_catalog::Catalog;
 use engenho_features::KubernetesVersion;
-use engenho_import_plan::{Decision, Finding, Plan, Report, Resource, Source, Survey, Target};
+use engenho_import_plan::{Decision, Finding, Inputs, Plan, Report, Resource, Source, Survey, Target};
 use serde_json::{Value, json};
 
 struct Entry {
@@ -164,4 +167,43 @@ fn import(version: &str, target: Option<Target>, text: &str) -> (Plan, BTreeMap<
 
 fn finding(plan: &Plan, code: &str) -> Option<Finding> {
     plan.report().findings().find(|finding| finding.code == code).cloned()
+}
+
+/// Returns the whole report of an import, and its objects. The entries' expectations do not count.
+fn run(version: &str, target: Option<Target>, inputs: Inputs, text: &str) -> (Report, Vec<Value>) {
+    let mut entries = parse(text);
+    let plan = Plan::new(survey(version, &entries).with_inputs(inputs), target, check_annotations);
+    let mut report = plan.report();
+    for entry in entries
+        .iter_mut()
+        .filter(|entry| plan.resources().contains(&entry.resource))
+    {
+        plan.decide(&entry.resource, &mut entry.object, &mut report);
+    }
+    (report, entries.into_iter().map(|entry| entry.object).collect())
+}
+
+/// Returns the findings whose codes are in a list of words, each as `PROBLEM [OBJECTS] REMEDY`.
+fn texts(report: &Report, codes: &str) -> Vec<String> {
+    let found = report
+        .findings()
+        .filter(|finding| codes.split(' ').any(|code| code == finding.code));
+    let text = |finding: &Finding| {
+        format!(
+            "{} [{}] {}",
+            finding.problem,
+            finding.examples.join(", "),
+            finding.remedy
+        )
+    };
+    found.map(text).collect()
+}
+
+/// Asserts that there is one text for each list of parts, in that order, and that it has them all.
+#[track_caller]
+fn assert_texts(texts: &[String], expected: &[&[&str]]) {
+    assert_eq!(texts.len(), expected.len(), "{texts:#?}");
+    for (text, parts) in texts.iter().zip(expected) {
+        assert!(parts.iter().all(|part| text.contains(part)), "{parts:?}: {texts:#?}");
+    }
 }

@@ -71,6 +71,19 @@ fn finished_work_stays_finished_and_other_pods_start_again() {
 }
 
 #[test]
+fn trust_bundle_of_the_sources_api_server_is_skipped() {
+    let text = "
+-bootstrap ClusterTrustBundle.certificates.k8s.io ca spec: {signerName: kubernetes.io/kube-apiserver-serving}
+copy ClusterTrustBundle.certificates.k8s.io own spec: {signerName: example.org/own}
+unread StorageVersionMigration.storagemigration.k8s.io secrets";
+    let newest = super::Target {
+        version: "1.37".to_owned(),
+        ..target("")
+    };
+    import("v1.37.0", Some(newest), text);
+}
+
+#[test]
 fn deletions_go_on_except_those_of_data() {
     let text = "
 -terminating Namespace gone deletionTimestamp: t
@@ -151,7 +164,7 @@ fn host_paths_of_the_source_are_reported_with_their_remedy() {
             "--cri=unix:///host/run/containerd/containerd.sock",
             Some("cri.sock"),
         ),
-        ("/var/lib/k0s/kubelet/plugins", "", Some("/var/lib/kubelet")),
+        ("/srv/kubelet/plugins_registry", "", Some("/var/lib/kubelet")),
         ("/var/lib/rancher/k3s/agent/etc/cni/net.d", "", Some("--cni")),
         ("/opt/cni/bin", "", Some("--cni")),
         ("/etc/rancher/k3s/k3s.yaml", "", Some("ServiceAccount")),

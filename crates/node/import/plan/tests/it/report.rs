@@ -45,6 +45,30 @@ fn report_stops_growing_and_keeps_exact_counts() {
     assert_eq!(serde_json::from_value::<Report>(json).unwrap().to_string(), table);
 }
 
+#[test]
+fn summary_fits_one_screen_and_shows_each_kind_of_decision() {
+    let mut report = Report::default();
+    report.add(Finding::new(Severity::Note, "a", "a note", "its remedy"));
+    report.add_for(Finding::new(Severity::Warning, "a", "a warning", "decide"), "Pod a/b");
+    let short = report.summary().to_string();
+    let end = "\nnote: a note\nwarning: a warning\n  affects: Pod a/b\n  remedy: decide\n\nverdict: ready to import; decide on 1 warning";
+    assert!(short.ends_with(end), "{short}");
+
+    for number in 0..60 {
+        report.add_for(
+            Finding::new(Severity::Warning, "many", format!("variant {number}"), ""),
+            "Pod a/b",
+        );
+    }
+    report.add(Finding::new(Severity::Warning, "zone", "the last warning", ""));
+    report.add(Finding::new(Severity::Blocker, "range", "a blocker", "the way out"));
+    let long = report.summary().to_string();
+    assert_eq!(long.lines().count(), 29, "{long}");
+    let end = "the last warning\nblocker: a blocker\n  remedy: the way out\n\n\
+        verdict: not ready; remove 1 blocker; the full report has 40 more findings";
+    assert!(long.ends_with(end), "{long}");
+}
+
 /// Replaces every value at one depth.
 fn corrupt(value: &mut Value, depth: u32, with: &Value) {
     match value {
