@@ -3,7 +3,6 @@
 pub mod binary;
 pub mod diff;
 mod forge;
-mod forge_protobuf;
 mod golden;
 pub mod record;
 mod tidy;
@@ -18,8 +17,6 @@ use std::process::ExitCode;
 pub enum Command {
     /// Generate the API catalog tables from Kubernetes reference data, or check that they are current
     Forge(forge::Args),
-    /// Generate the protobuf message table from the Kubernetes .proto files, or check that it is current
-    ForgeProtobuf(forge_protobuf::Args),
     /// Check repository rules that rustc and clippy do not enforce
     Tidy(tidy::Args),
     /// Print the machine code that each crate generates, and fail on growth that is not recorded
@@ -34,7 +31,6 @@ pub enum Command {
 pub fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Forge(args) => forge::run(args),
-        Command::ForgeProtobuf(args) => forge_protobuf::run(args),
         Command::Tidy(args) => tidy::run(args),
         Command::Weight(args) => weight::run(&args),
         Command::Golden(args) => golden::run(args),

@@ -22,7 +22,7 @@ pub(crate) const LISTS: [&str; 9] = [
 ];
 
 /// Generates the table.
-pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &Source) -> anyhow::Result<String> {
     let mut out = String::from("\n");
     for name in LISTS {
         let document = source.json(&format!("boot/{name}.json"))?;

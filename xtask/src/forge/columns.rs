@@ -15,7 +15,7 @@ const ENUM_VALUES: &str = "\n\nPossible enum values:";
 
 /// Generates the table: a header line per resource, then one line `type[/format] priority field name` per column.
 /// `field` is an API field with the same description as the column, or `-`.
-pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &Source) -> anyhow::Result<String> {
     let fields = fields(source)?;
     let mut out = String::new();
     for file in source.names("tables", "api")? {
@@ -46,7 +46,7 @@ pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
 }
 
 /// Returns the fields of built-in kinds, keyed by their description.
-fn fields(source: &mut Source) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
+fn fields(source: &Source) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
     let swagger = source.json("openapi/v2.json")?;
     let definitions = swagger["definitions"]
         .as_object()

@@ -44,6 +44,8 @@ struct VersionedSpec {
     lock_to_default: bool,
     pre_release: String,
     version: String,
+    /// The spec applies once a server stays compatible with no older version. By default, it does with the previous one.
+    min_compatibility_version: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -103,20 +105,25 @@ fn parse(yaml: &[u8]) -> anyhow::Result<FeatureList> {
             "{name} is listed twice"
         );
     }
-    let newest = gates.values().flat_map(BTreeMap::keys).copied().max();
+    let specs = listed.iter().flat_map(|gate| &gate.versioned_specs);
+    let newest = specs.filter_map(|spec| minor(&spec.version).ok()).max();
     let minor = newest.context("the list has no gates")?;
     Ok(FeatureList { minor, gates })
+}
+
+fn minor(version: &str) -> anyhow::Result<u32> {
+    let minor = version.strip_prefix("1.").and_then(|minor| minor.parse().ok());
+    minor.with_context(|| format!("{version:?} is not a minor version"))
 }
 
 fn states(name: &str, specs: &[VersionedSpec]) -> anyhow::Result<BTreeMap<u32, State>> {
     ensure!(!specs.is_empty(), "it has no versions");
     let mut states = BTreeMap::new();
     for spec in specs {
-        let minor = spec
-            .version
-            .strip_prefix("1.")
-            .and_then(|minor| minor.parse::<u32>().ok());
-        let minor = minor.with_context(|| format!("{:?} is not a minor version", spec.version))?;
+        let minor = match &spec.min_compatibility_version {
+            Some(compatible) => minor(&spec.version)?.max(minor(compatible)?.saturating_add(1)),
+            None => minor(&spec.version)?,
+        };
         let stage = match spec.pre_release.as_str() {
             "Alpha" => "Alpha",
             "Beta" => "Beta",

@@ -62,7 +62,7 @@ enum ZeroEncoding {
 }
 
 /// Generates the table from a directory of Go module checkouts (`api`, `apimachinery`, ...).
-pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &Source) -> anyhow::Result<String> {
     let schemas = super::read_table(source.kubernetes, "schemas.txt")?;
     let mut types = Types {
         source,
@@ -131,7 +131,7 @@ fn go_type_of(definition: &str) -> Option<(String, &str)> {
 }
 
 struct Types<'s> {
-    source: &'s mut Source,
+    source: &'s Source,
     packages: BTreeMap<String, BTreeMap<String, TypeDecl>>,
 }
 

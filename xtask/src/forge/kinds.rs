@@ -5,15 +5,15 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use engenho_catalog::VerbSet;
 use engenho_catalog::resource::Verb;
+use engenho_catalog::{VerbSet, gated};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::source::{Source, list, text, texts};
 
 /// Generates the table.
-pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &Source) -> anyhow::Result<String> {
     let mut versions = vec![(String::new(), "v1".to_owned())];
     for group in list(&source.json("discovery/apis.json")?, "groups")? {
         let name = text(group, "name")?;
@@ -120,7 +120,11 @@ fn write_resource(
     if let Some(hash) = resource.get("storageVersionHash").and_then(Value::as_str) {
         let _ = write!(out, " hash={hash}");
         // The hash of an unserved version (an older beta) has no entry. Such kinds are stored in their served version.
-        if let Some((group, version)) = storage.get(hash).filter(|stored| **stored != own) {
+        let stored = match gated::find(own.0, name) {
+            Some(_) => Some((own.0, gated::STABLE)),
+            None => storage.get(hash).copied(),
+        };
+        if let Some((group, version)) = stored.filter(|stored| *stored != own) {
             let separator = if group.is_empty() { "" } else { "/" };
             let _ = write!(out, " stored={group}{separator}{version}");
         }

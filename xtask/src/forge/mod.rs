@@ -1,14 +1,15 @@
 //! `cargo xtask forge`: generates the API catalog's tables from Kubernetes reference data.
 //!
-//! The tables contain only facts (names, types, verbs, defaults), never upstream's descriptions. Each starts with the
-//! BLAKE3 hash of its source files, which identifies the data it describes.
+//! The tables contain only facts (names, types, verbs, defaults), never upstream's descriptions.
 
 mod boot;
+mod checkout;
 mod columns;
 mod gates;
 mod go_types;
 mod kinds;
 mod live;
+mod protobuf;
 mod schemas;
 mod source;
 
@@ -26,17 +27,16 @@ pub struct Args {
     /// Directory with the reference data (openapi/, discovery/, tables/, boot/)
     #[arg(long)]
     from: Option<PathBuf>,
-    /// Generate only zeros.txt, from this directory of Go sources (api/, apimachinery/, kube-aggregator/ and
-    /// apiextensions-apiserver/ of one release)
-    #[arg(long, conflicts_with = "from")]
-    go_types: Option<PathBuf>,
+    /// Checkout of kubernetes/kubernetes at the release
+    #[arg(long, value_name = "DIR", conflicts_with = "from")]
+    source: Option<PathBuf>,
     /// Start this kube-apiserver binary and read the reference data from it
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "go_types"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "source"])]
     kube_apiserver: Option<PathBuf>,
     /// Generate only the feature gate table, from upstream's versioned_feature_list.yaml; repeat for each version
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "go_types", "kube_apiserver"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "source", "kube_apiserver"])]
     feature_list: Vec<PathBuf>,
-    /// Kubernetes version of --from or --go-types, as MAJOR.MINOR
+    /// Kubernetes version of --from or --source, as MAJOR.MINOR
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["kube_apiserver", "feature_list"])]
     kubernetes_version: Option<KubernetesVersion>,
     /// etcd binary for kube-apiserver
@@ -48,7 +48,7 @@ pub struct Args {
 }
 
 /// Generates the body of a table.
-type TableGenerator = fn(&mut Source) -> anyhow::Result<String>;
+type TableGenerator = fn(&Source) -> anyhow::Result<String>;
 
 /// The tables generated from an API server's responses.
 const SERVED: [(&str, TableGenerator); 4] = [
@@ -67,13 +67,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         let folder = tempfile::tempdir()?;
         let download = live::download(kube_apiserver, &args.etcd, folder.path());
         let kubernetes = tokio::runtime::Runtime::new()?.block_on(download)?;
-        return tables(kubernetes, folder.path(), &SERVED, args.check);
+        return from_server(kubernetes, folder.path(), args.check);
     }
     let kubernetes = args
         .kubernetes_version
         .context("no Kubernetes version; pass --kubernetes-version, or a server with --kube-apiserver")?;
-    if let Some(from) = &args.go_types {
-        return tables(kubernetes, from, &[("zeros.txt", go_types::table)], args.check);
+    if let Some(root) = &args.source {
+        let mut output = Output::new(kubernetes, if args.check { Mode::Check } else { Mode::Write });
+        checkout::run(root, &mut output)?;
+        return output.finish();
     }
     let default = crate::workspace().join(format!("../shared/k8s-{kubernetes}"));
     let from = args.from.unwrap_or(default);
@@ -87,20 +89,25 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             from.display()
         );
     }
-    tables(kubernetes, &from, &SERVED, args.check)
+    from_server(kubernetes, &from, args.check)
 }
 
-fn data_folder(kubernetes: KubernetesVersion) -> PathBuf {
-    crate::workspace().join(format!("crates/engine/catalog/data/{kubernetes}"))
+fn table_path(kubernetes: KubernetesVersion, file: &str) -> PathBuf {
+    let package = if file == protobuf::TABLE {
+        "apiserver/protobuf"
+    } else {
+        "catalog"
+    };
+    crate::workspace().join(format!("crates/engine/{package}/data/{kubernetes}/{file}"))
 }
 
 /// Reads a table of the catalog from disk, so that xtask need not be rebuilt between two generators.
 pub(crate) fn read_table(kubernetes: KubernetesVersion, file: &str) -> anyhow::Result<String> {
-    let path = data_folder(kubernetes).join(file);
+    let path = table_path(kubernetes, file);
     let table = fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     ensure!(
         is_of_version(&table, kubernetes),
-        "{file} of {kubernetes} is not generated yet; run `cargo xtask forge --kube-apiserver FILE` first"
+        "{file} of {kubernetes} is not generated yet; run `cargo xtask forge --source DIR` without --check"
     );
     Ok(table)
 }
@@ -109,50 +116,81 @@ fn is_of_version(table: &str, kubernetes: KubernetesVersion) -> bool {
     table.starts_with(&format!("# Kubernetes {kubernetes},"))
 }
 
-fn tables(
+/// Generates the oldest version's tables from a server's responses. Those of a later version are only compared, because
+/// they also have what is behind a gate.
+fn from_server(kubernetes: KubernetesVersion, responses: &Path, check: bool) -> anyhow::Result<()> {
+    let mode = match (kubernetes == KubernetesVersion::KNOWN[0], check) {
+        (true, true) => Mode::Check,
+        (true, false) => Mode::Write,
+        (false, true) => Mode::CheckContained,
+        (false, false) => bail!("a server can only check the tables of {kubernetes}; pass --check, or use --source"),
+    };
+    let mut output = Output::new(kubernetes, mode);
+    for (file, make) in SERVED {
+        let body = make(&Source::new(responses, kubernetes)).with_context(|| format!("failed to generate {file}"))?;
+        output.put(file, &body)?;
+    }
+    output.finish()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Write,
+    Check,
+    /// Checks that a committed table has the generated lines in their order. It may have more.
+    CheckContained,
+}
+
+/// Writer or checker of one version's tables.
+struct Output {
     kubernetes: KubernetesVersion,
-    from: &Path,
-    made: &[(&str, TableGenerator)],
-    check: bool,
-) -> anyhow::Result<()> {
-    let data = data_folder(kubernetes);
-    let mut stale = Vec::new();
-    for (file, make) in made {
-        let mut source = Source::new(from, kubernetes);
-        let body = make(&mut source).with_context(|| format!("failed to generate {file}"))?;
-        let table = format!(
-            "# Kubernetes {kubernetes}, facts only. \
-             Written by `cargo xtask forge`: edit the generator, not this file.\n\
-             # BLAKE3 of the {} source files: {}\n{body}",
-            source.count(),
-            source.hash(),
-        );
-        let path = data.join(file);
-        let current = fs::read_to_string(&path).unwrap_or_default();
-        // Ignore the hash, because a live server's responses have different uids and times on every start.
-        if is_of_version(&current, kubernetes) && facts(&current).eq(facts(&table)) {
-            println!(
-                "forge: {kubernetes}/{file} is current ({} KiB)",
-                table.len().div_ceil(1024)
-            );
-        } else if check {
-            println!(
-                "forge: {kubernetes}/{file} differs: {}",
-                first_difference(&current, &table)
-            );
-            stale.push(*file);
-        } else {
-            fs::write(&path, &table).with_context(|| format!("failed to write {}", path.display()))?;
-            println!("forge: wrote {kubernetes}/{file} ({} KiB)", table.len().div_ceil(1024));
+    mode: Mode,
+    stale: Vec<&'static str>,
+}
+
+impl Output {
+    fn new(kubernetes: KubernetesVersion, mode: Mode) -> Self {
+        Self {
+            kubernetes,
+            mode,
+            stale: Vec::new(),
         }
     }
-    if !stale.is_empty() {
-        bail!(
-            "{} differ from the reference data: run `cargo xtask forge` and commit the result",
-            stale.join(", ")
+
+    fn put(&mut self, file: &'static str, body: &str) -> anyhow::Result<()> {
+        let kubernetes = self.kubernetes;
+        let table = format!(
+            "# Kubernetes {kubernetes}, facts only. \
+             Written by `cargo xtask forge`: edit the generator, not this file.\n{body}"
         );
+        let path = table_path(kubernetes, file);
+        let current = fs::read_to_string(&path).unwrap_or_default();
+        let difference = match self.mode {
+            Mode::CheckContained => first_missing(&current, &table),
+            Mode::Write | Mode::Check => first_difference(&current, &table),
+        };
+        let size_kib = table.len().div_ceil(1024);
+        if difference.is_none() && is_of_version(&current, kubernetes) {
+            println!("forge: {kubernetes}/{file} is current ({size_kib} KiB)");
+        } else if self.mode == Mode::Write {
+            fs::write(&path, &table).with_context(|| format!("failed to write {}", path.display()))?;
+            println!("forge: wrote {kubernetes}/{file} ({size_kib} KiB)");
+        } else {
+            let difference = difference.as_deref().unwrap_or("it names another version");
+            println!("forge: {kubernetes}/{file} differs: {difference}");
+            self.stale.push(file);
+        }
+        Ok(())
     }
-    Ok(())
+
+    fn finish(self) -> anyhow::Result<()> {
+        ensure!(
+            self.stale.is_empty(),
+            "{} differ from the reference data: run `cargo xtask forge` and commit the result",
+            self.stale.join(", ")
+        );
+        Ok(())
+    }
 }
 
 /// Returns the lines after the header, with their indices.
@@ -160,17 +198,32 @@ fn facts(table: &str) -> impl Iterator<Item = (usize, &str)> {
     table.lines().enumerate().skip_while(|(_, line)| line.starts_with('#'))
 }
 
+/// Describes the first wanted line that the current table lacks.
+fn first_missing(current: &str, wanted: &str) -> Option<String> {
+    let mut have = facts(current);
+    let (_, missing) = facts(wanted).find(|(_, line)| !have.any(|(_, same)| same == *line))?;
+    Some(format!("it lacks `{}`", short(missing)))
+}
+
 /// Describes the first line that differs.
-fn first_difference(current: &str, wanted: &str) -> String {
+fn first_difference(current: &str, wanted: &str) -> Option<String> {
     let mut have = facts(current).map(|(_, line)| line);
     for (number, line) in facts(wanted) {
         match have.next() {
             Some(same) if same == line => {}
-            Some(other) => return format!("line {} is `{}`, not `{}`", number + 1, short(other), short(line)),
-            None => return format!("the file ends before line {}", number + 1),
+            Some(other) => {
+                return Some(format!(
+                    "line {} is `{}`, not `{}`",
+                    number + 1,
+                    short(other),
+                    short(line)
+                ));
+            }
+            None => return Some(format!("the file ends before line {}", number + 1)),
         }
     }
-    format!("the file has {} extra lines", have.count())
+    let extra = have.count();
+    (extra > 0).then(|| format!("the file has {extra} extra lines"))
 }
 
 fn short(line: &str) -> String {

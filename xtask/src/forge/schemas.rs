@@ -9,11 +9,11 @@ use serde_json::{Map, Value};
 
 use super::source::Source;
 
-const KINDS: &str = "x-kubernetes-group-version-kind";
+pub(super) const KINDS: &str = "x-kubernetes-group-version-kind";
 
 /// Generates the table. Fails if a definition differs between documents, or uses a keyword that `Node` cannot
 /// represent.
-pub(crate) fn table(source: &mut Source) -> anyhow::Result<String> {
+pub(crate) fn table(source: &Source) -> anyhow::Result<String> {
     let mut definitions: BTreeMap<String, Value> = BTreeMap::new();
     let swagger = source.json("openapi/v2.json")?;
     for name in source.names("openapi/v3", "")? {

@@ -1,6 +1,5 @@
-//! Reader for the reference data directory. Tracks the files read, for the hash in each table's header.
+//! Reader for the reference data directory.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +12,6 @@ pub(crate) struct Source {
     /// The version that the documents describe.
     pub kubernetes: KubernetesVersion,
     root: PathBuf,
-    read: BTreeMap<String, blake3::Hash>,
 }
 
 impl Source {
@@ -22,14 +20,12 @@ impl Source {
         Source {
             kubernetes,
             root: root.to_owned(),
-            read: BTreeMap::new(),
         }
     }
 
     /// Reads a JSON document by its relative path.
-    pub(crate) fn json(&mut self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) fn json(&self, path: &str) -> anyhow::Result<Value> {
         let bytes = fs::read(self.root.join(path)).with_context(|| format!("failed to read {path}"))?;
-        self.read.insert(path.to_owned(), blake3::hash(&bytes));
         serde_json::from_slice(&bytes).with_context(|| format!("failed to parse {path}"))
     }
 
@@ -52,10 +48,8 @@ impl Source {
     }
 
     /// Reads a text file by its relative path.
-    pub(crate) fn text(&mut self, path: &str) -> anyhow::Result<String> {
-        let text = fs::read_to_string(self.root.join(path)).with_context(|| format!("failed to read {path}"))?;
-        self.read.insert(path.to_owned(), blake3::hash(text.as_bytes()));
-        Ok(text)
+    pub(crate) fn text(&self, path: &str) -> anyhow::Result<String> {
+        fs::read_to_string(self.root.join(path)).with_context(|| format!("failed to read {path}"))
     }
 
     /// Returns the sorted names of the files in `folder` that end in `suffix`.
@@ -67,20 +61,6 @@ impl Source {
         names.retain(|name| name.ends_with(suffix));
         names.sort();
         Ok(names)
-    }
-
-    /// Returns the number of files read.
-    pub(crate) fn count(&self) -> usize {
-        self.read.len()
-    }
-
-    /// Returns a hash of the names and contents of the files read.
-    pub(crate) fn hash(&self) -> blake3::Hash {
-        let mut hasher = blake3::Hasher::new();
-        for (path, hash) in &self.read {
-            hasher.update(path.as_bytes()).update(&[0]).update(hash.as_bytes());
-        }
-        hasher.finalize()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The wire format is upstream's: the magic `k8s\0`, then a `runtime.Unknown` that names the kind and holds the object
 //! as a proto2 message. The codec is driven by a table of messages, field numbers and JSON names that `cargo xtask
-//! forge-protobuf` generates, so there is no Rust type per kind. Both directions match upstream's generated code:
+//! forge` generates, so there is no Rust type per kind. Both directions match upstream's generated code:
 //! decoding omits the zero values that its JSON encoder omits, and encoding writes the zero values that its protobuf
 //! encoder writes, in the same order.
 //!

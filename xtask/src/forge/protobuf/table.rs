@@ -30,11 +30,11 @@ struct Message<'a> {
     go: &'a Package,
 }
 
-/// Returns the body of the table for the kinds of `api_versions`, such as `apps/v1`.
+/// Returns the body of the table for the API versions in `kinds`. Of a beta version, it has only the listed kinds.
 pub(crate) fn render(
     set: &FileDescriptorSet,
     packages: &[(PathBuf, Package)],
-    api_versions: &[&str],
+    kinds: &BTreeMap<&str, Vec<&str>>,
 ) -> anyhow::Result<String> {
     let mut messages = BTreeMap::new();
     let mut served = BTreeMap::new();
@@ -47,7 +47,7 @@ pub(crate) fn render(
         let version = package.rsplit('.').next().unwrap_or_default();
         if let Some(group) = &found.1.group
             && (package.starts_with("k8s.io.apimachinery.pkg.apis.meta.")
-                || api_versions.contains(&api_version(group, version).as_str()))
+                || kinds.contains_key(api_version(group, version).as_str()))
         {
             served.insert(package, api_version(group, version));
         }
@@ -64,10 +64,16 @@ pub(crate) fn render(
     if !served.contains_key(META) {
         bail!("{META} is missing");
     }
+    let is_served = |message: &Message<'_>| match served.get(message.package) {
+        Some(version) if version.contains("beta") && kinds.contains_key(version.as_str()) => {
+            kinds[version.as_str()].contains(&message.name.trim_end_matches("List"))
+        }
+        version => version.is_some(),
+    };
     let mut reached = BTreeSet::new();
     let mut todo: Vec<String> = messages
         .iter()
-        .filter(|(_, m)| served.contains_key(m.package) && is_kind(m))
+        .filter(|(_, m)| is_served(m) && is_kind(m))
         .map(|(name, _)| name.clone())
         .collect();
     while let Some(name) = todo.pop() {

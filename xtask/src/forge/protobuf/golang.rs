@@ -33,12 +33,10 @@ pub(crate) struct Package {
     pub custom: BTreeSet<String>,
     /// Types that are slices.
     pub slices: BTreeSet<String>,
-    /// Hash of each file read, by path.
-    pub sources: BTreeMap<String, blake3::Hash>,
 }
 
 impl Package {
-    /// Reads the `.proto` file and the hand-written Go files of one folder.
+    /// Reads the hand-written Go files of one folder.
     pub(crate) fn read(root: &Path, folder: &Path) -> anyhow::Result<Package> {
         let mut package = Package::default();
         let mut names: Vec<String> = fs::read_dir(root.join(folder))?
@@ -49,18 +47,13 @@ impl Package {
             let generated =
                 name.starts_with("zz_generated") || name == "generated.pb.go" || name.contains("swagger_doc");
             let go = name.ends_with(".go") && !name.ends_with("_test.go") && !generated;
-            if !go && name != "generated.proto" {
+            if !go {
                 continue;
             }
             let path = folder.join(&name);
             let text =
                 fs::read_to_string(root.join(&path)).with_context(|| format!("failed to read {}", path.display()))?;
-            package
-                .sources
-                .insert(path.display().to_string(), blake3::hash(text.as_bytes()));
-            if go {
-                package.scan(&text);
-            }
+            package.scan(&text);
         }
         Ok(package)
     }
