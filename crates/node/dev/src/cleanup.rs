@@ -164,7 +164,8 @@ pub(crate) async fn sweep(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn sweep_member(data_dir: &Path, has_pods: bool) -> Result<()> {
+/// Removes what one member that has exited still has on the host.
+pub(crate) async fn sweep_member(data_dir: &Path, has_pods: bool) -> Result<()> {
     ensure!(wait_for_exit(data_dir), "a member still runs in {}", data_dir.display());
     if !has_pods {
         return engenho_traffic::stop_helpers(data_dir).context("failed to stop the gateway's processes");

@@ -12,6 +12,8 @@ use super::access::{self, UserKubeconfigs};
 use super::api_relay::ApiRelay;
 use super::discovery::{self, Announcer};
 use super::namespaces::MemberNamespaces;
+use super::pods::HostSetup;
+use super::ports::Ports;
 use super::process::{ChildMember, SpawnOptions};
 use super::screen::Screen;
 use super::{PERIOD, STARTING_PERIOD};
@@ -31,6 +33,8 @@ pub(super) struct DevCluster {
     /// Keeps other commands, such as `status --watch`, off the member that the demo kills next.
     pub prefers_followers: bool,
     pub members: Vec<ChildMember>,
+    /// The members' network, if they run pods.
+    pub host: Option<HostSetup>,
     pub screen: Screen,
     /// The result of the latest poll, if a member answered.
     pub last: Option<FullStatus>,
@@ -59,6 +63,7 @@ impl DevCluster {
             announcer: first.and_then(Announcer::start),
             prefers_followers: false,
             members,
+            host: None,
             screen,
             last: None,
             copies,
@@ -107,15 +112,7 @@ impl DevCluster {
             first.start(spawn, &all, None)?;
             self.wait_until_first_ready(is_strict).await?;
         }
-        let fresh = self.members.iter().filter(|member| !member.is_started()).count();
-        if fresh > 0 {
-            self.expel_lost_members().await?;
-            let ticket = self.ticket(fresh as u32).await?;
-            let spawn = spawn.for_join(self.last.as_ref().map_or(0, |status| status.cluster.format_level));
-            for member in self.members.iter_mut().filter(|member| !member.is_started()) {
-                member.start(&spawn, &all, Some(&ticket))?;
-            }
-        }
+        self.join_fresh(spawn).await?;
         while self
             .members
             .iter()
@@ -129,6 +126,67 @@ impl DevCluster {
             }
         }
         Ok(())
+    }
+
+    /// Starts the members that have never been started, with a ticket.
+    async fn join_fresh(&mut self, spawn: &SpawnOptions) -> Result<(), CommandError> {
+        let all = Vec::from_iter(self.members.iter().map(ChildMember::mesh));
+        let fresh = self.members.iter().filter(|member| !member.is_started()).count();
+        if fresh > 0 {
+            self.expel_lost_members().await?;
+            let ticket = self.ticket(fresh as u32).await?;
+            let spawn = spawn.for_join(self.last.as_ref().map_or(0, |status| status.cluster.format_level));
+            for member in self.members.iter_mut().filter(|member| !member.is_started()) {
+                member.start(&spawn, &all, Some(&ticket))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Joins a new member to the running cluster, and waits until it serves the API. It stays listed after an error.
+    pub(crate) async fn add(
+        &mut self,
+        member: ChildMember,
+        spawn: &SpawnOptions,
+        timeout: Duration,
+    ) -> Result<(), CommandError> {
+        let deadline = Instant::now() + timeout;
+        let index = self.members.len();
+        self.members.push(member);
+        if let Some(host) = &self.host {
+            host.attach(&mut self.members[index]).await?;
+        }
+        self.join_fresh(spawn).await?;
+        loop {
+            self.poll().await;
+            let member = &self.members[index];
+            if member.is_ready() {
+                return Ok(());
+            }
+            if !member.is_alive() || Instant::now() > deadline {
+                let message = format!("member {} did not become ready: {}", member.name, member.last_line());
+                return Err(member
+                    .failure
+                    .clone()
+                    .unwrap_or_else(|| CommandError::failed(message, "")));
+            }
+            tokio::time::sleep(2 * STARTING_PERIOD).await;
+        }
+    }
+
+    /// Stops a member, removes its pods and its namespaces, and returns its ports.
+    pub(crate) async fn remove(&mut self, number: u8) -> Option<Ports> {
+        let index = self.members.iter().position(|member| member.number == number)?;
+        let mut member = self.members.remove(index);
+        // The relay and other commands must go to the others.
+        self.kubeconfig_due = Instant::now();
+        self.poll().await;
+        member.terminate();
+        member.reap().await;
+        if let Some(namespaces) = &mut member.namespaces {
+            namespaces.clean().await;
+        }
+        Some(member.ports)
     }
 
     /// Waits between two polls of a start. The longer that takes, the more the members need the processor themselves.

@@ -25,7 +25,7 @@ const CLEANUP_LOCK: &str = "dev-cleanup.lock";
 const RUN_FILE: &str = "dev-run.json";
 /// Exists if the end of the run removes the directory.
 const TEMPORARY_MARK: &str = "dev-temporary";
-const MEMBERS_MAX: u8 = 50;
+pub(crate) const MEMBERS_MAX: u8 = 50;
 /// Maximum wait for the cleanup of the previous run.
 const CLEANUP_DEADLINE: Duration = Duration::from_secs(240);
 
@@ -117,9 +117,14 @@ pub(crate) fn set_temporary(dir: &Path, is_wanted: bool) -> io::Result<()> {
     }
 }
 
+/// Returns the name of a member, which is also that of its data directory.
+pub(crate) fn member_name(number: u8) -> String {
+    format!("n{number}")
+}
+
 /// Returns the members' data directories.
 pub(crate) fn members(dir: &Path) -> Vec<PathBuf> {
-    let all = (1..=MEMBERS_MAX).map(|number| dir.join(format!("n{number}")));
+    let all = (1..=MEMBERS_MAX).map(|number| dir.join(member_name(number)));
     all.filter(|member| member.is_dir()).collect()
 }
 

@@ -173,11 +173,10 @@ pub fn redirect(mut command: Invoked<'_>) -> Result<(), CommandError> {
     let uid = rustix::process::geteuid().as_raw();
     let is_own = |path: &Path| path.symlink_metadata().is_ok_and(|found| found.uid() == uid);
     if command.flags.origin("data-dir") != Origin::Default {
-        let members = (1..)
-            .map(|number| common.data_dir.join(format!("n{number}")))
-            .take_while(|dir| is_own(dir));
+        let mut members = super::cluster_dir::members(&common.data_dir);
+        members.retain(|dir| is_own(dir));
         if !holds_member(&common.data_dir)
-            && let Some(member) = choose_member(&Vec::from_iter(members))?
+            && let Some(member) = choose_member(&members)?
         {
             common.data_dir = member;
         }

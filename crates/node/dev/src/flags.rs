@@ -82,7 +82,7 @@ pub enum DevCommand {
         #[command(flatten)]
         args: DevArgs,
     },
-    /// List the named clusters, and check their state
+    /// List the named clusters and their saves, and check their state
     #[command(
         alias = "ls",
         after_help = "Examples:\n  engenho dev list\n  engenho dev list -o json"
@@ -118,6 +118,58 @@ pub enum DevCommand {
     Delete {
         #[command(flatten)]
         clusters: Selection,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Add a node to the running cluster that --dev names, and wait until it is ready
+    #[command(after_help = "Examples:\n  engenho dev add\n  engenho dev add --dev ci -o json")]
+    Add {
+        #[command(flatten)]
+        timeout: TimeoutFlag,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Drain a node, remove it from the running cluster that --dev names, and delete its data
+    #[command(after_help = "Examples:\n  engenho dev remove\n  engenho dev remove n2 --dev ci")]
+    Remove {
+        /// Name of the node [default: the one with the highest number]
+        #[arg(value_name = "NODE", value_parser = values::dns_label)]
+        member: Option<String>,
+        /// Remove it without a drain, even if it has the last copy of a volume or of an imported image
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Save the nodes, objects, volumes and images of the cluster that --dev names
+    #[command(after_help = "Examples:\n  \
+        engenho dev save seeded\n  \
+        engenho dev save seeded --dev ci --replace\n  \
+        engenho dev save seeded --delete\n\n\
+        A running cluster stops for the copy, so its pods restart. `engenho dev list` shows the saves.")]
+    Save {
+        /// Name of the save
+        #[arg(value_name = "SAVE", value_parser = values::dns_label)]
+        save: String,
+        /// Replace a save of this name
+        #[arg(long, conflicts_with = "delete")]
+        replace: bool,
+        /// Delete the save instead
+        #[arg(long)]
+        delete: bool,
+        #[command(flatten)]
+        timeout: TimeoutFlag,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Return the cluster that --dev names to a save, and discard all later changes
+    #[command(after_help = "Examples:\n  engenho dev reset seeded\n  engenho dev reset seeded --dev ci")]
+    Reset {
+        /// Name of the save
+        #[arg(value_name = "SAVE", value_parser = values::dns_label)]
+        save: String,
+        #[command(flatten)]
+        timeout: TimeoutFlag,
         #[command(flatten)]
         output: OutputFlag,
     },

@@ -34,7 +34,7 @@ use async_trait::async_trait;
 use engenho_admin::api::FullStatus;
 use engenho_cli::effective::{ConfigKey, EffectiveConfig};
 use engenho_cli::global::Common;
-use engenho_cli::output::CommandError;
+use engenho_cli::output::{CommandError, Output};
 use engenho_cli::sudo::SudoUser;
 
 use self::cluster::DevCluster;
@@ -62,6 +62,9 @@ pub trait Binary: Sync {
     /// Refuses the flags that differ from the settings of the cluster of the member in `data_dir`.
     async fn check_flags(&self, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError>;
 
+    /// Does what `engenho leave` does on the member in `data_dir`, and prints only the drain's progress and warnings.
+    async fn leave(&self, data_dir: &Path, force: bool, output: Output) -> Result<(), CommandError>;
+
     /// Returns the lines of the panel.
     fn summary(&self, status: &FullStatus) -> String;
 
@@ -79,7 +82,7 @@ pub async fn dev(
     binary: &'static dyn Binary,
 ) -> Result<(), CommandError> {
     let result = match command {
-        Some(command) => Box::pin(named::run(command, common, flags, binary.keys()))
+        Some(command) => Box::pin(named::run(command, common, flags, binary))
             .await
             .map_err(|error| error.or_hint("see `engenho dev list` and `engenho dev logs NAME`")),
         None => Box::pin(foreground(args, demo, &common.data_dir, flags, binary)).await,
@@ -109,7 +112,7 @@ async fn foreground(
     let mut claims = PortClaims::default();
     let plan = Plan {
         spawn: SpawnOptions::new(&settings)?,
-        ports: claims.members(usize::from(settings.nodes), settings.base_port)?,
+        ports: claims.members(settings.members().len(), settings.base_port)?,
         listener: claims.listen(settings.base_port, &[])?,
         dir: ClusterDir::open(dir, args.keep, pods_disabled.is_none()).await?,
         settings: &settings,

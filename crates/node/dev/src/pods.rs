@@ -94,17 +94,26 @@ pub(crate) fn lb_pool(given: &[String], host_setup: Option<&HostSetup>) -> (Vec<
 /// The bridge and mount point that members with pods need on the host. After the drop, a sweep removes them.
 pub(crate) struct HostSetup {
     lan: Lan,
+    /// The pipe that the cluster's watcher waits on.
+    alive: PipeWriter,
     _volumes: MountPoint,
 }
 
 impl HostSetup {
     /// Creates the bridge, and each member's namespaces and cleanup process. Cleans up on failure.
     pub(crate) async fn open(cluster_dir: &Path, members: &mut [ChildMember], alive: &PipeWriter) -> Result<Self> {
+        let alive = alive.try_clone()?;
         let path = Path::new(VOLUMES);
         let volumes = MountPoint::open(path).with_context(|| format!("failed to create {VOLUMES}"))?;
         let error = match Lan::open(cluster_dir.join("network")).await {
-            Ok(lan) => match create_namespaces(&lan, members, alive).await {
-                Ok(()) => return Ok(Self { lan, _volumes: volumes }),
+            Ok(lan) => match create_namespaces(&lan, members, &alive).await {
+                Ok(()) => {
+                    return Ok(Self {
+                        lan,
+                        alive,
+                        _volumes: volumes,
+                    });
+                }
                 Err(error) => lan.close().await.map_or_else(Into::into, |_| error),
             },
             Err(error) => error.into(),
@@ -116,11 +125,16 @@ impl HostSetup {
         MountPoint::remove(path);
         Err(error)
     }
+
+    /// Creates the namespaces and the cleanup process of a further member.
+    pub(crate) async fn attach(&self, member: &mut ChildMember) -> Result<()> {
+        create_namespaces(&self.lan, std::slice::from_mut(member), &self.alive).await
+    }
 }
 
 async fn create_namespaces(lan: &Lan, members: &mut [ChildMember], alive: &PipeWriter) -> Result<()> {
-    for (number, member) in (1..).zip(members) {
-        let namespaces = MemberNamespaces::create(lan, number, &member.name, &member.dir, member.ports).await?;
+    for member in members {
+        let namespaces = MemberNamespaces::create(lan, member.number, &member.name, &member.dir, member.ports).await?;
         member.namespaces.insert(namespaces).guard(&member.dir, alive)?;
     }
     Ok(())

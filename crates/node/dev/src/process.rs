@@ -21,6 +21,7 @@ use tokio::process::{Child, Command};
 
 use super::access::shell_word;
 use super::api_relay::Backend;
+use super::cluster_dir::member_name;
 use super::discovery::Announcement;
 use super::namespaces::MemberNamespaces;
 use super::os;
@@ -31,7 +32,7 @@ use super::settings::Settings;
 /// A member's log, in its data directory.
 pub(crate) const LOG_FILE: &str = "engenho.log";
 /// The file with which a restore asks the member to begin a new epoch.
-const RECOVERY_FILE: &str = "recovering.json";
+pub(crate) const RECOVERY_FILE: &str = "recovering.json";
 /// Time that a member gets to stop before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// Exit status of a member that has left or was expelled, which is no failure of the cluster.
@@ -112,6 +113,8 @@ impl SpawnOptions {
 
 /// A member's child process.
 pub(crate) struct ChildMember {
+    /// The number in its name and its address.
+    pub number: u8,
     /// Member name.
     pub name: String,
     /// Data directory.
@@ -133,10 +136,12 @@ pub(crate) struct ChildMember {
 
 impl ChildMember {
     /// Creates a member without starting it.
-    pub(crate) fn new(cluster_dir: &Path, name: &str, ports: Ports) -> Self {
-        let dir = cluster_dir.join(name);
+    pub(crate) fn new(cluster_dir: &Path, number: u8, ports: Ports) -> Self {
+        let name = member_name(number);
+        let dir = cluster_dir.join(&name);
         Self {
-            name: name.to_owned(),
+            number,
+            name,
             // The kubeconfig exists once the member has been in a cluster, but a restore removes it.
             has_state: dir.join("admin.kubeconfig").exists() || latest_epoch(&dir).is_some(),
             kubeconfig: dir.join("admin.kubeconfig"),

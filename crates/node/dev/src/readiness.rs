@@ -11,11 +11,35 @@ use revoada_core::{ClusterId, Role};
 use serde_json::Value;
 
 use super::api_relay::{KUBECONFIG, read_kubeconfig};
+use super::cluster_dir::member_name;
 use super::settings::Settings;
 
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 /// Voters with which a cluster survives the loss of one.
 const VOTERS_MIN: usize = 3;
+
+/// A cluster's API, through its kubeconfig.
+pub(super) struct Api {
+    server: String,
+    client: engenho_http::Client,
+}
+
+impl Api {
+    pub(crate) fn of(cluster_dir: &Path) -> Result<Self> {
+        let access = read_kubeconfig(&cluster_dir.join(KUBECONFIG)).context("failed to read the kubeconfig")?;
+        Ok(Self {
+            client: engenho_cli::kubeconfig::client(&access)?,
+            server: access.server,
+        })
+    }
+
+    /// Returns the body of a successful response.
+    pub(crate) async fn get(&self, path: &str) -> Result<Vec<u8>> {
+        let request = self.client.get(format!("{}/{path}", self.server));
+        let response = request.timeout(REQUEST_DEADLINE).send().await?;
+        Ok(response.error_for_status()?.bytes().await?.into())
+    }
+}
 
 /// The cluster to check.
 pub(super) struct Readiness<'a> {
@@ -38,13 +62,8 @@ impl Readiness<'_> {
     /// Asks each member, and the API through the cluster's kubeconfig. The error is the first thing that is missing.
     pub(crate) async fn check(&self) -> Result<()> {
         let names = self.check_members().await?;
-        let access = read_kubeconfig(&self.dir.join(KUBECONFIG)).context("failed to read the kubeconfig")?;
-        let client = engenho_cli::kubeconfig::client(&access)?;
-        let get = async |path: &str| {
-            let request = client.get(format!("{}/{path}", access.server));
-            let response = request.timeout(REQUEST_DEADLINE).send().await?;
-            anyhow::Ok(response.error_for_status()?.bytes().await?)
-        };
+        let api = Api::of(self.dir)?;
+        let get = async |path: &str| api.get(path).await;
         get("readyz").await.context("the API server is not ready")?;
         // These controllers create the objects below.
         if self.settings.has("disable", "core-controllers") {
@@ -79,7 +98,7 @@ impl Readiness<'_> {
 
     /// Checks the members, and returns their names. Those that have left or were expelled do not count.
     async fn check_members(&self) -> Result<Vec<String>> {
-        let all = Vec::from_iter((1..=self.settings.nodes).map(|number| format!("n{number}")));
+        let all = Vec::from_iter(self.settings.members().into_iter().map(member_name));
         let checked = futures_util::future::join_all(all.iter().map(|name| self.check_member(name))).await;
         let admitted = checked.iter().flatten().next().filter(|_| !self.is_new).cloned();
         let (mut names, mut first) = (Vec::new(), None);
@@ -109,7 +128,7 @@ impl Readiness<'_> {
         ensure!(status.quorum, "member {name} has no quorum");
         let voters = members.iter().filter(|member| member.role == Role::Voter).count();
         let lacks_voters =
-            usize::from(self.settings.nodes) >= VOTERS_MIN && (voters < VOTERS_MIN || !status.transitions.is_empty());
+            self.settings.members().len() >= VOTERS_MIN && (voters < VOTERS_MIN || !status.transitions.is_empty());
         ensure!(!(self.is_new && lacks_voters), "the cluster is still adding voters");
         Ok(MemberView {
             names: members.iter().map(|member| member.name.clone()).collect(),

@@ -56,8 +56,8 @@ pub(super) async fn run(
     let relay = ApiRelay::start(plan.listener, dir, plan.context).context("failed to start the API relay")?;
     let mut has_pods = plan.pods_disabled.is_none();
     cluster_dir::set_run(dir, has_pods, Phase::Starting)?;
-    let members = (1..).zip(&plan.ports);
-    let members = members.map(|(number, ports)| ChildMember::new(dir, &format!("n{number}"), *ports));
+    let members = plan.settings.members().into_iter().zip(&plan.ports);
+    let members = members.map(|(number, ports)| ChildMember::new(dir, number, *ports));
     let mut cluster = DevCluster::new(dir, members.collect(), screen, relay, copies);
     let count = plural(plan.ports.len(), "member");
     cluster.screen.print_event(&format!("{count} in {}", dir.display()));
@@ -81,9 +81,10 @@ pub(super) async fn run(
         has_pods = false;
         result = result.and(cluster_dir::set_run(dir, has_pods, Phase::Starting).map_err(CommandError::from));
     }
+    cluster.host = host_setup.ok();
     if result.is_ok() {
         if let given @ [_, ..] = plan.settings.values("lb-pool") {
-            let (ranges, line) = pods::lb_pool(given, host_setup.as_ref().ok());
+            let (ranges, line) = pods::lb_pool(given, cluster.host.as_ref());
             spawn.lb_pool = ranges;
             cluster.screen.pin(&line);
         }
@@ -100,6 +101,7 @@ pub(super) async fn run(
         // A second signal skips the 10 s grace period. Dropping the processes kills them.
         () = signals.recv() => {}
     }
+    let host_setup = cluster.host.take();
     let mut all_namespaces = cluster.into_namespaces();
     futures_util::future::join_all(all_namespaces.iter_mut().map(|namespaces| namespaces.clean())).await;
     drop((all_namespaces, host_setup));

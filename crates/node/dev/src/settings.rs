@@ -1,6 +1,6 @@
 //! Settings of a development cluster. The members get them as flags, and check them as any member does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_cli::effective::{ConfigKey, EffectiveConfig, Origin};
 use engenho_cli::global::variable;
@@ -9,13 +9,18 @@ use engenho_cli::output::CommandError;
 use engenho_host::runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_dir::MEMBERS_MAX;
 use crate::flags::{DevArgs, unusable};
 
 /// The settings that all members share. A named cluster stores them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Settings {
+    /// The greatest number of a member.
     pub nodes: u16,
+    /// The lower numbers that have no member.
+    #[serde(default)]
+    vacant: BTreeSet<u8>,
     pub base_port: u16,
     /// The values of the members' flags, by name. A switch has none.
     flags: BTreeMap<String, Vec<String>>,
@@ -62,9 +67,22 @@ impl Settings {
         }
         Ok(Self {
             nodes: args.nodes,
+            vacant: BTreeSet::new(),
             base_port: args.base_port,
             flags,
         })
+    }
+
+    /// Returns the numbers of the members.
+    pub(crate) fn members(&self) -> BTreeSet<u8> {
+        let all = (1..=MEMBERS_MAX).take(self.nodes.into());
+        all.filter(|number| !self.vacant.contains(number)).collect()
+    }
+
+    pub(crate) fn set_members(&mut self, members: &BTreeSet<u8>) {
+        let last = members.last().copied().unwrap_or(0);
+        self.nodes = last.into();
+        self.vacant = (1..last).filter(|number| !members.contains(number)).collect();
     }
 
     pub fn values(&self, key: &str) -> &[String] {

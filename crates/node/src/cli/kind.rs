@@ -35,7 +35,9 @@ const K3D_COMMANDS: Table = &[
     ("kubeconfig/merge kubeconfig/write", "run `engenho dev kubeconfig NAME --merge`, or `engenho dev kubeconfig NAME --path`"),
     ("images/import", "run `docker save IMAGE | engenho image import - --dev NAME`"),
     ("node/list node/ls node/get", "run `kubectl get nodes`, or `engenho status --dev NAME`"),
-    ("node/create node/delete node/start node/stop node/edit", "a development cluster has a fixed size: run `engenho dev create --nodes N`"),
+    ("node/create", "run `engenho dev add`"),
+    ("node/delete", "run `engenho dev remove`"),
+    ("node/start node/stop node/edit", "nodes start and stop with their cluster: run `engenho dev add` or `engenho dev remove`"),
     ("registry/create registry/delete registry/list registry/ls", "members share imported images without a registry: run `docker save app | engenho image import -`"),
     ("config/init config/migrate", "the file is TOML, with the keys that `engenho config show` lists"),
 ];

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use clap::Args;
+use engenho_admin::Client;
 use engenho_admin::api::FullStatus;
 use engenho_dev::Binary;
 use engenho_dev::discovery::Invoked;
@@ -11,8 +12,8 @@ use engenho_dev::flags::{DevArgs, DevCommand, member_flags, with_member_flags};
 use engenho_settings::flags::UpArgs;
 
 use super::{Command, Invocation, Profile, Run, Scope, block_on, now_ms};
-use crate::cli::{Cli, ConfigKey, EffectiveConfig};
-use crate::output::{CommandError, status_table, table};
+use crate::cli::{Cli, ConfigKey, EffectiveConfig, Output};
+use crate::output::{CommandError, clean, status_table, table};
 
 /// Run a disposable multi-member cluster on this machine, for development
 #[derive(Debug, Args)]
@@ -87,6 +88,14 @@ impl Binary for ThisBinary {
 
     async fn check_flags(&self, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
         engenho_settings::check_flags(data_dir, flags).await.map(drop)
+    }
+
+    async fn leave(&self, data_dir: &Path, force: bool, output: Output) -> Result<(), CommandError> {
+        let client = Client::connect(data_dir).await?;
+        if let Some(lost) = super::role::drain_and_leave(&client, force, output).await? {
+            engenho_cli::output::note(&format!("warning: {}", clean(&lost)));
+        }
+        Ok(())
     }
 
     fn summary(&self, status: &FullStatus) -> String {

@@ -127,20 +127,29 @@ async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let mut result = json!({ "left": true });
     let mut words = "this member left the cluster and is shutting down".to_owned();
-    if !args.force {
+    if let Some(lost) = drain_and_leave(&client, args.force, args.output.output).await? {
+        words += &format!("\nwarning: {}", clean(&lost));
+        result["lostFailover"] = json!(lost);
+    }
+    print_result(args.output.output, &result, &words)
+}
+
+/// Makes a member leave, after the checks and a drain unless `force`. Returns the failover that the cluster has lost.
+pub(super) async fn drain_and_leave(
+    client: &Client,
+    force: bool,
+    output: Output,
+) -> Result<Option<String>, CommandError> {
+    let mut lost = None;
+    if !force {
         match client.call(&CheckLeave).await {
             Err(error) if error.is_usage() && client.is_previous_release().await => {}
-            checked => {
-                if let Some(lost) = checked? {
-                    words += &format!("\nwarning: {}", clean(&lost));
-                    result["lostFailover"] = json!(lost);
-                }
-            }
+            checked => lost = checked?,
         }
-        super::maintenance::drain_self(&client, args.output.output).await?;
+        super::maintenance::drain_self(client, output).await?;
     }
-    client.call(&Leave(Some(LeaveOptions { force: args.force }))).await?;
-    print_result(args.output.output, &result, &words)
+    client.call(&Leave(Some(LeaveOptions { force }))).await?;
+    Ok(lost)
 }
 
 pub(super) fn print_result(output: Output, value: &Value, words: &str) -> Result<(), CommandError> {

@@ -13,20 +13,13 @@ use super::store::Named;
 
 /// Prints the logs one after the other. With `follow`, goes on until the cluster stops.
 pub(super) async fn print(cluster: &Named, member: Option<&str>, follow: bool) -> Result<(), CommandError> {
-    let nodes = cluster.record()?.settings.nodes;
-    let members = (1..=nodes).map(|number| format!("n{number}"));
+    let numbers = cluster.record()?.settings.members();
+    let members = numbers.iter().copied().map(cluster_dir::member_name);
     let mut logs: Vec<(String, PathBuf, u64)> = vec![("dev".to_owned(), cluster.log(), 0)];
     logs.extend(members.map(|name| (name.clone(), cluster.dir.join(name).join(LOG_FILE), 0)));
     logs.retain(|(name, ..)| member.is_none_or(|member| member == name));
     if logs.is_empty() {
-        return Err(CommandError::usage(
-            format!(
-                "the cluster {} has no member {}",
-                cluster.name,
-                member.unwrap_or_default()
-            ),
-            format!("pass a name from n1 to n{nodes}"),
-        ));
+        return Err(cluster.no_member(member.unwrap_or_default(), &numbers));
     }
     loop {
         let is_last = !follow || cluster_dir::supervisor(&cluster.dir).is_none();

@@ -2,6 +2,8 @@
 
 mod contexts;
 mod logs;
+mod saves;
+mod scaling;
 mod state;
 mod store;
 pub(super) mod supervisor;
@@ -26,7 +28,7 @@ use self::store::{Named, Record, Store};
 use super::access::shell_word;
 use super::api_relay::{KUBECONFIG, read_kubeconfig};
 use super::settings::Settings;
-use super::{PERIOD, cleanup, cluster_dir, pods};
+use super::{Binary, PERIOD, cleanup, cluster_dir, pods};
 use crate::flags::{ClusterName, DevArgs, DevCommand, Selection};
 
 pub(super) use self::target::redirect;
@@ -38,14 +40,51 @@ pub(super) async fn run(
     command: &DevCommand,
     common: &Common,
     flags: &EffectiveConfig,
-    keys: &[ConfigKey],
+    binary: &dyn Binary,
 ) -> Result<(), CommandError> {
     let store = Store::new(&common.data_dir, flags)?;
     let name_of = |name: &ClusterName| {
         let given = name.cluster.as_deref().or(common.dev_cluster());
         valid_name(given.unwrap_or(DEFAULT_NAME), flags)
     };
+    // These commands lose data or interrupt pods, and their cluster is easily left out.
+    let lock_chosen = async || {
+        let cluster = existing(&store, &name_of(&ClusterName { cluster: None })?)?;
+        if flags.origin("dev") == Origin::Default && is_another_users(&cluster) {
+            return Err(CommandError::failed(
+                format!("another user created the cluster {}", cluster.name),
+                "pass --dev with the name of the cluster that you mean",
+            ));
+        }
+        let lock = cluster.lock().await?.ok_or_else(|| missing(&store, &cluster.name))?;
+        Ok((cluster, lock))
+    };
     match command {
+        DevCommand::Add { timeout, output } => {
+            let (cluster, _lock) = lock_chosen().await?;
+            Box::pin(scaling::add(&cluster, timeout.timeout.0, output)).await
+        }
+        DevCommand::Remove { member, force, output } => {
+            let (cluster, _lock) = lock_chosen().await?;
+            Box::pin(scaling::remove(&cluster, member.as_deref(), *force, output, binary)).await
+        }
+        DevCommand::Save {
+            save,
+            replace,
+            delete,
+            timeout,
+            output,
+        } => {
+            let (cluster, _lock) = lock_chosen().await?;
+            match *delete {
+                true => saves::delete(&cluster, save, output).await,
+                false => Box::pin(saves::save(&store, &cluster, save, *replace, timeout.timeout.0, output)).await,
+            }
+        }
+        DevCommand::Reset { save, timeout, output } => {
+            let (cluster, _lock) = lock_chosen().await?;
+            Box::pin(saves::reset(&store, &cluster, save, timeout.timeout.0, output)).await
+        }
         DevCommand::Create {
             name,
             timeout,
@@ -54,7 +93,7 @@ pub(super) async fn run(
             args,
         } => {
             let cluster = store.cluster(&name_of(name)?);
-            let created = create(&store, &cluster, args, flags, keys, timeout.timeout.0, *merge).await;
+            let created = create(&store, &cluster, args, flags, binary.keys(), timeout.timeout.0, *merge).await;
             store.prune();
             created?;
             report_ready(&cluster, true, output).await
@@ -62,10 +101,7 @@ pub(super) async fn run(
         DevCommand::Start { name, timeout, output } => {
             let cluster = existing(&store, &name_of(name)?)?;
             let is_changed = start(&store, &cluster, timeout.timeout.0).await?;
-            let access = read_kubeconfig(&cluster.dir.join(KUBECONFIG))?;
-            let merged = cluster.record()?.merged;
-            let updates = merged.iter().map(|file| contexts::update(file, &access));
-            updates.filter_map(Result::err).for_each(|error| warn(&error));
+            update_contexts(&cluster)?;
             report_ready(&cluster, is_changed, output).await
         }
         DevCommand::Stop { clusters, output } | DevCommand::Delete { clusters, output } => {
@@ -248,6 +284,15 @@ fn add_context(cluster: &Named, file: contexts::Shared) -> anyhow::Result<()> {
     contexts::add(&file, &read_kubeconfig(&cluster.dir.join(KUBECONFIG))?)
 }
 
+/// Updates the files into which the context was merged, after a start.
+fn update_contexts(cluster: &Named) -> anyhow::Result<()> {
+    let access = read_kubeconfig(&cluster.dir.join(KUBECONFIG))?;
+    let merged = cluster.record()?.merged;
+    let updates = merged.iter().map(|file| contexts::update(file, &access));
+    updates.filter_map(Result::err).for_each(|error| warn(&error));
+    Ok(())
+}
+
 /// Brings a cluster to the state `running`. Returns false if it was in that state.
 async fn start(store: &Store, cluster: &Named, timeout_s: u64) -> Result<bool, CommandError> {
     let name = &cluster.name;
@@ -271,6 +316,7 @@ async fn start(store: &Store, cluster: &Named, timeout_s: u64) -> Result<bool, C
     }
     supervisor::stop(cluster, Signal::TERM).await?;
     existing(store, name)?;
+    saves::finish_reset(cluster)?;
     if record.is_created
         && !cluster_dir::members(&cluster.dir)
             .iter()
@@ -301,7 +347,7 @@ async fn report_ready(cluster: &Named, is_changed: bool, output: &OutputFlag) ->
         return print_json(&value);
     }
     let (members, server) = (
-        plural(described.members.into(), "member"),
+        plural(described.members, "member"),
         described.server.unwrap_or_default(),
     );
     let pods = if described.pods { "" } else { " and no pods" };
@@ -419,10 +465,14 @@ async fn list(store: &Store, output: &OutputFlag) -> Result<(), CommandError> {
             one.kubeconfig
                 .as_ref()
                 .map_or_else(|| "-".to_owned(), |path| path.display().to_string()),
+            match one.saves.is_empty() {
+                true => "-".to_owned(),
+                false => one.saves.join(","),
+            },
         ]
     });
     print(&table(
-        &["NAME", "STATE", "MEMBERS", "PODS", "API", "KUBECONFIG"],
+        &["NAME", "STATE", "MEMBERS", "PODS", "API", "KUBECONFIG", "SAVES"],
         rows.collect(),
     ))?;
     for one in &all {

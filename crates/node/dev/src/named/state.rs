@@ -17,7 +17,7 @@ pub(super) struct Description {
     pub state: &'static str,
     /// The cause of the states `degraded` and `failed`.
     pub reason: Option<String>,
-    pub members: u16,
+    pub members: usize,
     pub pods: bool,
     pub server: Option<String>,
     pub context: String,
@@ -25,6 +25,7 @@ pub(super) struct Description {
     pub dir: PathBuf,
     /// The PID of the supervisor.
     pub pid: Option<i32>,
+    pub saves: Vec<String>,
 }
 
 /// Checks a cluster that has been ready before.
@@ -71,7 +72,7 @@ pub(super) async fn describe(cluster: &Named, is_checked: bool) -> Description {
         name: cluster.name.clone(),
         state,
         reason,
-        members: record.as_ref().map_or(0, |record| record.settings.nodes),
+        members: record.as_ref().map_or(0, |record| record.settings.members().len()),
         pods: created.is_some_and(|record| record.pods_disabled.is_none()),
         server: port.map(|port| format!("https://127.0.0.1:{port}")),
         context: cluster.context(),
@@ -80,5 +81,6 @@ pub(super) async fn describe(cluster: &Named, is_checked: bool) -> Description {
         pid: supervisor
             .and_then(|lock| lock.pid)
             .map(|pid| pid.as_raw_nonzero().get()),
+        saves: super::saves::names(cluster),
     }
 }

@@ -1,5 +1,6 @@
 //! The directory of the named clusters, and each cluster's record and lock.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
@@ -15,6 +16,7 @@ use engenho_cli::values;
 use foundation::{Wait, file, input};
 use serde::{Deserialize, Serialize};
 
+use super::super::cluster_dir::member_name;
 use super::super::discovery::holds_member;
 use super::super::settings::Settings;
 
@@ -187,6 +189,32 @@ impl Named {
         let path = self.dir.join(RECORD_FILE);
         let saved = file::replace(&path, serde_json::to_vec_pretty(record)?, file::PRIVATE);
         saved.with_context(|| format!("failed to write {}", path.display()))
+    }
+
+    /// Records that a member was added or removed.
+    pub(crate) fn set_member(&self, number: u8, is_present: bool) -> Result<()> {
+        let mut record = self.record()?;
+        let mut members = record.settings.members();
+        members.retain(|other| *other != number);
+        members.extend(is_present.then_some(number));
+        record.settings.set_members(&members);
+        self.save(&record)
+    }
+
+    /// Returns the error for a name that is none of `members`.
+    pub(crate) fn no_member(&self, name: &str, members: &BTreeSet<u8>) -> CommandError {
+        let names = Vec::from_iter(members.iter().copied().map(member_name));
+        CommandError::usage(
+            format!("the cluster {} has no member {name}", self.name),
+            format!("pass one of {}", names.join(", ")),
+        )
+    }
+
+    pub(crate) fn not_running(&self) -> CommandError {
+        CommandError::failed(
+            format!("the cluster {} is not running", self.name),
+            format!("run `engenho dev start {}`", self.name),
+        )
     }
 
     /// Waits until no other command changes the cluster. Returns `None` if its directory is gone.

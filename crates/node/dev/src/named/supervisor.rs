@@ -27,6 +27,7 @@ use super::super::readiness::Readiness;
 use super::super::run::{Plan, Signals};
 use super::super::screen::Screen;
 use super::super::{Binary, PERIOD, cleanup, pods, random};
+use super::scaling::Scaler;
 use super::store::{Named, Record};
 
 /// The ports of kubeconfigs: above the members', and below NodePorts and ephemeral ports. They are chosen at random,
@@ -35,7 +36,7 @@ const API_PORTS: std::ops::Range<u16> = 20_000..29_000;
 /// Time for a graceful stop, after which the supervisor is killed and its watcher cleans up.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
 /// Time that a supervisor gets beyond its own timeout, for the cleanups before and after a start.
-const REPORT_MARGIN: Duration = Duration::from_secs(240);
+pub(super) const REPORT_MARGIN: Duration = Duration::from_secs(240);
 
 /// The argument of a supervisor.
 #[derive(Serialize, Deserialize)]
@@ -47,9 +48,9 @@ pub(in super::super) struct Request {
     avoided_ports: Vec<u16>,
 }
 
-/// The one line that a supervisor writes to its standard output.
+/// The one line that a supervisor writes to its standard output, or to a command on its socket.
 #[derive(Serialize, Deserialize)]
-enum Report {
+pub(super) enum Report {
     Ready {
         notes: Vec<String>,
     },
@@ -61,6 +62,27 @@ enum Report {
 }
 
 impl Report {
+    pub(super) fn of(error: &CommandError) -> Self {
+        Self::Failed {
+            is_usage: error.kind == FailureKind::Usage,
+            message: error.message.clone(),
+            hint: error.hint.clone(),
+        }
+    }
+
+    /// Returns the notes, or the error.
+    pub(super) fn into_result(self) -> Result<Vec<String>, CommandError> {
+        match self {
+            Self::Ready { notes } => Ok(notes),
+            Self::Failed {
+                is_usage: true,
+                message,
+                hint,
+            } => Err(CommandError::usage(message, hint)),
+            Self::Failed { message, hint, .. } => Err(CommandError::failed(message, hint)),
+        }
+    }
+
     fn send(&self) {
         let _ = writeln!(io::stdout(), "{}", serde_json::to_string(self).unwrap_or_default());
     }
@@ -95,14 +117,9 @@ pub(super) async fn start(
     let report = line
         .ok()
         .and_then(|line| serde_json::from_str::<Report>(&line.ok()??).ok());
-    let error = match report {
-        Some(Report::Ready { notes }) => return Ok(notes),
-        Some(Report::Failed {
-            is_usage: true,
-            message,
-            hint,
-        }) => CommandError::usage(message, hint),
-        Some(Report::Failed { message, hint, .. }) => CommandError::failed(message, hint),
+    let error = match report.map(Report::into_result) {
+        Some(Ok(notes)) => return Ok(notes),
+        Some(Err(error)) => error,
         None => CommandError::failed("the supervisor was stopped before the cluster was ready", ""),
     };
     if tokio::time::timeout(PERIOD, child.wait()).await.is_err() {
@@ -163,14 +180,7 @@ pub(in super::super) async fn run(
     if let Err(error) = &result
         && !is_reported
     {
-        let (message, hint) = (error.message.clone(), error.hint.clone());
-        let is_usage = error.kind == FailureKind::Usage;
-        Report::Failed {
-            is_usage,
-            message,
-            hint,
-        }
-        .send();
+        Report::of(error).send();
     }
     result
 }
@@ -196,7 +206,7 @@ async fn supervise(
     let plan = Plan {
         spawn: SpawnOptions::new(settings)?,
         listener: claims.listen(old.api_port.unwrap_or(any_port), &avoided)?,
-        ports: claims.members(usize::from(settings.nodes), settings.base_port)?,
+        ports: claims.members(settings.members().len(), settings.base_port)?,
         pods_disabled: match old.is_created {
             true => old.pods_disabled.as_deref(),
             false => pods::disabled_reason(settings)?,
@@ -214,11 +224,12 @@ async fn supervise(
         let mut published = before.ok().filter(|_| old.is_created && named.kubeconfig().exists());
         start_members(cluster, spawn, &old, request).await?;
         publish(named, &old, cluster, &mut published)?;
+        let mut scaler = Scaler::listen(&named.dir, std::mem::take(&mut claims)).await?;
         let notes = commit(named, &old, cluster)?;
         Report::Ready { notes }.send();
         *is_reported = true;
         loop {
-            tokio::time::sleep(PERIOD).await;
+            Box::pin(scaler.serve(PERIOD, named, cluster, spawn)).await;
             cluster.poll().await;
             let mut result = publish(named, &old, cluster, &mut published).map_err(CommandError::from);
             if restarts.recv().now_or_never().is_some() {

@@ -59,13 +59,8 @@ pub(in super::super) fn redirect(command: &mut Invoked<'_>) -> Result<bool, Comm
         (command.common.kubeconfig, command.common.context) = (Some(path), None);
         return Ok(true);
     }
-    let members = cluster_dir::members(&existing(&store, &name)?.dir);
-    let member = choose_member(&members)?.ok_or_else(|| {
-        CommandError::failed(
-            format!("the cluster {name} is not running"),
-            format!("run `engenho dev start {name}`"),
-        )
-    })?;
+    let cluster = existing(&store, &name)?;
+    let member = choose_member(&cluster_dir::members(&cluster.dir))?.ok_or_else(|| cluster.not_running())?;
     command.flags.replace("data-dir", vec![member.display().to_string()]);
     (
         command.common.data_dir,

@@ -89,7 +89,7 @@ impl Sandbox {
     fn new(dir: &Path, name: &str) -> anyhow::Result<Self> {
         let api = SocketAddr::from((Ipv4Addr::LOCALHOST, API_PORT));
         let (mesh, metrics) = (api, api);
-        let mut member = ChildMember::new(dir, "n1", Ports { api, mesh, metrics });
+        let mut member = ChildMember::new(dir, 1, Ports { api, mesh, metrics });
         name.clone_into(&mut member.name);
         cluster_dir::set_run(dir, true, Phase::Running)?;
         std::fs::DirBuilder::new().mode(0o700).create(&member.dir)?;

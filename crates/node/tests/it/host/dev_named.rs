@@ -12,7 +12,7 @@ use tokio::process::Command;
 use crate::support::{self, SETTLED, binary, side_by_side};
 
 /// A directory of named clusters, which are deleted on drop.
-struct Clusters(TempDir);
+pub(super) struct Clusters(pub TempDir);
 
 impl Clusters {
     fn command(&self, line: &str) -> std::process::Command {
@@ -25,11 +25,11 @@ impl Clusters {
     }
 
     /// Returns only once no process holds the command's output.
-    async fn run(&self, line: &str) -> Result<CliOutput> {
+    pub(super) async fn run(&self, line: &str) -> Result<CliOutput> {
         run(Command::from(self.command(line)), 3 * SETTLED).await
     }
 
-    async fn json(&self, line: &str) -> Result<Value> {
+    pub(super) async fn json(&self, line: &str) -> Result<Value> {
         Ok(serde_json::from_str(
             &self.run(&format!("dev {line} -o json")).await?.ok()?,
         )?)
@@ -51,7 +51,7 @@ impl Drop for Clusters {
     }
 }
 
-fn path<'a>(cluster: &'a Value, field: &str) -> Result<&'a Path> {
+pub(super) fn path<'a>(cluster: &'a Value, field: &str) -> Result<&'a Path> {
     cluster[field].as_str().map(Path::new).context("no path")
 }
 

@@ -5,6 +5,7 @@ mod addresses;
 mod configuration;
 mod dev;
 mod dev_named;
+mod dev_saves;
 mod image_stream;
 mod init;
 mod install;
