@@ -91,7 +91,7 @@ def blocks(text: str, with_inline: bool = False) -> Iterator[Block]:
     """Yields the page's shell blocks, and a `kubectl apply` for each manifest."""
     heading = ""
     for found in BLOCK.finditer(text):
-        heading, body = (found["heading"] or heading, textwrap.dedent(found["body"] or ""))
+        heading, body = found["heading"] or heading, textwrap.dedent(found["body"] or "")
         if found["language"] == "sh":
             commands = list(filter(None, body.replace("\\\n", "").splitlines()))
             yield Block(heading, commands, found["output"], found["varies"])
