@@ -186,7 +186,7 @@ impl Snapshot {
                 .sets
                 .iter()
                 .find(|set| set.metadata.uid.as_ref() == Some(&owner.uid))?;
-            set.spec.as_ref()?.template.as_ref()?.spec.as_ref()
+            set.spec.template.as_ref()?.spec.as_ref()
         });
         match template {
             Some(template) => template.node_name.as_ref().is_some_and(|node| !node.is_empty()),
