@@ -173,6 +173,8 @@ pub struct World {
     pub api: ApiServer,
     pub members: Arc<TestMembers>,
     pub clock: Arc<TestClock>,
+    /// The CA bundle of the terms that start later.
+    pub root_ca_pem: Arc<str>,
 }
 
 /// The controllers of one term.
@@ -262,6 +264,7 @@ impl World {
                 counter: watch::Sender::new(0),
             }),
             clock,
+            root_ca_pem: ROOT_CA.into(),
         }
     }
 
@@ -284,7 +287,7 @@ impl World {
             store: self.store.clone(),
             members: self.members.clone(),
             clock: self.clock.clone(),
-            root_ca_pem: ROOT_CA.into(),
+            root_ca_pem: self.root_ca_pem.clone(),
             front_proxy_ca_pem: Some("PROXY".into()),
             pod_cidr: "10.244.0.0/16".into(),
             term,
@@ -301,27 +304,27 @@ impl World {
         } else {
             "application/json"
         };
+        let mut request = Request::builder().method(method).uri(path).header("content-type", kind);
+        if let Some(fence) = fence {
+            request = request.extension(Fence(fence));
+        }
+        self.send_as(("admin", "system:masters"), request, sent).await
+    }
+
+    /// Sends a request as a user with one group.
+    pub async fn send_as(&self, user: (&str, &str), request: http::request::Builder, sent: Value) -> (u16, Value) {
         let sent = if sent.is_null() {
             body::empty()
         } else {
             body::full(sent.to_string())
         };
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header("content-type", kind)
-            .header("user-agent", "test")
-            .body(sent)
-            .unwrap();
-        request.extensions_mut().insert(Identity {
-            user: "admin".into(),
-            groups: vec!["system:masters".into(), "system:authenticated".into()],
+        let identity = Identity {
+            user: user.0.into(),
+            groups: vec![user.1.into(), "system:authenticated".into()],
             ..Identity::default()
-        });
-        if let Some(fence) = fence {
-            request.extensions_mut().insert(Fence(fence));
-        }
-        let (head, incoming) = self.api.handle(request).await.into_parts();
+        };
+        let request = request.header("user-agent", "test").extension(identity).body(sent);
+        let (head, incoming) = self.api.handle(request.unwrap()).await.into_parts();
         let bytes = body::read(incoming, 16 << 20).await.unwrap();
         (head.status.as_u16(), serde_json::from_slice(&bytes).unwrap())
     }

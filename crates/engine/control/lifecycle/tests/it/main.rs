@@ -1,5 +1,6 @@
 //! Integration tests against an in-process API server and store.
 
+mod certificates;
 mod csr;
 mod garbage;
 mod leases;
