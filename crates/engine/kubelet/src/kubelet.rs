@@ -46,6 +46,7 @@ use crate::pods::{
     Admission, CheckpointDeps, ContainerStarter, Killer, PodCleanup, PodWorkers, ResizeDeps, SandboxCreator,
     StatusDeps, WorkerDeps,
 };
+use crate::pods_api::PodsApi;
 use crate::qos::QosCgroups;
 use crate::shutdown::ShutdownManager;
 use crate::source_sync::{Progress, Synced};
@@ -182,6 +183,7 @@ impl Components {
         let volumes = Volumes::new(VolumesSetup::new(
             dir.clone(),
             client.clone(),
+            settings.features.version(),
             settings.name.clone(),
             settings.allocatable.clone(),
             volume_events,
@@ -549,6 +551,16 @@ impl Components {
         self.restarting("kubelet pod resources server", state, |(lister, dir, stop)| {
             lister.run(dir, stop)
         });
+        if self.node.features().enabled(Feature::PodsAPI) {
+            let api = PodsApi {
+                pod_cache: self.pod_cache.clone(),
+                synced: progress.subscribe(),
+                codec: engenho_protobuf::Codec::for_version(self.node.features().version()),
+                dir: self.dir.clone(),
+                stop: self.stop.clone(),
+            };
+            self.restarting("kubelet pods API server", api, PodsApi::run);
+        }
         self.restarting("kubelet QoS cgroup updater", self.qos.clone(), QosCgroups::run);
         if self.node.features().enabled(Feature::MutableCSINodeAllocatableCount) {
             self.restarting(

@@ -11,7 +11,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::csi::Csi;
-use crate::files::SourceCaches;
+use crate::files::{Origin, PodCertificates, SourceCaches, TrustBundles};
 use crate::layout::Layout;
 use crate::local_path::records::Records;
 use crate::options::{VolumeEvent, VolumesSetup};
@@ -43,11 +43,19 @@ impl Inner {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let client = options.client;
         let tokens = Arc::new(Tokens::new(client.clone()));
+        let origin = Origin {
+            client: client.clone(),
+            kubernetes: options.kubernetes,
+            node_name: options.node_name.clone(),
+            events: options.events.clone(),
+        };
         let origins = SourceCaches {
             client: client.clone(),
             config_maps: WatchManager::new(client.clone(), stop.clone(), tasks.clone()),
             secrets: WatchManager::new(client.clone(), stop.clone(), tasks.clone()),
             tokens: tokens.clone(),
+            trust_bundles: TrustBundles::new(client.gated(options.kubernetes, ""), stop.clone(), tasks.clone()),
+            certificates: PodCertificates::new(origin, stop.clone(), tasks.clone()),
             allocatable: options.allocatable,
         };
         let drivers = WatchManager::new(client.clone(), stop.clone(), tasks.clone());

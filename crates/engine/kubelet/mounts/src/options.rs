@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_client::Client;
+use engenho_features::KubernetesVersion;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::mpsc;
 
@@ -14,6 +15,8 @@ pub struct VolumesSetup {
     pub dir: PathBuf,
     /// API client with the node's credentials.
     pub client: Client,
+    /// The cluster's Kubernetes version, which decides the API version of `certificates.k8s.io`.
+    pub kubernetes: KubernetesVersion,
     /// Name of the Node.
     pub node_name: String,
     /// Node allocatable. It caps memory-backed volumes, and is the downward API's default for containers without
@@ -28,6 +31,7 @@ impl VolumesSetup {
     pub fn new(
         dir: PathBuf,
         client: Client,
+        kubernetes: KubernetesVersion,
         node_name: String,
         allocatable: Amounts,
         events: mpsc::Sender<VolumeEvent>,
@@ -35,6 +39,7 @@ impl VolumesSetup {
         Self {
             dir,
             client,
+            kubernetes,
             node_name,
             allocatable,
             events,

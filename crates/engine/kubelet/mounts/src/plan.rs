@@ -170,7 +170,7 @@ pub(crate) fn plan(
 
 fn of_pod(pod: &Pod, volume: &Volume, allocatable: &Amounts) -> Result<VolumePlan, String> {
     let mut is_read_only = false;
-    let kind = if let Some(files) = FilesVolume::of(volume)? {
+    let kind = if let Some(files) = FilesVolume::of(pod, volume)? {
         is_read_only = true;
         Kind::Files(files)
     } else if let Some(empty) = &volume.empty_dir {

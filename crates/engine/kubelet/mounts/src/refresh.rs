@@ -1,5 +1,4 @@
-//! Refresh of a running pod's volumes: on ConfigMap or Secret changes, token expiry, CSI republish and volume
-//! expansion.
+//! Refresh of a running pod's volumes: on changes of their sources, token expiry, CSI republish and volume expansion.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

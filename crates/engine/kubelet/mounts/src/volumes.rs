@@ -1,5 +1,6 @@
 //! `Volumes`: the volume manager's interface to the kubelet.
 
+use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
@@ -65,6 +66,11 @@ impl Volumes {
         let wanted = Some(key_id.to_owned());
         let current = &self.inner.origins.tokens.signing_key;
         current.send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
+    }
+
+    /// Counts the `podCertificate` sources by signer and state.
+    pub fn certificate_states(&self) -> BTreeMap<(String, &'static str), usize> {
+        self.inner.origins.certificates.states()
     }
 
     /// Registers CSI drivers and unstages unused volumes. Returns once `stop` is cancelled and all operations have

@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use crate::VolumeError;
 
 /// Time to wait for an object's initial sync before failing with a retryable error.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A resource type that can be watched.
 pub(crate) trait Kind: engenho_client::Kind {

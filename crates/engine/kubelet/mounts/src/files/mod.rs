@@ -2,10 +2,15 @@
 
 mod atomic;
 mod budget;
+mod certificates;
 mod payload;
+mod pem;
+mod trust_bundles;
 
 pub(crate) use budget::PodFiles;
+pub(crate) use certificates::{Origin, PodCertificates};
 pub(crate) use payload::FilesVolume;
+pub(crate) use trust_bundles::TrustBundles;
 
 use std::future::Future;
 use std::path::Path;
@@ -20,7 +25,9 @@ use k8s_openapi::jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use self::certificates::PodCertificate;
 use self::payload::{Content, Source};
+use self::trust_bundles::BundleWatch;
 use crate::blocking::blocking;
 use crate::fs_group;
 use crate::kinds::empty_dir::{Medium, create_on_medium};
@@ -33,6 +40,8 @@ use crate::{VolumeError, pods};
 /// Time that a new volume waits for a missing source before the mount fails. A pod in a new namespace can arrive before
 /// `kube-root-ca.crt` is published, or before this member's replica has it.
 const MISSING_SOURCE_GRACE: Duration = Duration::from_secs(1);
+/// The same for a volume with a pod certificate, which takes a signer's answer.
+const CERTIFICATE_GRACE: Duration = Duration::from_secs(5);
 
 /// Future that resolves at the next change of a source.
 pub(crate) type Change = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -43,6 +52,8 @@ pub(crate) struct SourceCaches {
     pub config_maps: WatchManager<ConfigMap>,
     pub secrets: WatchManager<Secret>,
     pub tokens: Arc<Tokens>,
+    pub trust_bundles: TrustBundles,
+    pub certificates: PodCertificates,
     pub allocatable: Amounts,
 }
 
@@ -60,6 +71,8 @@ enum SourceWatch {
     ConfigMap(Arc<ObjectWatch<ConfigMap>>),
     Secret(Arc<ObjectWatch<Secret>>),
     Token(ServiceAccountTokenProjection),
+    TrustBundles(Arc<BundleWatch>),
+    Certificate(Arc<PodCertificate>),
     Pod,
 }
 
@@ -78,17 +91,27 @@ impl WatchedVolume {
             Source::Secret(selected) => SourceWatch::Secret(origins.secrets.hold(namespace, &selected.name)),
             Source::Token(token) => SourceWatch::Token(token.clone()),
             Source::Downward(_) => SourceWatch::Pod,
+            Source::TrustBundle(_) => SourceWatch::TrustBundles(origins.trust_bundles.hold()),
+            Source::Certificate(source) => SourceWatch::Certificate(origins.certificates.hold(pod, source)),
         });
+        let grace = match volume
+            .sources
+            .iter()
+            .any(|source| matches!(source, Source::Certificate(_)))
+        {
+            true => CERTIFICATE_GRACE,
+            false => MISSING_SOURCE_GRACE,
+        };
         Self {
             name: name.to_owned(),
             sources: sources.collect(),
             volume,
-            grace_until: Instant::now() + MISSING_SOURCE_GRACE,
+            grace_until: Instant::now() + grace,
             shared,
         }
     }
 
-    /// Waits briefly for required ConfigMaps and Secrets that do not exist yet.
+    /// Waits briefly for required sources that do not exist yet.
     pub(crate) async fn wait_for_sources(&self) {
         let all = async {
             for pair in self.volume.sources.iter().zip(&self.sources) {
@@ -97,6 +120,10 @@ impl WatchedVolume {
                         held.exists().await
                     }
                     (Source::Secret(source), SourceWatch::Secret(held)) if !source.is_optional => held.exists().await,
+                    (Source::TrustBundle(source), SourceWatch::TrustBundles(held)) if source.optional != Some(true) => {
+                        held.exists(source).await
+                    }
+                    (_, SourceWatch::Certificate(held)) => held.answered().await,
                     _ => {}
                 }
             }
@@ -115,10 +142,11 @@ impl WatchedVolume {
         pod: &Pod,
         origins: &SourceCaches,
     ) -> Result<Option<Timestamp>, VolumeError> {
+        let target = dir.volume(self.volume.plugin, &self.name);
         let looked_up = join_all(
             self.sources
                 .iter()
-                .map(|source| content(source, pod, origins, &self.shared)),
+                .map(|source| content(source, pod, origins, &self.shared, &target)),
         )
         .await;
         let replace_at = looked_up.iter().filter_map(|(_, replace_at)| *replace_at).min();
@@ -133,7 +161,6 @@ impl WatchedVolume {
             CONFIG_MAP => Medium::Disk,
             _ => Medium::Memory(memory_bytes(pod, None, &origins.allocatable)),
         };
-        let target = dir.volume(self.volume.plugin, &self.name);
         let nested = pods::nested_mounts(pod, &self.name);
         let ownership = owners.ownership_always(true);
         blocking(move || {
@@ -157,6 +184,8 @@ impl WatchedVolume {
             SourceWatch::ConfigMap(held) => Some(change(held.changes())),
             SourceWatch::Secret(held) => Some(change(held.changes())),
             SourceWatch::Token(_) => Some(change(origins.tokens.signing_key.subscribe())),
+            SourceWatch::TrustBundles(held) => Some(held.change()),
+            SourceWatch::Certificate(held) => Some(held.change()),
             SourceWatch::Pod => None,
         })
     }
@@ -178,6 +207,7 @@ async fn content(
     pod: &Pod,
     origins: &SourceCaches,
     shared: &PodFiles,
+    volume: &Path,
 ) -> (Content, Option<Timestamp>) {
     let failed = |error: VolumeError| Content::Failed(error.to_string());
     match source {
@@ -190,6 +220,8 @@ async fn content(
             (secret.map_or_else(failed, Content::Secret), None)
         }
         SourceWatch::Pod => (Content::Downward, None),
+        SourceWatch::TrustBundles(held) => (held.get().await.map_or_else(failed, Content::TrustBundles), None),
+        SourceWatch::Certificate(held) => (held.files(volume).await.map_or_else(failed, Content::Certificate), None),
         SourceWatch::Token(projection) => {
             let audience = projection.audience.as_deref().unwrap_or_default();
             match origins.tokens.get(pod, audience, projection.expiration_seconds).await {

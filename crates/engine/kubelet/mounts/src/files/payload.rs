@@ -5,18 +5,20 @@ use std::sync::Arc;
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_podspec::downward;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret, ServiceAccountTokenProjection,
-    Volume,
+    ClusterTrustBundleProjection, ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret,
+    ServiceAccountTokenProjection, Volume,
 };
 
 use super::atomic::File;
 use super::budget::Files;
+use super::certificates::{CertificateFiles, CertificateSource};
+use super::trust_bundles::Bundles;
 use crate::VolumeError;
 use crate::layout::{CONFIG_MAP, DOWNWARD_API, PROJECTED, SECRET};
 
 const DEFAULT_MODE: u32 = 0o644;
 const MODE_BITS: u32 = 0o7777;
-/// Mode of a token file when the pod sets `runAsUser` or `fsGroup`.
+/// Mode of a token, certificate or trust bundle when the pod sets `runAsUser` or `fsGroup`.
 const TOKEN_MODE: u32 = 0o600;
 
 /// A ConfigMap, Secret, downward API or projected volume.
@@ -36,6 +38,8 @@ pub(crate) enum Source {
     Secret(KeySelection),
     Token(ServiceAccountTokenProjection),
     Downward(Vec<DownwardAPIVolumeFile>),
+    TrustBundle(ClusterTrustBundleProjection),
+    Certificate(CertificateSource),
 }
 
 /// Keys selected from a ConfigMap or Secret.
@@ -63,6 +67,8 @@ pub(crate) enum Content {
     ConfigMap(Option<Arc<ConfigMap>>),
     Secret(Option<Arc<Secret>>),
     Token(String),
+    TrustBundles(Arc<Bundles>),
+    Certificate(CertificateFiles),
     /// The data comes from the pod itself.
     Downward,
     /// Fetching the source failed.
@@ -74,7 +80,7 @@ impl FilesVolume {
     ///
     /// # Errors
     /// The volume has an unsupported projection.
-    pub(crate) fn of(volume: &Volume) -> Result<Option<Self>, String> {
+    pub(crate) fn of(pod: &Pod, volume: &Volume) -> Result<Option<Self>, String> {
         let new = |plugin, mode: Option<i32>, sources| Self {
             plugin,
             mode: bits(mode).unwrap_or(DEFAULT_MODE),
@@ -90,7 +96,7 @@ impl FilesVolume {
             let items = downward.items.clone().unwrap_or_default();
             new(DOWNWARD_API, downward.default_mode, vec![Source::Downward(items)])
         } else if let Some(projected) = &volume.projected {
-            new(PROJECTED, projected.default_mode, projections(projected)?)
+            new(PROJECTED, projected.default_mode, projections(pod, projected)?)
         } else {
             return Ok(None);
         };
@@ -110,6 +116,15 @@ impl FilesVolume {
         owner: Option<u32>,
         has_group: bool,
     ) -> Result<(), VolumeError> {
+        let credential = |data: Vec<u8>| File {
+            data,
+            mode: if owner.is_some() || has_group {
+                TOKEN_MODE
+            } else {
+                self.mode
+            },
+            owner,
+        };
         let mut missing = Vec::new();
         for (source, content) in self.sources.iter().zip(contents) {
             let added = match (source, content) {
@@ -119,14 +134,15 @@ impl FilesVolume {
                 }
                 (Source::Secret(selected), Content::Secret(found)) => self.secret(selected, found.as_deref(), payload),
                 (Source::Token(token), Content::Token(text)) => {
-                    let is_private = owner.is_some() || has_group;
-                    let file = File {
-                        data: text.clone().into_bytes(),
-                        mode: if is_private { TOKEN_MODE } else { self.mode },
-                        owner,
-                    };
-                    payload.insert(&token.path, file)
+                    payload.insert(&token.path, credential(text.clone().into_bytes()))
                 }
+                (Source::TrustBundle(projection), Content::TrustBundles(all)) => match all.anchors(projection) {
+                    Ok(anchors) => payload.insert(&projection.path, credential(anchors.into_bytes())),
+                    Err(error) => Err(error.to_string()),
+                },
+                (Source::Certificate(_), Content::Certificate(files)) => files
+                    .iter()
+                    .try_for_each(|(path, data)| payload.insert(path, credential(data.clone()))),
                 (Source::Downward(items), _) => self.downward(items, pod, allocatable, payload),
                 _ => Err("internal error: a volume source was not fetched".to_owned()),
             };
@@ -233,7 +249,7 @@ fn absent(kind: &str, selected: &KeySelection) -> Result<(), String> {
     Err(format!("{kind} {:?} not found", selected.name))
 }
 
-fn projections(projected: &ProjectedVolumeSource) -> Result<Vec<Source>, String> {
+fn projections(pod: &Pod, projected: &ProjectedVolumeSource) -> Result<Vec<Source>, String> {
     let mut sources = Vec::new();
     for source in projected.sources.iter().flatten() {
         if let Some(map) = &source.config_map {
@@ -246,10 +262,11 @@ fn projections(projected: &ProjectedVolumeSource) -> Result<Vec<Source>, String>
             sources.push(Source::Token(token.clone()));
         } else if let Some(downward) = &source.downward_api {
             sources.push(Source::Downward(downward.items.clone().unwrap_or_default()));
-        } else if source.cluster_trust_bundle.is_some() {
-            return Err("ClusterTrustBundle projections are not supported: use a ConfigMap".to_owned());
-        } else if source.pod_certificate.is_some() {
-            return Err("podCertificate projections are not supported: use a Secret".to_owned());
+        } else if let Some(bundle) = &source.cluster_trust_bundle {
+            sources.push(Source::TrustBundle(bundle.clone()));
+        } else if let Some(certificate) = &source.pod_certificate {
+            let certificate = CertificateSource::of(pod, certificate).map_err(|error| error.to_string())?;
+            sources.push(Source::Certificate(certificate));
         }
     }
     Ok(sources)

@@ -13,7 +13,7 @@ fn volume(source: Value) -> FilesVolume {
         .as_object_mut()
         .unwrap()
         .extend(source.as_object().unwrap().clone());
-    FilesVolume::of(&serde_json::from_value(volume).unwrap())
+    FilesVolume::of(&pod(), &serde_json::from_value(volume).unwrap())
         .unwrap()
         .expect("a volume of files")
 }
@@ -139,11 +139,20 @@ fn annotation_keeps_the_order_of_its_lines() {
 }
 
 #[test]
-fn unsupported_projection_is_rejected() {
-    let source = json!({"clusterTrustBundle": {"name": "x", "path": "p"}});
-    let volume = json!({"name": "v", "projected": {"sources": [source]}});
-    let error = FilesVolume::of(&serde_json::from_value(volume).unwrap()).unwrap_err();
-    assert!(error.contains("ClusterTrustBundle"), "{error}");
+fn unknown_key_type_and_too_many_certificates_are_refused() {
+    let refusal = |key_type: &str, count: usize| {
+        let source = json!({"podCertificate": {"signerName": "a.b/c", "keyType": key_type, "keyPath": "k"}});
+        let volume = json!({"name": "v", "projected": {"sources": [source]}});
+        let pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": vec![&volume; count]}}));
+        FilesVolume::of(&pod.unwrap(), &serde_json::from_value(volume).unwrap()).err()
+    };
+    assert_eq!(refusal("ED25519", 64), None);
+    assert!(
+        refusal("ED25519", 65)
+            .unwrap()
+            .contains("more than 64 podCertificate sources")
+    );
+    assert!(refusal("DSA", 1).unwrap().contains("keyType \"DSA\" is unknown"));
 }
 
 #[test]

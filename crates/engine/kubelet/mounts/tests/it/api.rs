@@ -1,4 +1,4 @@
-//! Fake API server with the operations that volumes need: get, watch by name, create, update, patch and delete.
+//! Fake API server with the operations that volumes need: get, list, watch, create, update, patch and delete.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,6 +25,23 @@ struct State {
     log: Vec<(&'static str, String, Value)>,
     tokens: u64,
     watches: usize,
+}
+
+impl State {
+    fn select(&self, collection: &str, name: Option<&str>) -> Vec<Value> {
+        let selected = self
+            .objects
+            .iter()
+            .filter(|(path, _)| is_selected(path, collection, name));
+        selected.map(|(_, object)| object.clone()).collect()
+    }
+}
+
+/// Returns whether the object at `path` is in a collection, which may span namespaces, and has the name, if one is given.
+fn is_selected(path: &str, collection: &str, name: Option<&str>) -> bool {
+    let (parent, own_name) = path.rsplit_once('/').unwrap();
+    (parent == collection || parent.replace("/namespaces/ns", "") == collection)
+        && name.is_none_or(|name| name == own_name)
 }
 
 /// A handle to the server.
@@ -67,13 +84,19 @@ impl FakeApi {
 
     pub(crate) fn delete(&self, path: &str) {
         let mut state = self.state.lock();
-        let object = state.objects.remove(path).expect("the object to delete exists");
+        let mut object = state.objects.remove(path).expect("the object to delete exists");
+        object["metadata"]["resourceVersion"] = (state.log.len() + 1).to_string().into();
         state.log.push(("DELETED", path.to_owned(), object));
         self.changes.send_replace(state.log.len());
     }
 
     pub(crate) fn get(&self, path: &str) -> Option<Value> {
         self.state.lock().objects.get(path).cloned()
+    }
+
+    /// Returns the objects of a collection.
+    pub(crate) fn list(&self, collection: &str) -> Vec<Value> {
+        self.state.lock().select(collection, None)
     }
 
     /// Returns the number of open watches.
@@ -93,12 +116,23 @@ impl FakeApi {
         let object = path.strip_suffix("/status").unwrap_or(&path).to_owned();
         match parts.method {
             Method::GET if query.contains("watch=true") => self.watch(&path, &query),
+            Method::GET if path.ends_with("/clustertrustbundles") => {
+                let state = self.state.lock();
+                let metadata = json!({"resourceVersion": state.log.len().to_string()});
+                respond(200, &json!({"metadata": metadata, "items": state.select(&path, None)}))
+            }
             Method::GET => match self.get(&object) {
                 Some(found) => respond(200, &found),
                 None => missing(&object),
             },
             Method::POST if path.ends_with("/token") => respond(201, &self.token(body)),
             Method::POST => {
+                let mut body = body;
+                if let Some(prefix) = body["metadata"]["generateName"].as_str() {
+                    let name = format!("{prefix}{}", self.state.lock().log.len());
+                    body["metadata"]["uid"] = name.as_str().into();
+                    body["metadata"]["name"] = name.into();
+                }
                 let name = body["metadata"]["name"].as_str().unwrap_or_default().to_owned();
                 respond(201, &self.put(&format!("{path}/{name}"), body))
             }
@@ -132,24 +166,25 @@ impl FakeApi {
         request
     }
 
-    /// Serves a watch of one object: its current state, a bookmark, and then its changes.
+    /// Serves a watch: the current state and a bookmark, unless it resumes after a list, and then the changes.
     fn watch(&self, collection: &str, query: &str) -> Reply {
-        let selector = query
-            .split('&')
-            .find_map(|term| term.strip_prefix("fieldSelector=metadata.name"))
-            .unwrap();
-        let name = selector.trim_start_matches("%3D").trim_start_matches('=');
-        let path = format!("{collection}/{name}");
+        let term = |prefix: &str| query.split('&').find_map(|term| term.strip_prefix(prefix));
+        let name = term("fieldSelector=metadata.name");
+        let name = name.map(|name| name.trim_start_matches("%3D").trim_start_matches('='));
+        let path = (collection.to_owned(), name.map(str::to_owned));
         let mut state = self.state.lock();
         state.watches += 1;
-        let from = state.log.len();
-        let kind = state.objects.get(&path).cloned();
-        let mut first: Vec<Value> = kind
-            .into_iter()
-            .map(|object| json!({"type": "ADDED", "object": object}))
-            .collect();
-        let mark = json!({"annotations": {"k8s.io/initial-events-end": "true"}, "resourceVersion": from.to_string()});
-        first.push(json!({"type": "BOOKMARK", "object": {"apiVersion": "v1", "kind": "Any", "metadata": mark}}));
+        let mut from = state.log.len();
+        let mut first = Vec::new();
+        if term("sendInitialEvents").is_some() {
+            let objects = state.select(collection, name).into_iter();
+            first.extend(objects.map(|object| json!({"type": "ADDED", "object": object})));
+            let mark =
+                json!({"annotations": {"k8s.io/initial-events-end": "true"}, "resourceVersion": from.to_string()});
+            first.push(json!({"type": "BOOKMARK", "object": {"apiVersion": "v1", "kind": "Any", "metadata": mark}}));
+        } else {
+            from = term("resourceVersion=").unwrap().parse().unwrap();
+        }
         let open = Open(self.clone());
         let changes = self.changes.subscribe();
         let events = stream::unfold(
@@ -158,7 +193,9 @@ impl FakeApi {
                 while ready.is_empty() {
                     let new = open.0.state.lock().log[at..].to_vec();
                     at += new.len();
-                    let own = new.into_iter().filter(|(_, changed, _)| *changed == path);
+                    let own = new
+                        .into_iter()
+                        .filter(|(_, changed, _)| is_selected(changed, &path.0, path.1.as_deref()));
                     ready.extend(own.map(|(change, _, object)| json!({"type": change, "object": object})));
                     if ready.is_empty() {
                         changes.wait_for(|length| *length > at).await.ok()?;

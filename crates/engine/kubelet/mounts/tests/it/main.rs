@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod api;
+mod certificates;
 mod csi;
 mod dirs;
 mod files;
@@ -10,6 +11,7 @@ mod iscsi;
 mod local_path;
 mod removal;
 mod shares;
+mod trust_bundles;
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -18,6 +20,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use engenho_apimachinery::quantity::Quantity;
+use engenho_features::KubernetesVersion;
 use engenho_mounts::{VolumeEvent, Volumes, VolumesSetup};
 use foundation::Wait;
 use foundation::finding::Finding;
@@ -77,6 +80,7 @@ fn isolated(test: impl Future<Output = ()>) {
 /// Test fixture: a volume manager, a fake API server and a temporary directory.
 struct Fixture {
     api: FakeApi,
+    kubernetes: KubernetesVersion,
     dir: TempDir,
     volumes: Volumes,
     events: mpsc::Receiver<VolumeEvent>,
@@ -87,18 +91,29 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
+        Self::with_version(KubernetesVersion::V1_37)
+    }
+
+    fn with_version(kubernetes: KubernetesVersion) -> Self {
         let api = FakeApi::default();
         api.put(
             "/api/v1/nodes/n1",
             json!({"apiVersion": "v1", "kind": "Node", "metadata": {"uid": "node"}}),
         );
-        Self::at(api, tempfile::tempdir().unwrap())
+        Self::at(api, kubernetes, tempfile::tempdir().unwrap())
     }
 
-    fn at(api: FakeApi, dir: TempDir) -> Self {
+    fn at(api: FakeApi, kubernetes: KubernetesVersion, dir: TempDir) -> Self {
         let (send, events) = mpsc::channel(64);
         let allocatable = [("memory".to_owned(), Quantity::parse("64Mi").unwrap())].into();
-        let setup = VolumesSetup::new(dir.path().join("agent"), api.client(), "n1".into(), allocatable, send);
+        let setup = VolumesSetup::new(
+            dir.path().join("agent"),
+            api.client(),
+            kubernetes,
+            "n1".into(),
+            allocatable,
+            send,
+        );
         let volumes = Volumes::new(setup).unwrap();
         let stop = CancellationToken::new();
         let (running, ended, client) = (volumes.clone(), stop.clone(), api.client());
@@ -114,6 +129,7 @@ impl Fixture {
         });
         Self {
             api,
+            kubernetes,
             dir,
             volumes,
             events,
@@ -127,7 +143,7 @@ impl Fixture {
     async fn restarted(self) -> Self {
         self.stop.cancel();
         self.running.await.unwrap();
-        Self::at(self.api, self.dir)
+        Self::at(self.api, self.kubernetes, self.dir)
     }
 
     async fn end(self) {
@@ -136,6 +152,16 @@ impl Fixture {
             .await
             .expect("all tasks end")
             .unwrap();
+    }
+
+    /// Returns a path in the API group of trust bundles and pod certificates.
+    fn certificates(&self, below: &str) -> String {
+        let version = if self.kubernetes < KubernetesVersion::V1_37 {
+            "v1beta1"
+        } else {
+            "v1"
+        };
+        format!("/apis/certificates.k8s.io/{version}/{below}")
     }
 
     fn path(&self, below: &str) -> PathBuf {

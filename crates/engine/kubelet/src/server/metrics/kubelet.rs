@@ -73,6 +73,19 @@ pub(super) fn state(kubelet: &KubeletHandle, summary: &Summary) -> Vec<MetricFam
         }
     }
 
+    for ((signer, state), count) in kubelet.volumes.certificate_states() {
+        let metric = (
+            "kubelet_podcertificate_states",
+            "Number of podCertificate volume sources, by signer and state",
+        );
+        families.add(
+            metric,
+            &[("signer_name", &signer), ("state", state)],
+            Some(count as f64),
+            None,
+        );
+    }
+
     // Several pods may mount one claim.
     let mut seen = BTreeSet::new();
     for volume in summary.pods.iter().flat_map(|pod| &pod.volumes) {
