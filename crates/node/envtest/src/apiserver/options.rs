@@ -13,8 +13,8 @@ use ipnet::IpNet;
 
 use crate::flags::{Flags, invalid};
 
-/// Upstream's plugins that never act here: one admits everything, and the other's kind is not served.
-const INERT_PLUGINS: [&str; 2] = ["AlwaysAdmit", "ClusterTrustBundleAttest"];
+/// Upstream's plugins that never act, because they admit everything.
+const INERT_PLUGINS: [&str; 1] = ["AlwaysAdmit"];
 const DENY_EXTERNAL_IPS: &str = "DenyServiceExternalIPs";
 /// Upstream's optional plugins that engenho lacks. Only disabling them works.
 const MISSING_PLUGINS: [&str; 9] = [
@@ -41,7 +41,7 @@ pub(super) fn features(flags: &Flags, version: KubernetesVersion) -> Result<Feat
         .and_then(|gates| Features::with_gates(version, &gates));
     let features = features.map_err(|error| invalid("feature-gates", &text, &error))?;
     for entry in flags.list("runtime-config") {
-        check_api(entry, Catalog::for_version(version)).map_err(|error| invalid("runtime-config", entry, &error))?;
+        check_api(entry, Catalog::for_features(features)).map_err(|error| invalid("runtime-config", entry, &error))?;
     }
     Ok(features)
 }

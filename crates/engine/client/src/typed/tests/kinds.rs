@@ -40,7 +40,7 @@ fn readers() -> Vec<Reader> {
         authorization::v1::{SubjectAccessReview},
         autoscaling::v2::{HorizontalPodAutoscaler},
         batch::v1::{CronJob, Job},
-        certificates::v1::{CertificateSigningRequest},
+        certificates::v1::{CertificateSigningRequest, ClusterTrustBundle, PodCertificateRequest},
         coordination::v1::{Lease},
         core::v1::{ConfigMap, Endpoints, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
         core::v1::{ReplicationController, ResourceQuota, Secret, Service, ServiceAccount},

@@ -178,7 +178,7 @@ impl PodCertificate {
                 let paths = Vec::from_iter(paths.into_iter().flatten().map(str::to_owned));
                 let volume = volume.to_owned();
                 let read = move |path: String| {
-                    let content = input::read(&volume.join(&path), FILE_BYTES_MAX).ok()?;
+                    let content = input::read(volume.join(&path), FILE_BYTES_MAX).ok()?;
                     Some((path, content))
                 };
                 let kept: Option<CertificateFiles> =
