@@ -62,6 +62,11 @@ impl Destination {
         })
     }
 
+    /// Returns the client of the admin API.
+    pub fn admin(&self) -> &engenho_admin::Client {
+        &self.members
+    }
+
     /// Returns the stage of a pass over the volumes alone. Fails if there has been no import.
     pub fn volume_stage(&self) -> anyhow::Result<Stage> {
         Ok(if self.import()?.phase < Phase::Finishing {

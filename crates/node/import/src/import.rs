@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::destination::{Destination, failure};
+use crate::inputs::ImportOptions;
 use crate::inventory::Inventory;
 use crate::meter::Meter;
 use crate::reader::{List, Reader};
@@ -64,8 +65,7 @@ impl Import {
     pub fn prepare<'a>(
         from: &'a KubeContext,
         target: Option<&'a Destination>,
-        placement: &'a PlacementFlags,
-        is_dry_run: bool,
+        options: &'a ImportOptions,
         progress: Progress<'a>,
     ) -> LocalBoxFuture<'a, anyhow::Result<Self>> {
         Box::pin(async move {
@@ -79,20 +79,23 @@ impl Import {
                 Some(target) => target.obstacle(&source, &begin.source).await?,
                 None => None,
             };
-            if !is_dry_run && let Some(obstacle) = obstacle {
+            if !options.is_dry_run
+                && let Some(obstacle) = obstacle
+            {
                 return Err(refused(obstacle));
             }
             let discovery = source.discover().await?;
             let groups = discovery.unavailable.iter().filter_map(|api| api.split('/').next());
             let unavailable = groups.map(str::to_owned).collect();
-            let survey = source.survey(discovery).await?;
+            let mut survey = source.survey(discovery).await?.with_inputs(options.inputs());
+            source.survey_kubelets(&mut survey).await;
             let plan = Plan::new(
                 survey,
                 target.map(Destination::target),
                 engenho_routing::check_annotations,
             );
             source.check_access(plan.resources()).await?;
-            let rules = Rules::gather(plan, &source, target, placement).await?;
+            let rules = Rules::gather(plan, &source, target, &options.placement).await?;
             let mut report = rules.plan.report();
             if let Some(obstacle) = &obstacle {
                 let (problem, remedy) = obstacle.rsplit_once(": ").unwrap_or((obstacle, "use a new cluster"));

@@ -8,9 +8,11 @@ use engenho_admin::api::GetStatus;
 use engenho_admin::{Client, Target};
 use engenho_client::KubeContext;
 use engenho_import::{
-    CarriedImages, Destination, Finding, Finish, ImageOptions, Import, LocalMember, Outcome, Pass, PlacementFlags,
-    RecordOptions, Report, Stage, TransferFlags, Verdict, Verification, VerifyOptions,
+    CarriedImages, Destination, Finding, Finish, ImageOptions, Import, ImportOptions, LocalMember, Outcome, Pass,
+    PlacementFlags, RecordOptions, Report, Stage, TransferFlags, Verdict, Verification, VerifyOptions,
 };
+use engenho_settings::wire::GetSettings;
+use foundation::file;
 use foundation::paths::Paths;
 use serde_json::{Value, json};
 
@@ -42,6 +44,12 @@ pub struct ImportArgs {
     /// Only print the report; needs no engenho cluster
     #[arg(long)]
     pub dry_run: bool,
+    /// File for the full report [default: a new one in the temporary directory]
+    #[arg(long, value_name = "FILE")]
+    pub report: Option<PathBuf>,
+    /// Time zone of the source's CronJobs that name none [default: this machine's, if the source's server runs here]
+    #[arg(long, value_name = "ZONE", value_parser = engenho_import::time_zone)]
+    pub time_zone: Option<String>,
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -302,8 +310,49 @@ async fn local_member(data_dir: &Path) -> Result<Option<LocalMember>, CommandErr
     }))
 }
 
+/// Plans the import, and prints the report's summary unless the output is JSON.
+async fn prepare(args: &ImportArgs, from: &KubeContext, target: Option<&Destination>) -> Result<Import, CommandError> {
+    let mut options = ImportOptions {
+        placement: args.placement.clone(),
+        is_dry_run: args.dry_run,
+        time_zone: args.time_zone.clone(),
+        k3s_advice: Some(crate::cli::k3s::flag_advice),
+        ..ImportOptions::default()
+    };
+    if let Some(target) = target {
+        let stored = target.admin().call(&GetSettings).await?.settings;
+        options
+            .stored_settings
+            .extend(stored.into_iter().map(|(key, stored)| (key, stored.value)));
+    }
+    let import = Import::prepare(from, target, &options, &progress).await?;
+    let is_json = args.output.output == Output::Json;
+    if is_json && args.report.is_none() {
+        return Ok(import);
+    }
+    let usual = || std::env::temp_dir().join(format!("engenho-import-{}.txt", std::process::id()));
+    let path = args.report.clone().unwrap_or_else(usual);
+    // The rename would replace a device such as /dev/stdout.
+    let written = match args.report {
+        Some(_) => std::fs::write(&path, import.report().to_string()),
+        None => file::replace(&path, import.report().to_string(), file::PRIVATE),
+    };
+    written.map_err(|error| {
+        let problem = format!("failed to write the report to {}: {error}", path.display());
+        CommandError::failed(problem, "name another file with --report")
+    })?;
+    if !is_json {
+        print(&format!(
+            "{}\nfull report: {}",
+            import.report().summary(),
+            path.display()
+        ))?;
+    }
+    Ok(import)
+}
+
 async fn dry_run(args: &ImportArgs, from: &KubeContext, target: Option<&Destination>) -> Result<(), CommandError> {
-    let import = Import::prepare(from, target, &args.placement, true, &progress).await?;
+    let import = prepare(args, from, target).await?;
     let scope = if target.is_some() {
         ""
     } else {
@@ -311,19 +360,14 @@ async fn dry_run(args: &ImportArgs, from: &KubeContext, target: Option<&Destinat
     };
     match args.output.output {
         Output::Json => print_json(&report_json(import.report())),
-        _ => print(&format!(
-            "{}\nthis was a dry run{scope}; nothing was changed",
-            import.report()
-        )),
+        _ => print(&format!("this was a dry run{scope}; nothing was changed")),
     }
 }
 
 async fn copy(args: ImportArgs, from: KubeContext, target: &Destination) -> Result<(), CommandError> {
     let is_json = args.output.output == Output::Json;
-    let import = Import::prepare(&from, Some(target), &args.placement, false, &progress).await?;
-    if !is_json {
-        print(&import.report().to_string())?;
-    } else if import.report().is_blocked() {
+    let import = prepare(&args, &from, Some(target)).await?;
+    if is_json && import.report().is_blocked() {
         print_json(&report_json(import.report()))?;
     }
     let question = import.question(target)?;
@@ -498,8 +542,7 @@ fn print_volumes(outcomes: &[Outcome], summary: Option<Value>) -> Result<(), Com
 }
 
 pub(super) fn print_finding(finding: &Finding) -> Result<(), CommandError> {
-    let severity = format!("{:?}", finding.severity).to_lowercase();
-    print(&format!("{severity}: {}", finding.problem))?;
+    print(&format!("{}: {}", finding.severity, finding.problem))?;
     if finding.count > 0 {
         let more = match finding.count.saturating_sub(finding.examples.len() as u64) {
             0 => String::new(),

@@ -24,6 +24,7 @@ mod triggers;
 
 pub use admission::Admission;
 use engenho_controller_runtime::Manager;
+pub use release::decode as decode_release;
 
 /// The kinds of `helm.cattle.io/v1`, as bundled kinds of the API server. A user's CRDs replace them.
 pub const KINDS: &str = include_str!("kinds.yaml");

@@ -27,7 +27,7 @@ pub(crate) fn parse_name(name: &str) -> Option<(&str, u64)> {
 }
 
 /// Returns the JSON in a record.
-pub(crate) fn decode(record: &Value) -> Option<String> {
+pub fn decode(record: &Value) -> Option<String> {
     let mut packed = STANDARD.decode(record["data"]["release"].as_str()?).ok()?;
     if record["kind"] == "Secret" {
         packed = STANDARD.decode(packed).ok()?;

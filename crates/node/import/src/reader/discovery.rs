@@ -1,5 +1,7 @@
 //! API discovery, the survey of a cluster, and the check of permissions.
 
+use std::time::Duration;
+
 use anyhow::Context;
 use engenho_import_plan::{Distribution, Resource, Source, Survey};
 use futures_util::{StreamExt, stream};
@@ -8,6 +10,8 @@ use serde_json::Value;
 use super::{ReadError, Reader, RetryPolicy, list};
 
 const CONCURRENT_REQUESTS: usize = 8;
+/// Time for the configurations of all kubelets together.
+const KUBELETS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of forbidden resources that an error names.
 const NAMES_MAX: usize = 8;
 
@@ -83,6 +87,23 @@ impl Reader {
             survey.observe_domain(domain);
         }
         Ok(survey)
+    }
+
+    /// Adds the configuration of each kubelet that shows it in time. The report names the others.
+    pub(crate) async fn survey_kubelets(&self, survey: &mut Survey) {
+        let configs = stream::iter(survey.node_names())
+            .map(async |node| {
+                let path = format!("/api/v1/nodes/{node}/proxy/configz");
+                (node, self.get(&path, RetryPolicy::BRIEF).await)
+            })
+            .buffer_unordered(CONCURRENT_REQUESTS)
+            .take_until(tokio::time::sleep(KUBELETS_TIMEOUT));
+        let mut configs = std::pin::pin!(configs);
+        while let Some((node, body)) = configs.next().await {
+            if let Ok(body) = body {
+                survey.observe_kubelet(&node, &parse(&body));
+            }
+        }
     }
 
     /// Fails with the names of the resources that the user may not list. An access review would need a POST.

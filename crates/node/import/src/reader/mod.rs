@@ -36,6 +36,11 @@ impl RetryPolicy {
         timeout: Duration::from_secs(20),
         attempts: 1,
     };
+    /// For a kubelet, whose machine may be off.
+    const BRIEF: Self = Self {
+        timeout: Duration::from_secs(5),
+        attempts: 1,
+    };
     /// Outlasts the API server's own timeout of 60 s, and an outage of 15 s.
     const PERSISTENT: Self = Self {
         timeout: Duration::from_secs(90),

@@ -8,6 +8,7 @@
 //! | `batch`, `sweep` | a pass: storing its objects, then removing those that it did not send |
 //! | `controller`, `orphans` | the leader's steps at the beginning and at the finish |
 //! | `bound_pods` | the refusal of pods that would mount a claim before the finish |
+//! | `source_upgrades` | the source's upgrade Plans, which must not run here |
 //! | `webhooks` | the start of admission webhooks |
 
 mod batch;
@@ -19,6 +20,7 @@ mod id;
 mod marks;
 mod orphans;
 mod service;
+mod source_upgrades;
 mod state;
 mod sweep;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use http::{Request, Response, header};
 use serde_json::json;
 
 use crate::bound_pods::BoundPods;
+use crate::source_upgrades::SourceUpgrades;
 use crate::state::{State, refusal};
 use crate::transaction::{Transaction, linearize};
 use crate::webhooks::{Waiver, named};
@@ -32,6 +33,7 @@ pub fn install(extensions: &mut Extensions, cluster: Box<dyn Fn() -> Cluster + S
     extensions.handlers.push(Arc::new(Service(cluster)));
     extensions.admitters.push(Arc::new(Waiver));
     extensions.admitters.push(Arc::new(BoundPods));
+    extensions.admitters.push(Arc::new(SourceUpgrades));
 }
 
 struct Service(Box<dyn Fn() -> Cluster + Send + Sync>);

@@ -126,9 +126,35 @@ async fn domain_of_an_engenho_source_is_reported_if_it_can_be_read() {
             "/api/v1/namespaces/kube-system" => Some((200, json!({"metadata": {"uid": "u"}}))),
             _ => None,
         };
-        let (server, placement) = (Server::start(Box::new(script)).await, Default::default());
-        let import = engenho_import::Import::prepare(&server.context, None, &placement, true, &|_| ()).await;
+        let server = Server::start(Box::new(script)).await;
+        let options = Default::default();
+        let import = engenho_import::Import::prepare(&server.context, None, &options, &|_| ()).await;
         let report = import.unwrap().report().to_string();
         assert!(report.contains(expected), "{report}");
+    }
+}
+
+#[tokio::test]
+async fn kubelet_settings_are_read_through_the_nodes_proxy() {
+    let script = |path: &str| match path.split('?').next()? {
+        "/api/v1" => Some((
+            200,
+            json!({"resources": [{"name": "nodes", "kind": "Node", "verbs": ["list"]}]}),
+        )),
+        "/api/v1/nodes" => Some((200, page(&["on".to_owned(), "off".to_owned()], ""))),
+        "/api/v1/nodes/on/proxy/configz" => Some((200, json!({"kubeletconfig": {"maxPods": 250}}))),
+        "/api/v1/nodes/off/proxy/configz" => Some((503, Value::Null)),
+        "/api/v1/namespaces/kube-system" => Some((200, json!({"metadata": {"uid": "u"}}))),
+        _ => None,
+    };
+    let server = Server::start(Box::new(script)).await;
+    let options = Default::default();
+    let import = engenho_import::Import::prepare(&server.context, None, &options, &|_| ()).await;
+    let report = import.unwrap().report().to_string();
+    for part in [
+        "maxPods: 250\n  affects: Node on\n",
+        "missing here\n  affects: Node off\n",
+    ] {
+        assert!(report.contains(part), "{report}");
     }
 }

@@ -19,7 +19,7 @@ const COMMAND: Duration = Duration::from_secs(3600);
 /// Runs `engenho import --from` against a member.
 async fn import(target: &MemberProcess, from: &Path, flags: &str) -> anyhow::Result<CliOutput> {
     let mut command = target.command(&["import", "--from", &from.to_string_lossy()]);
-    command.args(flags.split_whitespace());
+    command.args(["--time-zone", "UTC"]).args(flags.split_whitespace());
     run(command, COMMAND).await
 }
 

@@ -34,7 +34,9 @@ fn interrupted_import_resumes_and_starts_workloads_at_the_finish() {
         proxy::start(old.clone(), &from, Arc::new(forbid)).await?;
 
         contains(
-            import(&target.next_member(), &from, "--dry-run").await?.ok()?,
+            import(&target.next_member(), &from, "--dry-run --report /dev/stdout")
+                .await?
+                .ok()?,
             "deployments.apps",
         )?;
         contains(

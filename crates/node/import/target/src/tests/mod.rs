@@ -3,6 +3,7 @@
 mod formats;
 mod passes;
 mod refusals;
+mod source_upgrades;
 mod webhooks;
 
 use std::convert::Infallible;
