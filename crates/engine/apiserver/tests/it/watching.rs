@@ -298,12 +298,12 @@ async fn resumed_lease_watch_replays_deletions_or_expires() {
 
 #[tokio::test]
 async fn watch_list_is_compressed_from_1_37() {
-    use engenho_features::KubernetesVersion::{V1_36, V1_37};
+    use engenho_features::KubernetesVersion;
     let watch_list = "&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
     for (version, more, is_compressed) in [
-        (V1_36, watch_list, false),
-        (V1_37, "", false),
-        (V1_37, watch_list, true),
+        (KubernetesVersion::V1_36, watch_list, false),
+        (KubernetesVersion::V1_37, "", false),
+        (KubernetesVersion::V1_37, watch_list, true),
     ] {
         let w = World::at(version).await;
         create(&w, CMS, config_map("first")).await;
