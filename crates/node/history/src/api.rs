@@ -64,8 +64,8 @@ pub struct ObjectsQuery {
 }
 
 /// Returns a path with a query of the parameters that are not empty.
-pub fn url(path: &str, parameters: &[(&str, impl AsRef<str>)]) -> String {
-    let given = parameters.iter().filter(|(_, value)| !value.as_ref().is_empty());
+pub fn url(path: &str, parameters: &[(&str, &str)]) -> String {
+    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     let query = form_urlencoded::Serializer::new(String::new())
         .extend_pairs(given)
         .finish();
