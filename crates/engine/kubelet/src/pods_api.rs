@@ -130,6 +130,7 @@ mod tests {
     use std::time::Duration;
 
     use engenho_features::KubernetesVersion;
+    use foundation::Wait;
     use serde_json::json;
     use tonic::Code;
 
@@ -170,12 +171,10 @@ mod tests {
         };
         let calls = async {
             let url = format!("unix://{}/pods-api/pods-api.sock", dir.path().display());
-            let mut client = loop {
-                match PodsClient::connect(url.clone()).await {
-                    Ok(client) => break client,
-                    Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
-                }
-            };
+            let endpoint = tonic::transport::Endpoint::from_shared(url).unwrap();
+            let wait = Wait::new("the socket", Duration::from_secs(30));
+            let channel = wait.until_some(|| async { endpoint.connect().await.ok() }).await;
+            let mut client = PodsClient::new(channel.unwrap());
             set(&cache, "a", "Pending");
             let early = client.list_pods(ListPodsRequest {}).await.unwrap_err();
             assert_eq!(early.code(), Code::FailedPrecondition);
