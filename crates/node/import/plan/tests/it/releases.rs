@@ -10,12 +10,13 @@ use super::{assert_texts, run, target, texts};
 fn report(version: &str, range: &str, manifest: &str) -> Report {
     let metadata = json!({"name": "app", "version": "1.0.0", "kubeVersion": range});
     let release = json!({"chart": {"metadata": metadata}, "manifest": manifest});
+    let data = json!({"release": release.to_string()});
     let text = format!(
-        "_ Secret a/new labels: {{owner: helm, status: deployed}}, data: {release}
-_ Secret a/old labels: {{owner: helm, status: superseded}}, data: {release}"
+        "_ Secret a/new labels: {{owner: helm, status: deployed}}, data: {data}
+_ Secret a/old labels: {{owner: helm, status: superseded}}, data: {data}"
     );
     let inputs = Inputs {
-        decode_release: Some(|record| Some(record["data"].to_string())),
+        decode_release: Some(|record| record["data"]["release"].as_str().map(str::to_owned)),
         ..Inputs::default()
     };
     run(version, Some(target("")), inputs, &text).0
