@@ -434,6 +434,7 @@ async fn rule_reports_a_dry_run_then_evicts_and_keeps_pods_away() {
         assert_eq!(completed["observedGeneration"], 2);
 
         running.stop().await;
+        world.consensus.set_term(2);
         let running = start(&world, 2);
         world.create(PODS, pod("next", "resourceClaimName", "c")).await;
         pending(&world, "next", "Unschedulable", "cannot allocate all claims").await;

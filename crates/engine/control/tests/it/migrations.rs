@@ -89,6 +89,7 @@ async fn next_leader_finishes_a_migration_and_writes_each_object_once() {
         "True"
     );
 
+    world.consensus.set_term(2);
     let running = start(&world, 2);
     assert_eq!(condition(&result(&world, &path).await, "Succeeded")["status"], "True");
     assert_eq!(world.get(CRD).await.unwrap()["status"]["storedVersions"], json!(["v2"]));

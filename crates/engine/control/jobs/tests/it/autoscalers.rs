@@ -131,6 +131,7 @@ async fn target_is_scaled_to_zero_and_back_by_the_next_leader() {
 
     world.patch(&format!("{lengths}/q"), json!({"value": "25"})).await;
     world.patch(&autoscaler, json!({"spec": {"maxReplicas": 2}})).await;
+    world.consensus.set_term(2);
     let term = world.run(2, engenho_jobs::add);
     let busy = world
         .wait_for(&autoscaler, "a rescale", |web| web["status"]["desiredReplicas"] == 2)

@@ -158,6 +158,7 @@ async fn oldest_terminated_pods_above_the_threshold_are_deleted() {
         world.clock.0.fetch_add(1000, Ordering::Relaxed);
     }
     for (number, threshold, expected) in [(2, 0, &["a", "b", "c"][..]), (3, 1, &["c"])] {
+        world.consensus.set_term(number);
         let term = world.run(number, |manager| engenho_lifecycle::add(manager, Some(threshold)));
         world.idle().await;
         let pods = world.list(PODS).await;
