@@ -96,6 +96,7 @@ fn plugins_can_be_disabled_and_reweighted() {
         (Plugin::TaintToleration, 3),
         (Plugin::NodeAffinity, 7),
         (Plugin::NodeResourcesFit, 1),
+        (Plugin::VolumeBinding, 1),
         (Plugin::NodeResourcesBalancedAllocation, 1),
         (Plugin::ReplicaSpread, 6),
     ];
