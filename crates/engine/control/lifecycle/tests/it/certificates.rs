@@ -403,6 +403,7 @@ async fn serving_bundle_follows_a_rotation_and_is_repaired() {
             (3, new.clone(), &new),
         ] {
             cluster.world.root_ca_pem = root_ca_pem.into();
+            cluster.world.consensus.set_term(term);
             let Cluster { world, bundles, .. } = &cluster;
             let running = world.run(term, |manager| engenho_lifecycle::add(manager, None));
             let published = async || {

@@ -129,7 +129,7 @@ async fn start(world: &Fixture, ca: &Ca, pod: &Pod, due_in_seconds: i64) -> (Pat
 }
 
 fn read(dir: &std::path::Path, file: &str) -> String {
-    fs::read_to_string(dir.join(file)).unwrap()
+    fs::read_to_string(dir.join(file)).unwrap_or_default()
 }
 
 fn assert_state(world: &Fixture, state: &'static str) {
@@ -342,7 +342,10 @@ fn restarted_kubelet_keeps_the_files_until_the_signer_answers() {
 
         sign(&world, &ca, 600).await;
         sign(&world, &ca, 600).await;
-        until("a new certificate", || read(&dir, "bundle") != before).await;
+        until("a new certificate", || {
+            ![before.as_str(), ""].contains(&read(&dir, "bundle").as_str())
+        })
+        .await;
         world.volumes.tear_down("u1").await.unwrap();
         world.end().await;
     });

@@ -59,7 +59,7 @@ fn volume(name: &str, mut projection: Value) -> Value {
 
 /// Returns the anchors in a file, which must have nothing else.
 fn anchors_in(file: &Path) -> BTreeSet<String> {
-    let text = fs::read_to_string(file).unwrap();
+    let text = fs::read_to_string(file).unwrap_or_default();
     let anchors = BTreeSet::from_iter(text.split_inclusive("-----END CERTIFICATE-----\n").map(str::to_owned));
     assert_eq!(
         anchors.iter().map(String::len).sum::<usize>(),
