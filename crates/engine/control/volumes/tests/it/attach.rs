@@ -1,5 +1,6 @@
 //! Attachment of CSI and iSCSI volumes as their Pods move between nodes.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -105,9 +106,9 @@ async fn an_iscsi_volume_is_attached_to_one_node_at_a_time() {
     // The machine of a deleted Node may still write.
     world.create(PODS, pod("c", Some("n1"), &source)).await;
     delete(&world, "/api/v1/nodes/n2").await;
-    tokio::time::sleep(Duration::from_secs(350)).await;
-    assert!(!has(&world.get("/api/v1/nodes/n1").await.expect("the node")));
     tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(!has(&world.get("/api/v1/nodes/n1").await.expect("the node")));
+    world.clock.0.fetch_add(360_000, Ordering::SeqCst);
     world.wait_for("/api/v1/nodes/n1", "the first node again", has).await;
     running.stop().await;
 }
