@@ -54,6 +54,7 @@ examples/build-image.sh hello.tar
 sudo engenho image import hello.tar
 kubectl create namespace shop
 kubectl -n shop apply -f - <<'END'
+---
 {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data},
   spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
 ---
@@ -310,9 +311,8 @@ class Reader:
         for machine in range(len(self.machines)):
             self.run(LOSE_MACHINE, machine)
         del self.machines[1:]
-        printed = self.run(
-            f"{kit} --yes && sudo engenho install && rm ~/.kube/config && sudo engenho kubeconfig --merge"
-        )
+        printed = self.run(f"{kit} --yes && sudo engenho install")
+        self.run("sudo rm ~/.kube/config /root/.kube/config && sudo engenho kubeconfig --merge")
         expect(kit, printed + self.in_claim("cat uploads/logo.png"), "\noriginal")
 
 
