@@ -139,7 +139,8 @@ impl Registry {
                 .headers(headers)
                 .header(ACCEPT_ENCODING, "identity");
             let answer = self.client.send(request).await;
-            if redirected.is_none() && self.try_next_scheme(&answer) {
+            let is_scheme_known = redirected.is_some() || self.has_responded.load(Ordering::Relaxed);
+            if !is_scheme_known && self.try_next_scheme(&answer) {
                 continue;
             }
             let is_last = self.endpoint.mirrored.is_none();

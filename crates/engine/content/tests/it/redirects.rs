@@ -164,7 +164,10 @@ async fn only_a_refusal_by_a_registry_is_denied_access() {
 #[tokio::test]
 async fn dropped_connection_is_retried() {
     let left = Mutex::new(2_u32);
-    let registry = Server::start(move |_, _| {
+    let registry = Server::start(move |_, request| {
+        if request.starts_with("HEAD") {
+            return answer(404, "");
+        }
         let mut left = left.lock();
         let status = if *left > 0 { 0 } else { 404 };
         *left = left.saturating_sub(1);
