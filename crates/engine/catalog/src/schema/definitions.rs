@@ -189,7 +189,9 @@ mod tests {
             let source = |of: &Definitions| {
                 let index = of.find(&format!("io.k8s.apimachinery.pkg.apis.meta.v1.{name}"));
                 let entry = of.entry(index.unwrap()).unwrap();
-                (entry.text, entry.zeros)
+                // From 1.37, the elements of lists and maps have no default. A null decodes to that zero value anyway.
+                let text = entry.text.replace(" =\"\"}", "}").replace(" =\"\"]", "]");
+                (text.replace(" ={}]", "]").replace("[@", "[$"), entry.zeros)
             };
             for known in KubernetesVersion::KNOWN {
                 assert_eq!(

@@ -11,6 +11,12 @@ use serde_json::{Map, Value, json};
 /// Number of samples with a random choice of fields, for each Kubernetes version.
 const PARTIAL_SAMPLES: usize = 4;
 
+/// Alpha fields that Kubernetes 1.37 has removed or reshaped. Their gate cannot be turned on, so no object has them.
+const WITHDRAWN: [&str; 2] = [
+    "nodeAllocatableResourceClaimStatuses",
+    "nodeAllocatableResourceMappings",
+];
+
 /// Returns random objects of a schema. The first has every field. They have the right types, but fail validation.
 pub fn samples_of(schema: Schema<'_>) -> Vec<Value> {
     let mut generator = Generator {
@@ -103,7 +109,7 @@ impl Generator {
     /// Returns an object of this schema, without `apiVersion` and `kind`.
     pub fn structure(&mut self, schema: Schema<'_>) -> Value {
         let mut members = Map::new();
-        for (name, property) in schema.properties() {
+        for (name, property) in schema.properties().filter(|(name, _)| !WITHDRAWN.contains(name)) {
             // A structure with a default is always stored, so its required fields are required too.
             let is_required = schema.is_required(name) || property.default().is_some();
             let needed = match self.level {
