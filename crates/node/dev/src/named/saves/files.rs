@@ -344,6 +344,17 @@ mod tests {
     }
 
     #[test]
+    fn manifest_of_the_first_format_opens() {
+        let dir = tempfile::tempdir().unwrap();
+        let text =
+            r#"{"members":[1,3],"layers":{"n1/images/layers/1":[7,1799527811000000000]},"containers":{"u/c":"id"}}"#;
+        fs::write(dir.path().join("save.json"), text).unwrap();
+        let manifest = read_manifest(dir.path()).unwrap();
+        assert_eq!(manifest.members, [1, 3].into());
+        assert_eq!(serde_json::to_string(&manifest).unwrap(), text);
+    }
+
+    #[test]
     fn save_is_replaced_only_by_a_complete_one() {
         let dir = tempfile::tempdir().unwrap();
         let cluster = changed_cluster(dir.path());
