@@ -24,6 +24,8 @@ pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
         resource_claim_statuses: None,
         extended_resource_claim_status: None,
         node_allocatable_resource_claim_statuses: None,
+        // The kubelet does not monitor the health of volumes.
+        volume_health: None,
         ..status.clone()
     };
     let conditions = own.conditions.get_or_insert_default();
