@@ -81,6 +81,17 @@ impl Limits<'_> {
     }
 
     pub(crate) fn of_host(&self, pod: &Value) -> Option<Reach> {
+        // `baseline` admits these. But the node logs in as itself, whatever the runtime, and reaches every namespace's LUNs.
+        let volumes = items(&pod["spec"]["volumes"]);
+        if let Some(volume) = volumes.iter().find(|volume| !volume["iscsi"].is_null()) {
+            let restricted = LevelVersion {
+                level: Level::Restricted,
+                ..self.enforced()
+            };
+            let name = text(&volume["name"]);
+            let violation = format!("volume {name:?} has the type \"iscsi\" (use a PersistentVolumeClaim)");
+            return Some(Reach::Host(restricted, violation));
+        }
         let class = text(&pod["spec"]["runtimeClassName"]);
         if self.config.exemptions.runtime_classes.iter().any(|it| it == class) {
             return None;

@@ -436,3 +436,14 @@ async fn replacing_kube_system_keeps_the_limits() {
         .await;
     assert!(!world.admits(&user("ann"), "team", on_host()).await);
 }
+
+#[tokio::test]
+async fn tenant_cannot_name_an_iscsi_lun() {
+    let world = World::with_tenant(&["team"]).await;
+    let source = json!({"targetPortal": "192.0.2.1", "iqn": "iqn.2020-01.com.example:a", "lun": 1});
+    let spec = json!({"volumes": [{"name": "e", "emptyDir": {}}, {"name": "v", "iscsi": source}]});
+    assert!(!world.admits(&user("ann"), "team", spec.clone()).await);
+    assert!(world.admits(&admin(), "team", spec.clone()).await);
+    world.set("team", "labels", LABEL, "privileged").await;
+    assert!(world.admits(&user("ann"), "team", spec).await);
+}
