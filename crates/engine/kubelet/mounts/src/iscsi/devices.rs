@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use foundation::input;
 use tokio::time::{Instant, sleep};
 
 use super::program;
@@ -17,6 +18,8 @@ const BY_PATH: &str = "/dev/disk/by-path";
 const DEVICE_MAX: Duration = Duration::from_secs(30);
 const MULTIPATH_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A sysfs attribute fills at most one page.
+const ATTRIBUTE_BYTES_MAX: u64 = 64 << 10;
 
 /// A session with a LUN's target.
 pub(super) struct Session {
@@ -27,7 +30,8 @@ pub(super) struct Session {
 }
 
 fn attribute(dir: &Path, name: &str) -> Option<String> {
-    Some(fs::read_to_string(dir.join(name)).ok()?.trim().to_owned())
+    let text = input::read_to_string(dir.join(name), ATTRIBUTE_BYTES_MAX).ok()?;
+    Some(text.trim().to_owned())
 }
 
 /// Returns the sessions of a LUN's target on its interface and portals. Blocks.
@@ -62,7 +66,7 @@ fn link_name(lun: &Lun, portal: &str) -> String {
 }
 
 /// Returns a LUN's device on each portal that has one. Blocks.
-fn paths(lun: &Lun) -> Vec<PathBuf> {
+pub(super) fn paths(lun: &Lun) -> Vec<PathBuf> {
     let links = entries(Path::new(BY_PATH));
     let find = |portal: &String| {
         let name = link_name(lun, portal);

@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::MountFlags;
 
 use super::program;
@@ -20,6 +21,14 @@ const PROGRAM_MAX: Duration = Duration::from_secs(4 * 3600);
 /// The exit codes of fsck after a repair, and those that give no verdict, such as that of a version that is too old.
 const FSCK_TOLERATED: [i32; 5] = [1, 2, 3, 8, 12];
 
+/// The outcome of [`mount`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Staged {
+    Ready,
+    /// The caller wants to write, but the file system is already mounted read-only.
+    ReadOnlyForOthers,
+}
+
 /// Mounts a device at `target`, unless something is mounted there. Only a blank device is formatted. Upstream formats
 /// whatever blkid does not recognise, including a file system with a damaged superblock.
 pub(super) async fn mount(
@@ -27,17 +36,24 @@ pub(super) async fn mount(
     target: &Path,
     volume: &IscsiVolume,
     is_read_only: bool,
-) -> Result<(), VolumeError> {
+) -> Result<Staged, VolumeError> {
     let (path, point) = (device.to_owned(), target.to_owned());
     let inspected = blocking(move || match ensure_mount_point(&point)? {
         true => Ok(None),
         false => is_blank(&path).map(Some),
     });
-    let Some(is_new) = inspected.await? else {
-        return Ok(());
-    };
     let (mut flags, rest) = split_options(volume.options.iter().map(String::as_str));
     flags.set(MountFlags::RDONLY, is_read_only || flags.contains(MountFlags::RDONLY));
+    let Some(is_new) = inspected.await? else {
+        let point = target.to_owned();
+        let mounted = blocking(move || statvfs(&point).map_err(VolumeError::os("inspect", &point))).await?;
+        let is_denied = mounted.f_flag.contains(StatVfsMountFlags::RDONLY) && !flags.contains(MountFlags::RDONLY);
+        return Ok(if is_denied {
+            Staged::ReadOnlyForOthers
+        } else {
+            Staged::Ready
+        });
+    };
     let source = device.to_string_lossy().into_owned();
     let fs_type = volume.fs_type.clone();
     match (is_new, flags.contains(MountFlags::RDONLY)) {
@@ -58,7 +74,8 @@ pub(super) async fn mount(
             ))
         })
     })
-    .await
+    .await?;
+    Ok(Staged::Ready)
 }
 
 fn is_blank(device: &Path) -> Result<bool, VolumeError> {

@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::filesystem::Staged;
 use self::record::Record;
 pub(crate) use self::volume::IscsiVolume;
 use crate::api::with_timeout;
@@ -70,20 +71,24 @@ pub(crate) async fn set_up(
         let (chap, _locked) = waited
             .unwrap_or(Err(VolumeError::Stopped))
             .map_err(failed(WAIT_FOR_ATTACH))?;
+        let mark = dir.iscsi_marks().join(volume.lun.key());
         let attaching = async {
             let settings = session::interface_settings(&volume.lun).await?;
-            let (layout, mark, lun) = (inner.layout.clone(), dir.iscsi_marks(), volume.lun.clone());
+            let (layout, own_mark, lun) = (inner.layout.clone(), mark.clone(), volume.lun.clone());
             let recorded = blocking(move || {
-                make_dir(&mark.join(lun.key()), GROUP_MAY_ENTER)?;
-                Record::ensure(&layout, lun)
+                // A pod that is refused gets no mark, which would keep the record that it waits to see go.
+                let record = Record::ensure(&layout, lun)?;
+                let had_mark = own_mark.exists();
+                make_dir(&own_mark, GROUP_MAY_ENTER)?;
+                Ok((record.lun, had_mark))
             });
-            let lun = recorded.await?.lun;
+            let (lun, had_mark) = recorded.await?;
             inner.csi.in_use.set_staged(&lun.unique_name(), true);
             let portals = session::log_in(&lun, &settings, volume, &chap).await?;
-            devices::wait_for(&lun, &portals).await
+            Ok((devices::wait_for(&lun, &portals).await?, had_mark))
         };
         let device = stop.run_until_cancelled(attaching).await;
-        let device = device
+        let (device, had_mark) = device
             .unwrap_or(Err(VolumeError::Stopped))
             .map_err(failed(WAIT_FOR_ATTACH))?;
         if volume.is_device {
@@ -91,7 +96,19 @@ pub(crate) async fn set_up(
         }
         let staging = record::staging(&inner.layout, &volume.lun);
         let staged = filesystem::mount(&device, &staging, volume, planned.is_read_only).await;
-        staged.map_err(failed(MOUNT_DEVICE))?;
+        if staged.map_err(failed(MOUNT_DEVICE))? == Staged::ReadOnlyForOthers {
+            // Without its mark, this pod does not keep the read-only mount once the readers are gone. An older mark
+            // may belong to another of its volumes.
+            if !had_mark {
+                blocking(move || remove_tree(&mark))
+                    .await
+                    .map_err(failed(MOUNT_DEVICE))?;
+            }
+            return Err(failed(MOUNT_DEVICE)(VolumeError::Invalid(format!(
+                "{} is mounted read-only on this node: set readOnly on this volume, or delete the pods that use it",
+                volume.lun.unique_name()
+            ))));
+        }
         let (target, is_read_only) = (target.clone(), planned.is_read_only);
         let bound = blocking(move || ensure_mount_point(&target).and_then(|_| bind(&staging, &target, is_read_only)));
         bound.await.map_err(failed(SET_UP))?;
@@ -137,14 +154,25 @@ pub(crate) async fn sweep(inner: &Inner) {
     }
 }
 
+/// Returns whether a pod has the mark of the LUN with this key. Blocks.
+fn is_used(layout: &Layout, key: &str) -> Result<bool, VolumeError> {
+    let has_mark = |uid: &String| layout.pod(uid).iscsi_marks().join(key).exists();
+    Ok(stats::pods_on_disk(layout.pods())?.iter().any(has_mark))
+}
+
 async fn detach_if_unused(inner: &Inner, listed: &Record) -> Result<(), VolumeError> {
+    // The set-up of a used LUN may hold the lock for hours, with a dead target or in fsck.
+    let layout = inner.layout.clone();
+    let key = listed.lun.key();
+    if blocking(move || is_used(&layout, &key)).await? {
+        return Ok(());
+    }
     let _locked = inner.iscsi_targets.lock(listed.lun.iqn.clone()).await;
     let (layout, key) = (inner.layout.clone(), listed.lun.key());
     let unmounted = blocking(move || {
-        let has_mark = |uid: &String| layout.pod(uid).iscsi_marks().join(&key).exists();
         let mut others = record::all(&layout);
         let position = others.iter().position(|other| other.lun.key() == key);
-        let is_used = stats::pods_on_disk(layout.pods())?.iter().any(has_mark);
+        let is_used = is_used(&layout, &key)?;
         let Some(record) = position.filter(|_| !is_used).map(|position| others.remove(position)) else {
             return Ok(None);
         };
@@ -154,7 +182,9 @@ async fn detach_if_unused(inner: &Inner, listed: &Record) -> Result<(), VolumeEr
     let Some((record, others)) = unmounted.await? else {
         return Ok(());
     };
-    devices::remove(&record.lun).await?;
+    if !record.is_device_borrowed {
+        devices::remove(&record.lun).await?;
+    }
     session::log_out(&record, &others).await?;
     let dir = inner.layout.iscsi().join(record.lun.key());
     blocking(move || remove_tree(&dir)).await?;

@@ -22,13 +22,25 @@ pub(super) struct Record {
     pub lun: Lun,
     /// The portals on which the host or a CSI driver already had a session. Those stay logged in.
     pub borrowed_portals: Vec<String>,
+    /// True if the host or a CSI driver already had the LUN's disk. That stays too.
+    pub is_device_borrowed: bool,
 }
 
 impl Record {
     /// Returns the record of a LUN, and writes it if there is none. Blocks.
+    ///
+    /// # Errors
+    /// Refuses a LUN that is recorded with other portals or another initiator, which must not get this volume's credentials.
     pub(super) fn ensure(layout: &Layout, lun: Lun) -> Result<Self, VolumeError> {
         let dir = layout.iscsi().join(lun.key());
-        if let Some(record) = FORMAT.read(&dir.join(FILE))? {
+        if let Some(record) = FORMAT.read::<Self>(&dir.join(FILE))? {
+            if record.lun != lun {
+                return Err(VolumeError::Invalid(format!(
+                    "this node already uses {} with another targetPortal, portals, iscsiInterface or initiatorName: \
+                     give all volumes of the LUN the same values, or delete the pods that use it",
+                    record.lun.unique_name()
+                )));
+            }
             return Ok(record);
         }
         let others = all(layout);
@@ -38,7 +50,12 @@ impl Record {
         };
         let portals = devices::sessions(&lun).into_iter().map(|session| session.portal);
         let borrowed_portals = portals.filter(|portal| !is_ours(portal)).collect();
-        let record = Self { lun, borrowed_portals };
+        let is_device_borrowed = !devices::paths(&lun).is_empty();
+        let record = Self {
+            lun,
+            borrowed_portals,
+            is_device_borrowed,
+        };
         make_dir(&dir, GROUP_MAY_ENTER)?;
         FORMAT.write(&dir.join(FILE), &record)?;
         Ok(record)

@@ -194,7 +194,76 @@ fn persistent_volume_waits_for_the_controller_and_leaves_the_session_of_the_host
         assert!(ready.volumes["v"].is_device && ready.volumes["v"].path == Path::new("/dev/sdz"));
         world.volumes.tear_down("u1").await.unwrap();
         assert_eq!([calls("--login"), calls("--logout")], [1, 0]);
+        assert_eq!(fs::read_to_string("/sys/block/sdz/device/delete").unwrap(), "");
         assert!(world.volumes.in_use().borrow().is_empty());
+        world.end().await;
+    });
+}
+
+#[test]
+fn other_description_of_a_used_lun_is_refused_until_it_is_free() {
+    isolated(async {
+        let world = Fixture::new();
+        let Some(_lun) = target(&world) else { return };
+        world.volumes.set_up(&inline("u1", source())).await.unwrap();
+        let mut other = source();
+        other["initiatorName"] = json!("iqn.2020-01.com.example:node");
+        let other = inline("u2", other);
+        let passwords = calls("auth.password");
+        let error = world.volumes.set_up(&other).await.unwrap_err().to_string();
+        assert!(error.contains("the same values"), "{error}");
+        assert_eq!(calls("auth.password"), passwords);
+        world.volumes.tear_down("u1").await.unwrap();
+        world.volumes.set_up(&other).await.unwrap();
+        world.volumes.tear_down("u2").await.unwrap();
+        world.end().await;
+    });
+}
+
+#[test]
+fn writer_is_refused_until_the_readers_that_came_first_are_gone() {
+    isolated(async {
+        let world = Fixture::new();
+        let Some(_lun) = target(&world) else { return };
+        run("mkfs.ext4", &["-q"], Path::new("/dev/sdz"));
+        let mut read_only = source();
+        read_only["readOnly"] = json!(true);
+        world.volumes.set_up(&inline("u1", read_only)).await.unwrap();
+        let writer = inline("u2", source());
+        let error = world.volumes.set_up(&writer).await.unwrap_err().to_string();
+        assert!(error.contains("is mounted read-only"), "{error}");
+        world.volumes.tear_down("u1").await.unwrap();
+        let ready = world.volumes.set_up(&writer).await.unwrap();
+        fs::write(ready.volumes["v"].path.join("file"), "").unwrap();
+        world.volumes.tear_down("u2").await.unwrap();
+        world.end().await;
+    });
+}
+
+#[test]
+fn dead_target_does_not_hold_up_the_teardown_of_another() {
+    isolated(async {
+        let world = Fixture::new();
+        let Some(_lun) = target(&world) else { return };
+        world.volumes.set_up(&inline("u1", source())).await.unwrap();
+        let mut dead = source();
+        dead["iqn"] = json!("iqn.2020-01.com.example:dead");
+        let stuck = inline("u2", dead);
+        let tearing_down = tokio::time::timeout(Duration::from_secs(20), async {
+            while calls("--login") < 2 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            world.volumes.tear_down("u1").await.unwrap();
+        });
+        let releasing = async {
+            let torn_down = tearing_down.await;
+            fs::write(Path::new(MOCKS).join("released"), "").unwrap();
+            torn_down
+        };
+        let (set_up, torn_down) = tokio::join!(world.volumes.set_up(&stuck), releasing);
+        assert!(set_up.is_err() && torn_down.is_ok());
+        assert_eq!(calls("--logout"), 1);
+        world.volumes.tear_down("u2").await.unwrap();
         world.end().await;
     });
 }

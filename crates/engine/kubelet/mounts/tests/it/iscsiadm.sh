@@ -7,6 +7,10 @@ case "$*" in
 *"-o show")
     printf 'iface.iscsi_ifacename = default\niface.transport_name = tcp\niface.hwaddress = <empty>\n'
     ;;
+*:dead*--login)
+    while [ ! -e /dev/mocks/released ]; do sleep 0.1; done
+    exit 8
+    ;;
 *--login)
     grep -q 'node.session.auth.password -v right' /dev/mocks/calls || { echo authorization failure >&2; exit 24; }
     mkdir -p $session $connection /sys/class/iscsi_session /sys/class/scsi_host/host7 /dev/disk/by-path
