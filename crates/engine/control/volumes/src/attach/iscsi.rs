@@ -9,7 +9,7 @@ use super::plan::{Plan, View, Wanted, attached_events, multi_attach_event, repor
 
 const PLUGIN: &str = "kubernetes.io/iscsi/";
 /// Interval at which a node checks whether another has released a volume.
-const WAIT_MS: u64 = 2000;
+pub(super) const WAIT_MS: u64 = 2000;
 
 /// Returns the name of an iSCSI volume in `volumesInUse` and `volumesAttached`.
 pub(super) fn unique(volume: &PersistentVolume) -> Option<String> {

@@ -3,6 +3,7 @@
 //! Queue keys are nodes. There is a single worker, so that two nodes never attach the same exclusive volume
 //! concurrently.
 
+mod holds;
 mod iscsi;
 mod names;
 mod plan;
@@ -20,7 +21,9 @@ use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use self::holds::{Holds, holder};
 use self::plan::{Detach, Plan, UNMOUNT_MAX_MS, View, Wanted, in_use, is_out_of_service, runs_pods};
+use crate::binder::Binder;
 use crate::ephemeral;
 use crate::events::DedupRecorder;
 use crate::index::Index;
@@ -38,13 +41,17 @@ const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 pub(crate) struct AttachDetach {
     context: ControllerContext,
     objects: TypedClient,
+    /// Writes holds. Upstream's role of this controller cannot update PersistentVolumes.
+    binder: TypedClient,
     recorder: DedupRecorder,
     users: Arc<ClaimUsers>,
     attachments: Arc<Attachments>,
+    holds: Arc<Holds>,
     /// By node, the time since which each attachment has been unneeded. A new leader restarts these timers, which errs
     /// on the safe side.
     unwanted_since: Mutex<BTreeMap<Arc<str>, BTreeMap<String, u64>>>,
-    /// The iSCSI volumes of deleted Nodes, each with the time until which it counts as mounted there.
+    /// The iSCSI volumes of deleted Nodes, each with the time until which it counts as mounted there. This
+    /// outlasts a PersistentVolume that is deleted with its hold.
     abandoned: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -88,6 +95,12 @@ fn nodes_using(users: &ClaimUsers, claim: &Key, cache: &Cache) -> Vec<Key> {
 /// Returns whether a volume may be attached to several nodes. Without access modes, that is left to the driver.
 fn is_shared(volume: &PersistentVolume) -> bool {
     let modes = access_modes(volume);
+    // No driver keeps the nodes of a LUN from mounting it writable.
+    if let Some(source) = volume.spec.as_ref().and_then(|spec| spec.iscsi.as_ref()) {
+        return source.read_only == Some(true)
+            || modes.iter().any(|mode| mode == "ReadWriteMany")
+            || modes == ["ReadOnlyMany"];
+    }
     modes.is_empty()
         || modes
             .iter()
@@ -99,9 +112,11 @@ impl AttachDetach {
         Self {
             context: context.clone(),
             objects: context.client(Self::NAME),
+            binder: context.client(Binder::NAME),
             recorder: DedupRecorder::new(context.recorder(Self::NAME)),
             users: users.clone(),
             attachments: Attachments::follow(&context.cache),
+            holds: Holds::follow(&context.cache),
             unwanted_since: Mutex::default(),
             abandoned: Mutex::default(),
         }
@@ -139,10 +154,13 @@ impl AttachDetach {
         let mut nodes = cache.all::<Node>();
         nodes.retain(|node| iscsi::attached(node).any(|attached| *attached == unique));
         let now = self.context.now_unix_ms();
+        let is_abandoned = self.holds.is_abandoned(&unique, cache);
         let mut abandoned = self.abandoned.lock();
         abandoned.retain(|_, until| *until > now);
         let names = nodes.iter().map(|node| name(&node.metadata).to_owned());
-        names.chain(abandoned.contains_key(&unique).then(String::new)).collect()
+        names
+            .chain((is_abandoned || abandoned.contains_key(&unique)).then(String::new))
+            .collect()
     }
 
     /// If an exclusive volume is attached to another node, returns the Pods that use it there.
@@ -229,6 +247,7 @@ impl AttachDetach {
         };
         let mut plan = view.plan(now);
         view.plan_iscsi(&luns, now, &mut plan);
+        self.holds.plan(&view, &luns, cache, now, &mut plan);
         let unwanted = std::mem::take(&mut plan.unwanted_since);
         if !unwanted.is_empty() {
             self.unwanted_since.lock().insert(key.name.clone(), unwanted);
@@ -348,11 +367,16 @@ impl Reconciler for AttachDetach {
         let users = self.users.clone();
         on.watches::<PersistentVolume>(move |change, cache| {
             let claim = |volume: &Option<Arc<PersistentVolume>>| volume.as_deref().and_then(claim_ref).cloned();
-            if claim(&change.before) == claim(&change.after) {
+            let held = [&change.before, &change.after].map(|volume| volume.as_deref().and_then(holder));
+            if claim(&change.before) == claim(&change.after) && held[0] == held[1] {
                 return Vec::new();
             }
             let claims = change.states().filter_map(|volume| claim_ref(volume)).map(referred);
-            claims.flat_map(|claim| nodes_using(&users, &claim, cache)).collect()
+            let holders = held.into_iter().flatten().map(|(node, _)| Key::new("", node));
+            claims
+                .flat_map(|claim| nodes_using(&users, &claim, cache))
+                .chain(holders)
+                .collect()
         });
         let users = self.users.clone();
         on.watches::<CSIDriver>(move |change, cache| {
@@ -381,6 +405,9 @@ impl Reconciler for AttachDetach {
         self.check_readable(key)?;
         let now = self.context.now_unix_ms();
         let plan = self.plan(key, now);
+        for volume in &plan.hold {
+            self.binder.replace(volume).await?;
+        }
         if let Some(attached) = &plan.attached {
             let attached = if attached.is_empty() {
                 Value::Null
@@ -392,7 +419,8 @@ impl Reconciler for AttachDetach {
                 patch["metadata"] = json!({"resourceVersion": node.metadata.resource_version});
             }
             match self.objects.merge::<Node>(key, "status", &patch).await {
-                Err(error) if error.is_not_found() => {}
+                // The deletion queues the node again. Its holds stay.
+                Err(error) if error.is_not_found() => return Ok(Requeue::OnChange),
                 done => drop(done?),
             }
         }
@@ -401,6 +429,9 @@ impl Reconciler for AttachDetach {
         }
         self.detach(key, plan.detach).await?;
         self.attach(plan.attach).await?;
+        for volume in &plan.release {
+            self.binder.replace(volume).await?;
+        }
         Ok(plan.again_ms.map_or(Requeue::OnChange, |wait| {
             Requeue::After(Duration::from_millis(wait.max(1)))
         }))

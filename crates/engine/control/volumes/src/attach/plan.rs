@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_controller_runtime::{EventKind, reference};
-use k8s_openapi::api::core::v1::{AttachedVolume, Node, Pod};
+use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use revoada_core::health::Cause;
@@ -57,6 +57,10 @@ pub(super) struct Plan {
     pub attached: Option<Vec<AttachedVolume>>,
     /// True if `attached` may be written only if the Node is unchanged.
     pub is_conditional: bool,
+    /// iSCSI volumes with this node as their new holder. Must be written before `attached`.
+    pub hold: Vec<PersistentVolume>,
+    /// iSCSI volumes without their holder. Must be written after `attached`.
+    pub release: Vec<PersistentVolume>,
     pub detach: Vec<Detach>,
     pub attach: Vec<VolumeAttachment>,
     pub events: Vec<PlannedEvent>,

@@ -83,7 +83,7 @@ async fn an_iscsi_volume_is_attached_to_one_node_at_a_time() {
         world.patch(&format!("/api/v1/nodes/{name}/status"), ready).await;
     }
     let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {
-        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "storageClassName": "manual",
+        "accessModes": ["ReadWriteOnce", "ReadOnlyMany"], "capacity": {"storage": "1Gi"}, "storageClassName": "manual",
         "iscsi": {"targetPortal": "192.0.2.1", "iqn": "iqn.2020-01.com.example:a", "lun": 1}}});
     world.create(VOLUMES, volume).await;
     world.create(CLAIMS, claim("c", Some("manual"))).await;
@@ -108,7 +108,22 @@ async fn an_iscsi_volume_is_attached_to_one_node_at_a_time() {
     delete(&world, "/api/v1/nodes/n2").await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!has(&world.get("/api/v1/nodes/n1").await.expect("the node")));
+    // A new leader knows that too.
+    running.stop().await;
+    let running = world.run(2, engenho_volumes::add);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(!has(&world.get("/api/v1/nodes/n1").await.expect("the node")));
     world.clock.0.fetch_add(360_000, Ordering::SeqCst);
     world.wait_for("/api/v1/nodes/n1", "the first node again", has).await;
+
+    world.idle().await;
+    let path = format!("{VOLUMES}/v");
+    let holder = |volume: &Value| volume["metadata"]["annotations"]["engenho.io/attached-to"].clone();
+    let held = holder(&world.get(&path).await.expect("the volume"));
+    assert!(held.as_str().is_some_and(|held| held.starts_with("n1/")), "{held}");
+    delete(&world, &format!("{PODS}/c")).await;
+    world
+        .wait_for(&path, "the release", |volume| holder(volume).is_null())
+        .await;
     running.stop().await;
 }
