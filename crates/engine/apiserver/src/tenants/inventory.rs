@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
 use engenho_features::KubernetesVersion;
-use engenho_podsecurity::{Level, LevelVersion};
+use engenho_podsecurity::LevelVersion;
 use serde_json::Value;
 
 use super::plan::{self, Limits, Reach, TOKEN_TYPE};
@@ -166,7 +166,8 @@ impl<'a> Inventory<'a> {
                 let pod = stored.pointer(pointer).unwrap_or(&Value::Null);
                 let host = limits.of_host(pod);
                 // Pod Security refuses the pods of such a template to everyone.
-                let is_refused = plural != "pods" && host.is_some() && enforced.level != Level::Privileged;
+                let is_refused =
+                    plural != "pods" && matches!(&host, Some(Reach::Host(broken, _)) if broken.level <= enforced.level);
                 let workload = Arc::new(Workload {
                     standard: standard.clone(),
                     name: format!("{plural}/{}", object::name(&stored)),
