@@ -110,6 +110,7 @@ async fn an_iscsi_volume_is_attached_to_one_node_at_a_time() {
     assert!(!has(&world.get("/api/v1/nodes/n1").await.expect("the node")));
     // A new leader knows that too.
     running.stop().await;
+    world.consensus.set_term(2);
     let running = world.run(2, engenho_volumes::add);
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!has(&world.get("/api/v1/nodes/n1").await.expect("the node")));
