@@ -71,7 +71,7 @@ pub struct Options {
     pub admission: Plugins,
     /// The range of Services' node ports.
     pub node_ports: RangeInclusive<u16>,
-    /// Ports that are never picked as node ports, because members listen there and nodes would not forward them.
+    /// Ports that are never picked as node ports and that no tenant may request, because members listen there.
     pub member_ports: Vec<u16>,
     /// Upper bound of the `timeout` parameter, and its default.
     pub request_timeout: Duration,
@@ -116,6 +116,16 @@ impl Options {
             max_in_flight: None,
             token_lifetime_s_max: None,
             jwks_uri: None,
+        }
+    }
+
+    /// Returns the node ports that are picked first, and that a tenant may have. If the range reaches below the default
+    /// one, these are only the ports in both, because Gateways usually listen on the others.
+    pub fn usual_node_ports(&self) -> RangeInclusive<u16> {
+        let first = *NODE_PORTS.start();
+        match *self.node_ports.start() < first && self.node_ports.contains(&first) {
+            true => first..=*self.node_ports.end().min(NODE_PORTS.end()),
+            false => self.node_ports.clone(),
         }
     }
 }

@@ -210,16 +210,19 @@ impl World {
 
     /// Creates a cluster that also serves these kinds and plugins.
     pub fn with_extensions(nodes: Vec<MemberInfo>, extensions: engenho_apiserver::extension::Extensions) -> Self {
-        let options = Options {
-            extensions,
-            ..Options::new(Features::V1_34)
-        };
-        Self::with_options(nodes, options)
+        Self::with_changed_options(nodes, |options| options.extensions = extensions)
     }
 
     /// Creates a cluster with this Kubernetes version and these feature gates.
     pub fn with_features(nodes: Vec<MemberInfo>, features: Features) -> Self {
         let options = Options::new(features);
+        Self::with_options(nodes, options)
+    }
+
+    /// Creates a cluster whose API server has the default options after `change`.
+    pub fn with_changed_options(nodes: Vec<MemberInfo>, change: impl FnOnce(&mut Options)) -> Self {
+        let mut options = Options::new(Features::V1_34);
+        change(&mut options);
         Self::with_options(nodes, options)
     }
 

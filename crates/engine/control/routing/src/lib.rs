@@ -57,3 +57,4 @@ pub use self::member_report::{MemberReport, MemberReports};
 pub use self::missing_grants::missing_grants;
 pub use self::stored::{StoredRoutes, StoredSetup};
 pub use self::translate::annotations::check_annotations;
+pub use self::translate::attachments::WEB_PORTS;

@@ -4,12 +4,25 @@ use std::sync::Arc;
 
 use engenho_apiserver::{Deps, EncryptionPolicy, NoHeartbeats, Options, StoreAuthorizer};
 use engenho_catalog::discovery::ServerAddress;
+use engenho_control::Component;
 use engenho_features::Features;
 use engenho_store::StoreClient;
 use revoada_core::MemberId;
 use revoada_core::env::{Clock, Entropy};
 
 use super::ApiServerConfig;
+
+/// The preferred port of volume replication, `engenho_volume_agent::PORT`. This crate does not depend on that one.
+const REPLICATION_PORT: u16 = 10_271;
+
+/// Returns the ports on which members listen by default, or once objects ask for it.
+fn member_ports(api_port: u16) -> Vec<u16> {
+    let usual = crate::ports::usual_ports();
+    let metrics = [Component::ControllerManager, Component::Scheduler, Component::Etcd].map(Component::port);
+    let on_demand = metrics.into_iter().chain(engenho_routing::WEB_PORTS);
+    let ports = usual.tcp.into_iter().chain(usual.udp).chain(on_demand);
+    ports.chain([REPLICATION_PORT, api_port]).collect()
+}
 
 impl ApiServerConfig {
     /// Returns the dependencies of an API server on `store`. The caller adds what comes from a cluster: heartbeats, the
@@ -23,8 +36,6 @@ impl ApiServerConfig {
         entropy: Arc<dyn Entropy>,
     ) -> Deps {
         let authorizer = StoreAuthorizer::new(Arc::clone(&store.store), self.authorizers, features);
-        let usual = crate::ports::usual_ports();
-        let member_ports = usual.tcp.into_iter().chain(usual.udp).chain([self.address.port()]);
         Deps {
             store,
             clock,
@@ -43,7 +54,7 @@ impl ApiServerConfig {
             options: Options {
                 advertised_port: self.address.port(),
                 node_ports: self.node_ports,
-                member_ports: member_ports.collect(),
+                member_ports: member_ports(self.address.port()),
                 without_metrics_api: self.without_metrics_api,
                 without_token_extension: self.without_token_extension,
                 extensions: self.extensions,
@@ -55,6 +66,19 @@ impl ApiServerConfig {
                 }],
                 ..Options::new(features)
             },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_ports_include_those_that_open_on_demand() {
+        let ports = member_ports(6_443);
+        for port in [80, 443, 2_381, 6_443, 10_250, 10_257, 10_259, 10_271] {
+            assert!(ports.contains(&port), "{port}");
         }
     }
 }

@@ -134,6 +134,8 @@ pub(crate) struct Allocator<'a> {
     is_port_used: Vec<bool>,
     /// The range from which free node ports come.
     pub ports: RangeInclusive<u16>,
+    /// The part of `ports` that is used up first.
+    pub usual_ports: RangeInclusive<u16>,
     /// The node ports that may be requested.
     pub allowed_ports: RangeInclusive<u16>,
     /// The node ports that are allocated only on request.
@@ -161,6 +163,7 @@ impl<'a> Allocator<'a> {
             freed: BTreeSet::new(),
             is_port_used: Vec::new(),
             ports: NODE_PORTS,
+            usual_ports: NODE_PORTS,
             allowed_ports: NODE_PORTS,
             skipped_ports: &[],
         }
@@ -286,12 +289,14 @@ impl<'a> Allocator<'a> {
     /// Allocates a free node port.
     pub(crate) fn any_port(&mut self) -> Result<u16, AllocationError> {
         let (first, count) = (*self.ports.start(), self.ports.len());
-        let (start, size) = (u128::from(first), count as u128);
+        let (start, size) = (u128::from(*self.usual_ports.start()), self.usual_ports.len() as u128);
         // The static band is left to explicitly requested ports until the rest is full.
         let band = if size <= 16 { 0 } else { (size / 32).clamp(16, 128) };
         let (middle, end) = (start + band, start + size);
         self.is_port_used.resize(count, false);
-        for part in [middle..end, start..middle].into_iter().filter(|part| !part.is_empty()) {
+        let lowest = u128::from(first);
+        let parts = [middle..end, start..middle, end..lowest + count as u128, lowest..start];
+        for part in parts.into_iter().filter(|part| !part.is_empty()) {
             for port in from_random_offset(part, self.entropy).filter_map(|port| u16::try_from(port).ok()) {
                 let is_used = &mut self.is_port_used[usize::from(port - first)];
                 if !std::mem::replace(is_used, true) && !self.skipped_ports.contains(&port) && self.port(port).is_ok() {

@@ -67,6 +67,7 @@ fn allocator<'a>(context: &'a Context, owner: (&'a str, &'a str), ranges: Vec<Ra
         context.now(),
     );
     allocator.ports = context.server.deps.options.node_ports.clone();
+    allocator.usual_ports = context.server.deps.options.usual_node_ports();
     allocator.allowed_ports = allocator.ports.clone();
     allocator.skipped_ports = &context.server.deps.options.member_ports;
     allocator

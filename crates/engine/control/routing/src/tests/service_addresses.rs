@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::pod_grants;
 use engenho_apiserver::extension::Extensions;
-use engenho_apiserver::{Identity, body, bootstrap, grants};
+use engenho_apiserver::{Identity, Options, body, bootstrap, grants};
 use engenho_controller_testing::World;
 use serde_json::{Value, json};
 
@@ -25,13 +25,20 @@ fn service(name: &str, spec: Value) -> Value {
 
 /// Returns a cluster in which each of `edit`, `admin` and `all` is a user with that role in `team`.
 pub(crate) async fn cluster() -> World {
+    cluster_with(|_| {}).await
+}
+
+async fn cluster_with(change: impl FnOnce(&mut Options)) -> World {
     let mut extensions = Extensions::default();
     let has_load_balancer = true;
     extensions
         .admitters
         .push(Arc::new(ServiceAddresses { has_load_balancer }));
     extensions.admitters.push(Arc::new(crate::hostless::HostlessRules));
-    let world = World::with_extensions(Vec::new(), extensions);
+    let world = World::with_changed_options(Vec::new(), |options| {
+        options.extensions = extensions;
+        change(options);
+    });
     bootstrap(&world.api, None).await.unwrap();
     for name in ["team", "bank"] {
         let namespace = json!({"metadata": {"name": name}});
@@ -356,5 +363,33 @@ async fn choice_of_the_built_in_balancer_hides_no_request_to_the_administrators(
         sent["metadata"]["annotations"] = json!({built_in: "true", "kube-vip.io/loadbalancerIPs": address});
         let message = send_as(&world, "edit", "POST", &path, sent.clone()).await;
         assert_outcome(&message, expected, &sent);
+    }
+}
+
+#[tokio::test]
+async fn tenant_gets_no_new_node_port_of_members_or_gateways() {
+    const REFUSED: &str = "only an administrator may give a Service the node port";
+    let world = cluster_with(|options| {
+        options.node_ports = 80..=40_000;
+        options.member_ports = vec![443, 31_000];
+    })
+    .await;
+    let with_port = |port: u16| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
+    let mut checked = balanced(80);
+    checked["loadBalancerClass"] = "a.test/b".into();
+    checked["externalTrafficPolicy"] = "Local".into();
+    checked["healthCheckNodePort"] = 443.into();
+    let mut cases = vec![(checked, REFUSED), (with_port(30_000), "")];
+    cases.extend([443, 8_443, 31_000, 32_768].map(|port| (with_port(port), REFUSED)));
+    // Each pick is one that she may have.
+    let many = Vec::from_iter((1..=50).map(|port| json!({"name": format!("p{port}"), "port": port})));
+    cases.push((json!({"type": "NodePort", "ports": many}), ""));
+    check_creations(&world, &cases).await;
+
+    let services = format!("{TEAM}/services");
+    world.create(&services, service("given", with_port(443))).await;
+    for (patch, expected) in [(annotated("a", "b"), ""), (json!({"spec": with_port(80)}), REFUSED)] {
+        let message = send_as(&world, "edit", "PATCH", &format!("{services}/given"), patch.clone()).await;
+        assert_outcome(&message, expected, &patch);
     }
 }

@@ -18,7 +18,7 @@ use crate::api::{Id, Kind};
 use crate::names::SYSTEM;
 
 /// The ports on which a CA validates a name, and to which browsers send its cookies.
-const WEB_PORTS: [u16; 2] = [80, 443];
+pub const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// The listeners of all Gateways by their ids.
 pub(crate) type Listeners<'a> = BTreeMap<&'a str, (&'a Gateway, &'a Listener)>;

@@ -7,7 +7,7 @@
 mod admission;
 pub(crate) mod annotations;
 mod assemble;
-mod attachments;
+pub(crate) mod attachments;
 mod backends;
 pub(crate) mod budget;
 mod closure;

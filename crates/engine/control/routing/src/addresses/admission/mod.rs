@@ -18,7 +18,7 @@ use engenho_apiserver::{Status, object};
 use engenho_endpoints::{ADDRESS_SETTINGS, NODE_BALANCER_ANNOTATION, NODE_BALANCER_CLASS, POOL_KEY};
 use serde_json::Value;
 
-use self::plan::{Address, Addresses, Balancer, Exposure, GRANT, Granted, Refusal, Source};
+use self::plan::{Address, Addresses, Balancer, Exposure, GRANT, Granted, Refusal, Source, node_ports};
 use super::{ADDRESS_ANNOTATION, LEASE_PREFIX, OWNER_ANNOTATION, SHARERS_ANNOTATION};
 use crate::names::SYSTEM;
 
@@ -73,6 +73,21 @@ impl ServiceAddresses {
             }
             Ok(exposure)
         };
+        // A node port wins over a Gateway's listener.
+        let options = server.options();
+        let usual = options.usual_node_ports();
+        let is_kept = |port: &u16| options.member_ports.contains(port) || !usual.contains(port);
+        let kept = node_ports(new).difference(&node_ports(old)).copied().find(is_kept);
+        if let Some(port) = kept
+            && is_tenant(write).await?
+        {
+            return Ok(Some(format!(
+                "only an administrator may give a Service the node port {port}, because members or Gateways may listen \
+                 there; leave the port out, or choose another from {} to {}",
+                usual.start(),
+                usual.end()
+            )));
+        }
         let added = Vec::from_iter(exposure(new)?.beyond(&exposure(old)?).take(FRONTENDS_MAX + 1));
         if added.is_empty() || !is_tenant(write).await? {
             return Ok(None);

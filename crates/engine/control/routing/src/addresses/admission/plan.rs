@@ -55,6 +55,14 @@ impl Port {
     }
 }
 
+/// Returns a Service's node ports, including that of its health check.
+pub(crate) fn node_ports(service: &Value) -> BTreeSet<u16> {
+    let spec = &service["spec"];
+    let ports = items(&spec["ports"]).iter().map(|port| Port::of(port, "nodePort"));
+    let all = ports.chain([Port::of(spec, "healthCheckNodePort")]);
+    all.flatten().map(|port| port.number).collect()
+}
+
 /// An address and a port, written as `192.0.2.1:80/TCP` or `nodes:80/TCP`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Frontend {
