@@ -4,7 +4,7 @@
 //! A cluster that was created below format level 5 records nothing until it leaves 1.34.
 
 use anyhow::{Context, Result, bail, ensure};
-use engenho_features::{Features, GateOverrides, KubernetesVersion};
+use engenho_features::{Feature, Features, GateOverrides, KubernetesVersion};
 use revoada::MembershipView;
 use revoada_core::chain::{ApplicationConfig, Block};
 use revoada_core::format;
@@ -174,6 +174,30 @@ impl ClusterSettings {
     }
 }
 
+/// The gates that release 0.4.0 cannot switch.
+const GATES_OF_LEVEL_7: &[Feature] = &[
+    Feature::AllowUnsafeMalformedObjectDeletion,
+    Feature::ClusterTrustBundle,
+    Feature::ClusterTrustBundleProjection,
+    Feature::DRADeviceTaintRules,
+    Feature::ExcludeAdmissionWebhookVirtualResources,
+    Feature::HPAGeneration,
+    Feature::HPAScaleToZero,
+    Feature::KubeletInUserNamespace,
+    Feature::ManifestBasedAdmissionControlConfig,
+    Feature::MaxUnavailableStatefulSet,
+    Feature::MemoryQoS,
+    Feature::PersistentVolumeClaimUnusedSinceTime,
+    Feature::PodCertificateRequest,
+    Feature::PodLevelResourcesFixDefaulting,
+    Feature::PodLevelResourcesFixKubeletQOSClass,
+    Feature::PodsAPI,
+    Feature::StorageCapacityScoring,
+    Feature::StorageVersionMigrator,
+    Feature::VolumeLimitScaling,
+    Feature::WatchListCompression,
+];
+
 /// The settings in a member's flags. Those that it leaves out are inherited from the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct RequestedSettings {
@@ -202,6 +226,14 @@ impl RequestedSettings {
     /// Returns the settings of a cluster that is created at format level `level`.
     pub fn for_new_cluster(&self, level: u32) -> Result<ClusterSettings> {
         check_new_level(level)?;
+        if !revoada_core::format::has_custody(level)
+            && let Some((gate, _)) = self.gates.iter().find(|(gate, _)| GATES_OF_LEVEL_7.contains(gate))
+        {
+            bail!(
+                "the feature gate {gate:?} needs format level 7, and cannot be set after `engenho upgrade finalize`: \
+                 remove it or --format-level"
+            );
+        }
         let defaults = ClusterSettings::default();
         let version = self.version.unwrap_or(KubernetesVersion::DEFAULT);
         let features = match Features::with_gates(version, &self.gates) {
@@ -342,5 +374,17 @@ mod tests {
         for text in ["1.35", "1.36.99", "vv1.36", ""] {
             assert!(parse_version(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn gate_that_0_4_0_cannot_switch_needs_level_7() {
+        let with = |gates: &str| RequestedSettings {
+            gates: gates.parse().unwrap(),
+            ..RequestedSettings::default()
+        };
+        let error = with("HPAScaleToZero=true").for_new_cluster(6).unwrap_err();
+        assert!(error.to_string().contains("HPAScaleToZero needs format level 7"));
+        with("HPAScaleToZero=true").for_new_cluster(7).unwrap();
+        with("EnvFiles=false").for_new_cluster(6).unwrap();
     }
 }

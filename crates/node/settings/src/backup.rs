@@ -57,9 +57,6 @@ fn location(record: &Record) -> Option<&String> {
 /// Returns the reason that `edits` must not lead from `before` to `after`, if there is one.
 pub(crate) fn obstacle(edits: &Edits, before: &Record, after: &Record) -> Option<String> {
     let location = location(after)?;
-    if !after.complete {
-        return Some("backup needs format level 7: run `engenho upgrade finalize` first".to_owned());
-    }
     if has_destination(before, location) && before.value(PASSPHRASE).is_some() && after.value(PASSPHRASE).is_none() {
         return Some(format!(
             "{PASSPHRASE} opens the recovery points in {location}: run `engenho config unset backup` first"
@@ -259,12 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_needs_the_level_stored_credentials_and_agreeing_members() {
-        assert!(
-            edit(&mut Record::default(), "backup=/a")
-                .unwrap_err()
-                .contains("finalize")
-        );
+    fn backup_needs_stored_credentials_and_agreeing_members() {
         let mut record = complete();
         assert!(edit(&mut record, "backup=s3://b").unwrap_err().contains(S3_CREDENTIALS));
         record.exceptions.insert(REPOSITORY.to_owned(), [(MEMBER, None)].into());

@@ -13,6 +13,7 @@ pub mod document;
 pub mod flags;
 mod follower;
 pub mod keys;
+mod level;
 mod local;
 mod merge;
 pub mod overlay;

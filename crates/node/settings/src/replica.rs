@@ -29,7 +29,7 @@ use super::document::Document;
 use super::merge::Base;
 use super::record::{Author, Edits, Record, Stamp};
 use super::wire::Written;
-use super::{backup, failed, failure, keys, restart};
+use super::{backup, failed, failure, keys, level, restart};
 
 /// The calls with which any member follows the settings.
 #[derive(Serialize, Deserialize)]
@@ -541,7 +541,7 @@ fn validate(base: &Base, edits: &Edits, before: &Record, after: &Record) -> Resu
             checked.map_err(|error| invalid(format!("invalid {name}: {error:#}")))?;
         }
     }
-    if let Some(message) = backup::obstacle(edits, before, after) {
+    if let Some(message) = level::obstacle(edits, after).or_else(|| backup::obstacle(edits, before, after)) {
         return Err(failure(FailureKind::Refused, message));
     }
     match base.validate(&after.values()) {

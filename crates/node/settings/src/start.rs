@@ -75,8 +75,10 @@ impl Started {
             check_files(config, &issuer)?;
             first = Record::seed(&seeds(&own_values)?, key.member_id());
             first.complete = founding_level.is_some_and(format::has_custody);
-            if !first.complete && own_values.contains_key(keys::BACKUP) {
-                return Err(unstorable(keys::BACKUP, "it needs format level 7").into());
+            for (name, value) in first.values().iter().filter(|_| !first.complete) {
+                if let Some(part) = super::level::newer_part(name, value) {
+                    return Err(unstorable(name, &format!("{part} needs format level 7")).into());
+                }
             }
         }
         let in_use = InUse::of(cached.as_ref().map_or(&first, |(record, _)| record), &own_values);
