@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_backup::Manifest;
-use engenho_volume_backup::Writer;
+use engenho_store::Store;
 use engenho_volume_backup::cluster::rounds::{ClaimOutcome, Points, Round};
+use engenho_volume_backup::{Epoch, Writer};
 use foundation::{Wait, file};
 use futures_util::future::BoxFuture;
 use revoada::calls::Deferred;
@@ -40,7 +41,10 @@ pub(crate) struct Begun {
     images: KnownImages,
 }
 
-struct Rounds(Deferred<RecoveryPoints>);
+/// Returns the time of the restore that pauses an epoch's backups into the repository with an ID.
+type PausedSince = fn(&Store, &Epoch, &str) -> Option<u64>;
+
+struct Rounds(Deferred<RecoveryPoints>, PausedSince);
 
 async fn started(points: Deferred<RecoveryPoints>) -> Result<Arc<RecoveryPoints>> {
     let wait = Wait::new("the start of this member", START_DEADLINE);
@@ -49,6 +53,18 @@ async fn started(points: Deferred<RecoveryPoints>) -> Result<Arc<RecoveryPoints>
 }
 
 impl Points for Rounds {
+    fn paused_since_ms(&self) -> BoxFuture<'static, Option<u64>> {
+        let points = started(Arc::clone(&self.0));
+        let paused_since = self.1;
+        // The round reports these errors, and still cannot write to a repository that another epoch holds.
+        Box::pin(async move {
+            let points = points.await.ok()?;
+            let repository_id = points.access().await.ok()?.repository_id;
+            let client = points.store().ok()?;
+            paused_since(&client.store, &points.setup.host.epoch(), &repository_id)
+        })
+    }
+
     fn begin(&self, _: Round) -> BoxFuture<'static, Result<String>> {
         let points = started(Arc::clone(&self.0));
         Box::pin(async move { points.await?.begin().await })
@@ -105,8 +121,8 @@ async fn remove(dir: PathBuf) -> Result<()> {
 
 impl RecoveryPoints {
     /// Returns the scheduler's handle of a service that may start after it.
-    pub fn for_rounds(points: &Deferred<Self>) -> Arc<dyn Points> {
-        Arc::new(Rounds(Arc::clone(points)))
+    pub fn for_rounds(points: &Deferred<Self>, paused_since: PausedSince) -> Arc<dyn Points> {
+        Arc::new(Rounds(Arc::clone(points), paused_since))
     }
 
     fn scratch(&self) -> PathBuf {

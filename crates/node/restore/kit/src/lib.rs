@@ -22,3 +22,4 @@ mod record;
 
 pub use self::command::{Plan, Restored};
 pub use self::member::{Gates, Restorer};
+pub use self::record::backups_paused_since_ms;

@@ -154,6 +154,14 @@ pub(crate) fn read<T: DeserializeOwned>(store: &Store, key: &str) -> Result<Opti
     store.get(key.as_bytes()).as_ref().map(decode).transpose()
 }
 
+/// Returns the time of the restore that began `epoch`, until it has taken over the repository with this ID.
+pub fn backups_paused_since_ms(store: &Store, epoch: &Epoch, repository_id: &str) -> Option<u64> {
+    let record = read::<Record>(store, &record_key()).ok()??.value;
+    let is_paused =
+        record.take_over != TakeOver::Settled && record.epoch == *epoch && record.repository_id == repository_id;
+    is_paused.then_some(record.started_ms.max(record.point_ms))
+}
+
 pub(crate) fn parts(store: &Store) -> Result<Vec<Read<Part>>> {
     let stored = store.range(&RangeRequest::new(KeyRange::prefix(parts_prefix())))?;
     stored.kvs.iter().map(decode).collect()

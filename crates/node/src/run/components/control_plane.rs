@@ -137,7 +137,8 @@ impl ControlPlane {
         let volumes = has_volumes.then(|| cx.member.clone());
         let helm = config.helm.clone();
         let backups = config.volume_backups.clone();
-        let rounds = engenho_points::RecoveryPoints::for_rounds(&calls.points);
+        let rounds =
+            engenho_points::RecoveryPoints::for_rounds(&calls.points, engenho_restore_kit::backups_paused_since_ms);
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
             engenho_import_target::add_webhook_controller(manager);

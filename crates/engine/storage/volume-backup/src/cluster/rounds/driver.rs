@@ -22,6 +22,8 @@ use crate::ClaimName;
 
 /// Longest sleep. It bounds the effect of a step of the clock.
 const SLEEP_MS_MAX: u64 = 600_000;
+/// Time between two looks at a pause of backups.
+const PAUSE_POLL: Duration = Duration::from_secs(30);
 
 pub(in crate::cluster) struct Driver {
     context: ControllerContext,
@@ -140,15 +142,20 @@ impl Reconciler for Driver {
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
+        let paused_since_ms = self.points.paused_since_ms().await;
         let Some(namespace) = self.context.cache.get::<Namespace>(&Key::new("", NAMESPACE)) else {
             return Ok(Requeue::OnChange);
         };
         let requested = namespace.annotations().get(REQUEST);
         let requested = requested.and_then(|text| text.parse().ok()).unwrap_or_default();
-        let mut status = match self
-            .rules
-            .start(Status::of(&namespace), requested, self.context.now_unix_ms())
-        {
+        let mut status = Status::of(&namespace);
+        if paused_since_ms.is_some_and(|restored_ms| plan::pause(&mut status, requested, restored_ms)) {
+            if status != Status::of(&namespace) {
+                self.store(&status).await?;
+            }
+            return Ok(Requeue::After(PAUSE_POLL));
+        }
+        let mut status = match self.rules.start(status, requested, self.context.now_unix_ms()) {
             Ok(status) => status,
             Err(left_ms) => return Ok(Requeue::After(Duration::from_millis(left_ms.min(SLEEP_MS_MAX)))),
         };

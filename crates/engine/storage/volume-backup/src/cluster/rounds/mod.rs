@@ -27,6 +27,8 @@ const REQUEST: &str = "engenho.io/backup-request";
 
 /// The writer of recovery points. Its futures are dropped when the leader's term ends, and at the time limit of a backup.
 pub trait Points: Send + Sync {
+    /// Returns the time of the cluster's restore, while that pauses backups.
+    fn paused_since_ms(&self) -> BoxFuture<'static, Option<u64>>;
     /// Opens or creates the repository, saves the cluster's state, and returns the repository's ID. A new leader repeats
     /// this for an unfinished round.
     fn begin(&self, round: Round) -> BoxFuture<'static, Result<String>>;
@@ -158,6 +160,11 @@ impl Status {
         let text = namespace.annotations().get(ANNOTATION);
         text.and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default()
+    }
+
+    /// Returns whether the round with this number, which was asked for, has yet to end.
+    fn owes(&self, requested: u64) -> bool {
+        requested > self.last.as_ref().map_or(0, |last| last.round.number) && requested <= self.next_number()
     }
 
     /// Returns the number of the next round to start.

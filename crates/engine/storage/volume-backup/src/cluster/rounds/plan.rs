@@ -40,7 +40,7 @@ impl Rules {
         let resumed = status.running.as_ref().filter(is_recent).filter(|_| !has_moved);
         let number = resumed.map_or(status.next_number(), |running| running.round.number);
         let last = status.last.as_ref();
-        let is_requested = requested > last.map_or(0, |last| last.round.number) && requested <= status.next_number();
+        let is_requested = status.owes(requested);
         if let Some(last) = last.filter(|_| !has_moved && !is_requested && status.running.is_none()) {
             let interval_ms = self.interval_ms.unwrap_or(u64::MAX);
             let (from_ms, delay_ms) = match status.failures as usize {
@@ -157,6 +157,21 @@ impl Rules {
     }
 }
 
+/// Returns whether no round may run while a restore pauses backups: only one that was asked for since then may.
+///
+/// A point's state is saved during its round. That round is closed here, because it was the original cluster's.
+pub(super) fn pause(status: &mut Status, requested: u64, restored_ms: u64) -> bool {
+    if let Some(running) = status.running.take_if(|running| running.since_ms <= restored_ms) {
+        status.failures = 0;
+        status.last = Some(Ended {
+            round: running.round,
+            time_ms: running.round.started_ms,
+            ..Ended::default()
+        });
+    }
+    status.running.is_none() && !status.owes(requested)
+}
+
 /// Closes the running round, with the ID of its point or its error.
 pub(in crate::cluster) fn end(status: &mut Status, result: Result<String, String>, now_ms: u64) {
     status.failures = if result.is_ok() {
@@ -170,4 +185,27 @@ pub(in crate::cluster) fn end(status: &mut Status, result: Result<String, String
         error: result.as_ref().err().map(|error| api::shorten(error)),
         point: result.ok(),
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_request_starts_a_round_while_a_restore_pauses_backups() {
+        let rules = Rules {
+            location: "/backups".to_owned(),
+            interval_ms: Some(DAY_MS),
+            timeout_ms: DAY_MS,
+        };
+        let mut status = rules.start(Status::default(), 1, 10).unwrap();
+        assert!(pause(&mut status, 1, 20));
+        assert_eq!(status.running, None);
+        assert_eq!(status.last.as_ref().unwrap().error, None);
+        assert!(!pause(&mut status, 2, 20));
+        let mut status = rules.start(status, 2, 30).unwrap();
+        assert!(!pause(&mut status, 2, 20));
+        end(&mut status, Err("held".to_owned()), 40);
+        assert!(pause(&mut status, 2, 20));
+    }
 }
