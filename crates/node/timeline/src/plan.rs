@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engenho_apimachinery::time;
 use engenho_history::api::{Entry, FieldChange, ObjectRef, Verb};
 use engenho_host::chain_text::{ChainNames, describe_event};
+use engenho_import_plan::{Resource, RestoreRules};
 use foundation::ordered::Order;
 use revoada_core::chain::{AccessChange, Block, Event};
 use serde_json::Value;
@@ -91,12 +92,27 @@ fn change_line(change: &FieldChange) -> String {
     }
 }
 
-/// Returns the command that restores an object, unless its name would need more than plain quotes.
+/// Returns whether `engenho restore` refuses an object's kind.
+fn is_transient(object: &ObjectRef) -> bool {
+    let (plural, group) = object
+        .resource
+        .split_once('.')
+        .unwrap_or((object.resource.as_str(), ""));
+    RestoreRules::is_transient(&Resource {
+        group: group.to_owned(),
+        version: String::new(),
+        plural: plural.to_owned(),
+        kind: object.kind.clone(),
+        namespaced: !object.namespace.is_empty(),
+    })
+}
+
+/// Returns the command that restores an object, unless that is refused, or its name would need more than plain quotes.
 fn undo(object: &ObjectRef, time_ms: u64) -> Option<String> {
     let ObjectRef { name, namespace, .. } = object;
     let is_plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "-.:_@".contains(c));
     let what = match object.resource.as_str() {
-        _ if !is_plain(name) || !is_plain(namespace) => return None,
+        _ if is_transient(object) || !is_plain(name) || !is_plain(namespace) => return None,
         "namespaces" => format!("namespace {name}"),
         resource if namespace.is_empty() => format!("{resource}/{name}"),
         resource => format!("{resource}/{name} -n {namespace}"),
@@ -322,7 +338,10 @@ mod tests {
             "engenho restore namespace a --at 1970-01-01T00:00:00.000Z"
         );
         assert_eq!(undo("update", "namespaces", "a"), None);
-        assert_eq!(undo("create", "nodes", "a"), None);
+        assert_eq!(undo("create", "persistentvolumes", "a"), None);
+        for resource in ["nodes", "restores.backup.engenho.io", "leases.coordination.k8s.io"] {
+            assert_eq!(undo("delete", resource, "a"), None, "{resource}");
+        }
         assert_eq!(undo("delete", "clusterroles.rbac.authorization.k8s.io", "$(x)"), None);
     }
 
