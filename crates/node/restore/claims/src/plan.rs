@@ -288,6 +288,7 @@ fn decide_claim(request: &Request, sources: &Sources, present: &Present, old: &V
     };
     choice::require_intact(source, &versions)?;
     plan.source = Some(source.clone());
+    versions.retain(|it| taken.as_ref().is_none_or(|taken| taken.origin != it.origin));
     plan.notes = notes(request, &versions, source, uid);
     if let Some(taken) = taken
         .as_ref()
@@ -556,6 +557,8 @@ mod tests {
             let plan = decide(&request, &sources, &present(uid))
                 .ok()
                 .map(|mut plan| plan.claims.remove(0));
+            let mut all_notes = plan.iter().flat_map(|plan| &plan.notes);
+            assert!(!all_notes.any(|note| note.contains("is kept from its deletion")));
             let found = plan.map(|plan| (plan.action, plan.source.unwrap().time_ms / 1000));
             assert_eq!(found, expected, "{uid} {backup_seconds} {at_seconds:?}");
         }
