@@ -15,7 +15,7 @@ pub fn failure(action: &str, error: &Error) -> anyhow::Error {
 /// Returns the kind of failure for a request's HTTP status.
 pub fn failure_kind(error: &Error) -> FailureKind {
     match error.code() {
-        Some(401 | 403) => FailureKind::Refused,
+        Some(401 | 403 | 429) => FailureKind::Refused,
         Some(503) => FailureKind::NoQuorum,
         _ => FailureKind::Failed,
     }
@@ -40,6 +40,7 @@ mod tests {
         for (code, kind) in [
             (400, FailureKind::Failed),
             (403, FailureKind::Refused),
+            (429, FailureKind::Refused),
             (503, FailureKind::NoQuorum),
         ] {
             let error = failure("list", &Status::from_response(code, body).into());

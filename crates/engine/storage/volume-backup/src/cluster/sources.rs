@@ -119,7 +119,10 @@ impl Handler for Queries {
         let tenant = server.tenant_of(user).await;
         let subject = subject(server, &info.namespace, tenant.is_none())?;
         let slot = timeout(SLOT_DEADLINE, self.slots.acquire(tenant)).await;
-        let slot = slot.map_err(|_| Status::unavailable("this member is busy with other restores: try again"))?;
+        let slot = slot.map_err(|_| Status {
+            message: "this member is busy with other restores: try again".to_owned(),
+            ..Status::too_many_requests()
+        })?;
         let readings = self.readings(server, &subject)?;
         let (content_type, body) = if &*info.name == SOURCES {
             let sources = Box::pin(self.sources(server, &subject, readings)).await?;
