@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use engenho_restic::{Location, Repository};
 use engenho_s3::variables;
 use engenho_volume_backup::RepositoryConfig;
@@ -112,6 +112,16 @@ impl Destination {
         Self::open_with(kit, Repository::open_read_only)
     }
 
+    /// Adds the way out to a failure to open a kit from a file, if its repository may have moved.
+    pub fn advise_on_kit(error: anyhow::Error) -> anyhow::Error {
+        if let Some(engenho_restic::Error::NoRepository { location }) = error.downcast_ref::<engenho_restic::Error>() {
+            return anyhow!(
+                "there is no backup repository at {location}: mount its disk, or edit `destination` in the kit if it has moved"
+            );
+        }
+        error
+    }
+
     fn open_with(kit: Kit, open: fn(Location, &str) -> Result<Repository, engenho_restic::Error>) -> Result<Self> {
         let access = Access::new(&kit)?;
         let repository = open(access.location()?, kit.passphrase.trim())?;
@@ -198,5 +208,18 @@ impl Destination {
                 bail!("the recovery point lacks the image {} ({reason})", image.name())
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_repository_points_to_the_kit() {
+        let advice = |error: engenho_restic::Error| Destination::advise_on_kit(error.into()).to_string();
+        let location = "/old".to_owned();
+        assert!(advice(engenho_restic::Error::NoRepository { location }).contains("edit `destination`"));
+        assert!(!advice(engenho_restic::Error::LockLost).contains("destination"));
     }
 }

@@ -67,6 +67,7 @@ async fn own_kit(data_dir: &Path) -> Result<Kit, CommandError> {
 }
 
 async fn drill(kit: Option<Kit>, timeout: Duration, options: &Options, data_dir: &Path) -> Result<(), CommandError> {
+    let has_kit_file = kit.is_some();
     let kit = match kit {
         Some(kit) => kit,
         None => own_kit(data_dir).await?,
@@ -79,7 +80,10 @@ async fn drill(kit: Option<Kit>, timeout: Duration, options: &Options, data_dir:
         scratch.clone(),
     );
     let (source, plan) = blocking(move || {
-        let source = Source::open(kit, at_ms, &images)?;
+        let source = match Source::open(kit, at_ms, &images) {
+            Err(error) if has_kit_file => return Err(engenho_points::Destination::advise_on_kit(error)),
+            opened => opened?,
+        };
         let plan = source.plan(&dir)?;
         Ok((Arc::new(source), Arc::new(plan)))
     })

@@ -47,7 +47,7 @@ pub(super) fn run(
         is_json: options.output.output == Output::Json,
     };
     if let Some(kit) = kit {
-        let destination = Destination::open_read_only(Kit::read(kit)?)?;
+        let destination = Destination::open_read_only(Kit::read(kit)?).map_err(Destination::advise_on_kit)?;
         return request.run(&Backups::Direct(
             destination.repository(),
             &destination.kit().cluster_id,

@@ -40,7 +40,7 @@ pub(super) fn run(kit: &Path, flags: &Flags, options: &Options, cx: &Invocation)
     let kit = Kit::read(kit)?;
     Plan::check_target(data_dir)?;
     // The original may still run, and the member protects what it reads with a lock of its own.
-    let destination = Destination::open_read_only(kit)?;
+    let destination = Destination::open_read_only(kit).map_err(Destination::advise_on_kit)?;
     let point = destination.point_at(options.at.as_ref().map(|at| at.unix_ms))?;
     let plan = Plan::new(&destination, point.clone(), data_dir)?;
     let is_json = options.output.output == Output::Json;
