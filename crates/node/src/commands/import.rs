@@ -1,5 +1,7 @@
 //! `engenho import` and `engenho export`: confirmations and output.
 
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -334,7 +336,7 @@ async fn prepare(args: &ImportArgs, from: &KubeContext, target: Option<&Destinat
     let path = args.report.clone().unwrap_or_else(usual);
     // The rename would replace a device such as /dev/stdout.
     let written = match args.report {
-        Some(_) => std::fs::write(&path, import.report().to_string()),
+        Some(_) => write_private(&path, &import.report().to_string()),
         None => file::replace(&path, import.report().to_string(), file::PRIVATE),
     };
     written.map_err(|error| {
@@ -349,6 +351,13 @@ async fn prepare(args: &ImportArgs, from: &KubeContext, target: Option<&Destinat
         ))?;
     }
     Ok(import)
+}
+
+/// Writes a file in place. Only its owner can read a new one.
+fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+    let mut options = std::fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(file::PRIVATE);
+    options.open(path)?.write_all(text.as_bytes())
 }
 
 async fn dry_run(args: &ImportArgs, from: &KubeContext, target: Option<&Destination>) -> Result<(), CommandError> {
@@ -561,4 +570,21 @@ fn report_json(report: &Report) -> Value {
 
 pub(super) fn progress(line: &str) {
     engenho_cli::output::note(&clean(line));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn new_report_file_is_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("report");
+        write_private(&path, "longer").unwrap();
+        write_private(&path, "text").unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "text");
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
 }

@@ -8,13 +8,15 @@ use engenho_features::{Features, GateOverrides, KubernetesVersion};
 use super::Flag;
 use super::flags::{self, Action, GATES, K3S};
 use crate::distribution::Distribution;
-use crate::object::{is_in, label, name};
+use crate::object::{label, name};
 use crate::report::Severity::{Note, Warning};
 use crate::report::{Finding, Report};
 use crate::survey::Survey;
 
 /// Number of settings in the text of one finding, whose length is limited.
 const NAMED_MAX: usize = 8;
+/// The texts that mark a name or a value as secret.
+const SECRET_MARKS: &str = "auth bearer cred key pass private psk pwd secret token";
 const SERVICE_LB: &str = "svccontroller.k3s.cattle.io/enablelb";
 const NO_EQUIVALENT: &str = "engenho has no equivalent: check that you can do without";
 
@@ -101,14 +103,17 @@ fn gate_action(gate: &str, version: KubernetesVersion) -> Option<Action> {
     Features::with_gates(version, &gates).ok().map(|_| advice)
 }
 
+/// Names come in every case and with any separator, and a value can have named parts of its own.
+fn may_be_secret(name: &str, value: &str) -> bool {
+    let text = format!("{name} {value}").to_ascii_lowercase();
+    let is_nested = value.contains('{');
+    is_nested || value.contains(['@', '?']) || SECRET_MARKS.split(' ').any(|mark| text.contains(mark))
+}
+
 /// Names a setting, with its value unless that may be a secret.
 fn describe(flag: &Flag) -> String {
     let Flag { component, name, value } = flag;
-    let is_secret = name
-        .split(['-', '.'])
-        .any(|word| is_in("token secret password key auth", word))
-        || value.contains('@');
-    match is_secret || value == "true" {
+    match may_be_secret(name, value) || value == "true" {
         true => format!("{component} {name}"),
         false => format!("{component} {name}={value:.100}"),
     }

@@ -47,6 +47,23 @@ fn each_flag_of_k3s_is_asked_for_or_needs_nothing() {
 }
 
 #[test]
+fn secret_is_named_without_its_value_in_any_spelling() {
+    for flag in [
+        "Backend.PSK=hunter2",
+        "clientSecret=hunter2",
+        "API_KEY=hunter2",
+        "db-passwd=hunter2",
+        "extra=name=a,joinKey=hunter2",
+        r#"extra={"a":"hunter2"}"#,
+        "hook=https://a.test/?sig=hunter2",
+    ] {
+        let found = k3s(&format!("server --{flag}"), Inputs::default());
+        assert_texts(&found, &[&[flag.split_once('=').unwrap().0]]);
+        assert!(!found[0].contains("hunter2"), "{found:?}");
+    }
+}
+
+#[test]
 fn setting_is_asked_for_until_the_target_has_its_own_value() {
     for (stored, count) in [("60m", 1), ("2d", 0)] {
         let inputs = Inputs {
