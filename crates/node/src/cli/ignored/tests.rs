@@ -61,7 +61,7 @@ fn sample(arg: &Arg) -> String {
         .into_iter()
         .rev()
         .map(|value| value.get_name().to_owned());
-    let others = ["1", "1h", "a/b", "a=b", "/a", "127.0.0.1:1", &"0".repeat(64)].map(str::to_owned);
+    let others = ["1", "1h", "a/b", "a=b", "/a", "UTC", "127.0.0.1:1", &"0".repeat(64)].map(str::to_owned);
     let value = choices
         .chain(others)
         .find(|value| probe.clone().try_get_matches_from(["probe", value]).is_ok());
