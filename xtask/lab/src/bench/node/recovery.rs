@@ -110,18 +110,16 @@ async fn deploy(bench: &Bench<'_>, class: &str) -> anyhow::Result<()> {
 }
 
 /// Sets the destination and makes a complete point. Returns the path of the kit.
-async fn save(bench: &mut Bench<'_>, s3: &DistantS3, scratch: &Path) -> anyhow::Result<String> {
+async fn save(bench: &Bench<'_>, s3: &DistantS3, scratch: &Path) -> anyhow::Result<String> {
     let credentials = scratch.join("s3.env");
     let keys = CREDENTIALS.map(|(name, value)| format!("{name}={value}\n")).concat();
     std::fs::write(&credentials, format!("{keys}AWS_ENDPOINT_URL={}\n", s3.endpoint))?;
-    let member = &mut bench.testbed.cluster.members[0];
-    member.stop(DEADLINE).await?;
-    member.flags.push(format!("--backup=s3://{BUCKET}/cluster"));
-    member
-        .flags
-        .push(format!("--s3-credentials-file={}", credentials.display()));
-    member.up()?;
-    member.ready(DEADLINE).await?;
+    let member = bench.testbed.member();
+    let destination = format!("backup=s3://{BUCKET}/cluster");
+    let credentials = format!("s3-credentials-file={}", credentials.display());
+    run(member.command(&["config", "set", &destination, &credentials]), DEADLINE)
+        .await?
+        .ok()?;
     run(member.command(&["backup", "now"]), DEADLINE).await?.ok()?;
     let kit = scratch.join("cluster.kit").display().to_string();
     member.cli(&["backup", "kit", "--out", &kit]).await?.ok()?;
