@@ -38,7 +38,8 @@ impl Holds {
             let after = change.after.as_deref();
             let node = |volume: Option<&PersistentVolume>| volume.and_then(holder).map(|(node, _)| node.to_owned());
             index.by_node.change(&change.key, node(before), node(after));
-            let lun = |volume: Option<&PersistentVolume>| volume.filter(|it| holder(it).is_some()).and_then(iscsi::unique);
+            let lun =
+                |volume: Option<&PersistentVolume>| volume.filter(|it| holder(it).is_some()).and_then(iscsi::unique);
             index.by_lun.change(&change.key, lun(before), lun(after));
         });
         holds
@@ -56,7 +57,14 @@ impl Holds {
     }
 
     /// Adds the holds to take and to release to a node's plan, which already has its `volumesAttached`.
-    pub(super) fn plan(&self, view: &View<'_>, wanted: &BTreeMap<String, Wanted>, cache: &Cache, now: u64, plan: &mut Plan) {
+    pub(super) fn plan(
+        &self,
+        view: &View<'_>,
+        wanted: &BTreeMap<String, Wanted>,
+        cache: &Cache,
+        now: u64,
+        plan: &mut Plan,
+    ) {
         let before = view.node.map(reported).unwrap_or_default();
         let after = plan.attached.as_deref().unwrap_or(before);
         let after: BTreeSet<String> = after.iter().map(|volume| volume.name.clone()).collect();
