@@ -31,6 +31,7 @@ command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
 command -v mkfs.ext4 >/dev/null || helpful+=(e2fsprogs)
 command -v mkfs.btrfs >/dev/null || helpful+=(btrfs-progs)
+command -v mkfs.xfs >/dev/null || helpful+=(xfsprogs)
 command -v nft >/dev/null || helpful+=(nftables)
 command -v iptables >/dev/null || helpful+=(iptables)
 command -v shellcheck >/dev/null || helpful+=(shellcheck)
@@ -51,7 +52,6 @@ fi
 if [ "${1:-}" = containers ]; then
   command -v podman >/dev/null && command -v catatonit >/dev/null || helpful+=(podman catatonit)
   [ -x /usr/lib/podman/netavark ] && [ -x /usr/lib/podman/aardvark-dns ] || helpful+=(netavark aardvark-dns)
-  command -v mkfs.xfs >/dev/null || helpful+=(xfsprogs)
 fi
 
 missing=()
