@@ -10,7 +10,7 @@ use engenho_import_volumes::PlacementFlags;
 /// The options of [`Import::prepare`](crate::Import::prepare).
 #[derive(Default)]
 pub struct ImportOptions {
-    /// Where volumes go.
+    /// The placement of volumes.
     pub placement: PlacementFlags,
     /// Reports a target that cannot take the import, instead of refusing it.
     pub is_dry_run: bool,

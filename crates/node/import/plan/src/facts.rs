@@ -76,7 +76,7 @@ pub type AnnotationCheck = fn(&BTreeMap<String, String>) -> Vec<Result<String, S
 /// Returns what replaces a flag of k3s, by its name without the leading hyphens.
 pub type FlagAdvice = fn(&str) -> Option<&'static str>;
 
-/// What the user, this machine and engenho's other parts contribute to an import.
+/// An import's inputs from the user, this machine and engenho's other parts.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
     /// The source's time zone, if the user has named it.

@@ -37,7 +37,7 @@ impl EvictionCounts {
     }
 }
 
-/// What a rule selects and has evicted.
+/// The counts of a rule's selection and evictions.
 #[derive(Debug, Default, Clone, Copy)]
 struct Tally {
     published_devices: usize,

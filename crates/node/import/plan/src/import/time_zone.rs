@@ -14,7 +14,7 @@ use crate::survey::Survey;
 const ZONE_SET: Reason = reason("time-zone", "it gets the source's time zone");
 const UTC: &str = "UTC UCT GMT Zulu Universal Etc/UTC Etc/UCT Etc/GMT Etc/Zulu Etc/Universal";
 
-/// What is known of the source's zone.
+/// The source's time zone, as far as it is known.
 enum Zone<'a> {
     /// The user or the source names it.
     Stated(&'a str),

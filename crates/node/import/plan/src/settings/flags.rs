@@ -17,7 +17,7 @@ pub(super) const LOCAL_PATH: &str = "local-path-provisioner";
 pub(super) const K3S: &str = "k3s";
 pub(super) const GATES: &str = "feature-gates";
 
-/// What the user must do to keep a setting.
+/// The step by which the user keeps a setting.
 #[derive(Clone, Copy)]
 pub(super) enum Action {
     /// Nothing: it only connects the source's parts, the import copies its effect, or another finding covers it.

@@ -68,7 +68,7 @@ impl CertificateSource {
     }
 }
 
-/// What the requests of all pods have in common.
+/// The parts that the requests of all pods share.
 pub(crate) struct Origin {
     pub client: Client,
     pub kubernetes: KubernetesVersion,
