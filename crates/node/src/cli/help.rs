@@ -37,4 +37,16 @@ mod tests {
         }
         assert!(help.contains("\nSet up:\n  doctor ") && help.contains("--data-dir") && help.contains("Exit codes"));
     }
+
+    #[test]
+    fn ten_commands_of_daily_use_come_first() {
+        let help = crate::cli::command().render_help().to_string();
+        let mut groups = help.split("\n\n").skip_while(|part| !part.starts_with("Usage:"));
+        let first = groups.nth(1).unwrap().lines();
+        let words = Vec::from_iter(first.filter_map(|line| line.split_whitespace().next()));
+        assert_eq!(
+            words.join(" "),
+            "Daily status ui history config backup restore drain release reboot upgrade"
+        );
+    }
 }

@@ -78,6 +78,18 @@ const LOG_HINT: &str = "see the member's log for details";
 const ROLES_HINT: &str = "run `engenho status` to see the members' current roles and states";
 
 declare::commands! {
+    "Daily use" {
+        Status(status::StatusArgs),
+        Ui(ui::UiArgs),
+        History(history::HistoryArgs),
+        #[command(subcommand)] Config(config::ConfigCommand),
+        #[command(subcommand)] Backup(backup::BackupCommand),
+        Restore(restore::RestoreArgs),
+        Drain(maintenance::DrainArgs),
+        Release(maintenance::ReleaseArgs),
+        Reboot(maintenance::RebootArgs),
+        Upgrade(upgrade::UpgradeArgs),
+    }
     "Try and test" {
         Dev(dev::DevLine),
         Envtest(engenho_envtest::EnvtestArgs),
@@ -85,56 +97,42 @@ declare::commands! {
     "Set up" {
         Doctor(doctor::DoctorArgs),
         Install(install::InstallArgs),
-        Up(engenho_settings::flags::UpArgs),
         Ticket(ticket::TicketArgs),
-        Join(member::JoinArgs),
-        #[command(subcommand)] JoinSecret(join_secret::JoinSecretCommand),
-        #[command(subcommand)] Config(config::ConfigCommand),
-    }
-    "Connect" {
         Kubeconfig(kubeconfig::KubeconfigArgs),
         Forward(forward::ForwardArgs),
-        Ui(ui::UiArgs),
+        #[command(subcommand)] JoinSecret(join_secret::JoinSecretCommand),
+        Up(engenho_settings::flags::UpArgs),
+        Join(member::JoinArgs),
     }
-    "Observe and troubleshoot" {
-        Status(status::StatusArgs),
-        History(history::HistoryArgs),
-        #[command(subcommand)] Explain(explain::ExplainCommand),
-        #[command(subcommand)] Notify(notify::NotifyCommand),
-        SupportBundle(support_bundle::SupportBundleArgs),
-    }
-    "Manage workloads" {
+    "Run applications" {
         #[command(subcommand)] Image(image::ImageCommand),
         #[command(subcommand)] Volume(volume::VolumeCommand),
+        #[command(subcommand)] Explain(explain::ExplainCommand),
         #[command(subcommand)] Caixa(caixa::CaixaCommand),
     }
-    "Back up, move and upgrade" {
-        #[command(subcommand)] Backup(backup::BackupCommand),
-        Restore(restore::RestoreArgs),
-        #[command(subcommand)] Snapshot(snapshot::SnapshotCommand),
-        Recover(recover::RecoverArgs),
-        Import(import::ImportArgs),
-        Export(import::ExportArgs),
-        Upgrade(upgrade::UpgradeArgs),
-        #[command(subcommand)] Binary(binary::BinaryCommand),
-    }
-    "Maintain machines" {
-        Drain(maintenance::DrainArgs),
-        Release(maintenance::ReleaseArgs),
-        Reboot(maintenance::RebootArgs),
+    "Maintain machines and roles" {
         Shutdown(shutdown::ShutdownArgs),
-    }
-    "Assign roles" {
+        #[command(subcommand)] Notify(notify::NotifyCommand),
         #[command(subcommand)] Formation(formation::FormationCommand),
         Promote(role::PromoteArgs),
         Demote(role::DemoteArgs),
         Class(access::ClassArgs),
+        #[command(subcommand)] Binary(binary::BinaryCommand),
     }
     "Remove a machine" {
         Leave(role::LeaveArgs),
         Expel(expel::ExpelArgs),
         Uninstall(engenho_install::UninstallArgs),
         Reset(reset::ResetArgs),
+    }
+    "Recover" {
+        Recover(recover::RecoverArgs),
+        #[command(subcommand)] Snapshot(snapshot::SnapshotCommand),
+        SupportBundle(support_bundle::SupportBundleArgs),
+    }
+    "Move in and out" {
+        Import(import::ImportArgs),
+        Export(import::ExportArgs),
     }
     "Secure and audit" {
         Rotate(keys::RotateArgs),
