@@ -3,7 +3,7 @@
 # kernel, cgroup v2, glibc and BusyBox. The machine of debian-vm.sh also has systemd, but can be built only for the host's architecture.
 # The current folder and those in SHARE (separated by blanks) are at the same paths, read-only.
 # TAP names a tap device of the host that becomes eth0; without it, there is no network. KERNEL_ARGS is added to the kernel's command line.
-# Needs root, mmdebstrap, qemu-system-arm, kmod, cpio, e2fsprogs and xz-utils; see docs/TESTING.md.
+# Needs root, mmdebstrap, qemu-system-arm, kmod, cpio, e2fsprogs and xz-utils; see docs/contributing/TESTING.md.
 set -euo pipefail
 [ "$#" -gt 0 ] || { echo "usage: [SHARE='DIR...'] $0 COMMAND... | --prepare" >&2; exit 2; }
 

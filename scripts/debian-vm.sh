@@ -5,7 +5,7 @@
 # So it does if the kernel's last message is the one in /mnt/expected, such as `Power down`.
 # KERNEL_ARGS is added to the kernel's command line. On a busy host, set CPUS=1: two virtual CPUs spin while they wait for each other.
 # ICOUNT=1 makes the machine's clock count instructions, so that a starved machine misses no deadline. MEMORY replaces the default of 4G.
-# Needs root, mmdebstrap, qemu-system-x86 and qemu-utils; see docs/TESTING.md.
+# Needs root, mmdebstrap, qemu-system-x86 and qemu-utils; see docs/contributing/TESTING.md.
 set -euo pipefail
 [ "$#" -gt 0 ] || { echo "usage: [SHARE='DIR...'] $0 COMMAND..." >&2; exit 2; }
 

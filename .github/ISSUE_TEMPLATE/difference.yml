@@ -3,7 +3,7 @@ description: A manifest, client or add-on behaves differently than on upstream K
 body:
   - type: markdown
     attributes:
-      value: docs/COMPAT.md lists known differences, and docs/LIMITS.md lists missing features.
+      value: docs/reference/COMPAT.md lists known differences, and docs/reference/LIMITS.md lists missing features.
   - type: textarea
     attributes:
       label: Manifest or request

@@ -19,7 +19,7 @@ jobs:
       - name: Check that the build image is pinned
         run: |
           [[ $BUILD_IMAGE =~ @sha256:[0-9a-f]{64}$ ]] ||
-            { echo "::error::Set the variable BUILD_IMAGE to NAME@sha256:DIGEST; see docs/RELEASING.md"; exit 1; }
+            { echo "::error::Set the variable BUILD_IMAGE to NAME@sha256:DIGEST; see docs/contributing/RELEASING.md"; exit 1; }
         env:
           BUILD_IMAGE: ${{ vars.BUILD_IMAGE }}
 

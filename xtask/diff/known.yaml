@@ -1,4 +1,4 @@
-# Differences that `cargo xtask diff` tolerates. `compat` is the start of a row in docs/COMPAT.md. `when` holds regular
+# Differences that `cargo xtask diff` tolerates. `compat` is the start of a row in docs/reference/COMPAT.md. `when` holds regular
 # expressions for parts of a difference (kind, path, event, change, request, user, upstream, engenho); all of them must match.
 - compat: Malformed patches that make kube-apiserver panic
   when: {request: ^PATCH, upstream: "^0 "}

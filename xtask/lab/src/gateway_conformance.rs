@@ -59,7 +59,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     for name in ["conformance.test", "echo-basic", "coredns"] {
         ensure!(
             args.programs.join(name).is_file(),
-            "{} lacks {name}; see docs/TESTING.md",
+            "{} lacks {name}; see docs/contributing/TESTING.md",
             args.programs.display()
         );
     }

@@ -40,7 +40,7 @@ pub(crate) struct Finding {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
-    /// The start of the row in docs/COMPAT.md.
+    /// The start of the row in docs/reference/COMPAT.md.
     compat: String,
     /// Patterns by part of a finding. All must match.
     when: BTreeMap<Part, String>,
@@ -222,11 +222,16 @@ mod tests {
 
     #[test]
     fn every_known_difference_has_a_row_in_compat() {
-        let compat = std::fs::read_to_string(crate::workspace().join("docs/COMPAT.md")).expect("docs/COMPAT.md");
+        let compat = std::fs::read_to_string(crate::workspace().join("docs/reference/COMPAT.md"))
+            .expect("docs/reference/COMPAT.md");
         for known in Report::load().expect("known.yaml is readable").known {
             let start = format!("| {}", known.compat);
             let rows = compat.lines().filter(|line| line.starts_with(&start)).count();
-            assert_eq!(rows, 1, "rows of docs/COMPAT.md that start with `{}`", known.compat);
+            assert_eq!(
+                rows, 1,
+                "rows of docs/reference/COMPAT.md that start with `{}`",
+                known.compat
+            );
         }
     }
 }

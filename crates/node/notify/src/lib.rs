@@ -1,4 +1,4 @@
-//! Notifications and Events about findings, and the heartbeat. See docs/NOTIFICATIONS.md.
+//! Notifications and Events about findings, and the heartbeat. See docs/MONITORING.md.
 //!
 //! One control member is the *sender*. Gossip decides which, and the control members merge their ledgers of sent
 //! findings over the mesh. Nothing goes through Raft, so a lost quorum is reported like any other finding.

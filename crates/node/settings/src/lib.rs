@@ -1,4 +1,4 @@
-//! A member's [`flags`] and their [`config`], and the settings that the cluster stores. See docs/CLUSTER-SETTINGS.md.
+//! A member's [`flags`] and their [`config`], and the settings that the cluster stores. See docs/CONFIGURATION.md.
 //!
 //! One encrypted [`record`] in the store has them all, and the [`replica`]s read and write it. Each member keeps its
 //! part in a [`cache`], from which it [`start`]s. Its [`follower`] applies a change through the configuration reload, or

@@ -1,7 +1,7 @@
 //! End-to-end tests against real `engenho` processes on loopback.
 //!
 //! Each test has its own cluster, except those of `pods::shared_cluster`, and up to four run in parallel.
-//! docs/TESTING.md lists which guarantee is checked where.
+//! docs/contributing/TESTING.md lists which guarantee is checked where.
 
 #![allow(clippy::disallowed_methods)]
 

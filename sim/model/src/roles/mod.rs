@@ -1,7 +1,8 @@
 //! Role transitions: revoada-core's planner, transition steps and replicated state, on an abstract Raft.
 //!
 //! The leader can crash or lose its term between any two steps, its failure detector can be late or wrong, deadlines pass at
-//! any time, and a proposal can reach a later leader. docs/TESTING.md has the bounds, and what the model leaves out.
+//! any time, and a proposal can reach a later leader. docs/contributing/TESTING.md has the bounds, and what the model
+//! leaves out.
 
 mod leader;
 mod mesh;

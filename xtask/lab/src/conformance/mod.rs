@@ -85,7 +85,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         .collect();
     ensure!(
         missing.is_empty(),
-        "{} lacks {}; see the section on the e2e suite in docs/TESTING.md",
+        "{} lacks {}; see the section on the e2e suite in docs/contributing/TESTING.md",
         programs.display(),
         missing.join(", ")
     );

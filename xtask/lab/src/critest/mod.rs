@@ -52,7 +52,8 @@ pub(crate) struct Args {
 
 /// Runs the suite on both runtimes. Fails if a test passes only on containerd, unless it is a listed exception.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let program = |name: &str| existing(&args.programs.join(name)).context("see critest in docs/TESTING.md");
+    let program =
+        |name: &str| existing(&args.programs.join(name)).context("see critest in docs/contributing/TESTING.md");
     let (critest, crictl) = (program("critest")?, program("crictl")?);
     program("busybox")?;
     let debian = debian::unpack()?;

@@ -1,7 +1,7 @@
 //! `cargo xtask robustness`: runs etcd's robustness checker against three members while their leaders fail.
 //!
 //! The checker sends the traffic and validates the history. This command provides a new cluster for each kind of
-//! traffic, and the faults. docs/TESTING.md describes the protocol between the two.
+//! traffic, and the faults. docs/contributing/TESTING.md describes the protocol between the two.
 
 mod servers;
 
@@ -112,7 +112,7 @@ async fn check(args: &Args, checker: &Path, traffic: &str, mut servers: Servers<
     ensure!(child.wait().await?.success(), "the checker failed");
     ensure!(
         has_injected,
-        "the checker never asked for the faults; see docs/TESTING.md"
+        "the checker never asked for the faults; see docs/contributing/TESTING.md"
     );
     Ok(())
 }

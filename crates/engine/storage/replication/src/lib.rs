@@ -2,8 +2,8 @@
 //!
 //! [`plan`] computes a volume's [`Record`] from the nodes' [`Report`]s. On each node, a [`Replica`] applies the record
 //! and the primary's [`Request`]s to a [`Disk`]. On one node, a [`Primary`] turns a device's [`Io`] into requests.
-//! That node's pods run under a [`Lease`]. `docs/VOLUME-PROTOCOL.md` explains why this is safe. `sim/volumes` drives the
-//! state machines with random faults, and `sim/model` explores a failover exhaustively.
+//! That node's pods run under a [`Lease`]. `docs/contributing/VOLUME-PROTOCOL.md` explains why this is safe.
+//! `sim/volumes` drives the state machines with random faults, and `sim/model` explores a failover exhaustively.
 
 /// Evaluates to true if the simulation has enabled the named bug.
 macro_rules! mutated {

@@ -231,7 +231,7 @@ async fn python_components(world: &World, shell: &Shell) -> Result<()> {
 fn directory(variable: &str) -> Option<PathBuf> {
     let found = std::env::var_os(variable);
     if found.is_none() {
-        eprintln!("skipped: {variable} is not set; see docs/TESTING.md");
+        eprintln!("skipped: {variable} is not set; see docs/contributing/TESTING.md");
     }
     found.map(PathBuf::from)
 }

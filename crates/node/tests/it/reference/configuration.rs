@@ -12,7 +12,7 @@ These are the keys of a member's TOML configuration file. Each is also a flag of
 `--node-ip`. A flag overrides the environment variable, which overrides the file. See
 [Configure a member](../CONFIGURATION.md). The file also accepts the long flags of [other commands](commands.md), as their defaults.
 
-- The **class** says who owns a setting. A *machine* setting is each member's own. The cluster [stores](../CLUSTER-SETTINGS.md) a *cluster*
+- The **class** says who owns a setting. A *machine* setting is each member's own. The cluster [stores](../CONFIGURATION.md#change-a-setting-of-the-cluster) a *cluster*
   setting: the key seeds a new cluster, and only `engenho config set` changes it. It gets one *at creation* from its first member, and one *by flag* from any member.
 - A **duration** is a string such as `\"90s\"`, `\"1h30m\"` or `\"30d\"`. The units are `s`, `m`, `h`, `d` and `w`.
 - A **size** is a Kubernetes quantity of at least `\"1Mi\"`, such as `\"20Gi\"`.

@@ -1,4 +1,4 @@
-//! Comparison of docs/FINDINGS.md with the codes in the source code.
+//! Comparison of docs/reference/FINDINGS.md with the codes in the source code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,7 +32,7 @@ fn manual_lists_every_finding_under_its_severity() -> Result<()> {
     let pattern = Regex::new(r#"Finding::(alarm|warning|notice)\(\s*"([A-Za-z]+)""#)?;
     scan(&repository().join("crates"), &pattern, &mut raised)?;
 
-    let page = fs::read_to_string(repository().join("docs/FINDINGS.md"))?;
+    let page = fs::read_to_string(repository().join("docs/reference/FINDINGS.md"))?;
     let mut listed = BTreeSet::new();
     for section in page.split("\n## ").skip(1) {
         let severity = section.split("s\n").next().unwrap_or_default().to_lowercase();
@@ -44,7 +44,7 @@ fn manual_lists_every_finding_under_its_severity() -> Result<()> {
     let stale = Vec::from_iter(listed.difference(&raised));
     assert!(
         missing.is_empty() && stale.is_empty(),
-        "docs/FINDINGS.md lacks {missing:?}, and should not have {stale:?}"
+        "docs/reference/FINDINGS.md lacks {missing:?}, and should not have {stale:?}"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Checks of `verdicts.toml`, and the generator of the table of missing gates in docs/COMPAT.md.
+//! Checks of `verdicts.toml`, and the generator of the table of missing gates in docs/reference/COMPAT.md.
 //!
 //! Both files are read at run time, so that editing them recompiles nothing.
 
@@ -112,14 +112,14 @@ fn every_enabled_gate_has_one_valid_verdict() {
 fn compat_page_lists_the_missing_gates() {
     let rows = Verdicts::read().missing_rows(KubernetesVersion::SERVED).join("\n");
     let table = format!("\n\n| Gate | Versions | In engenho |\n|---|---|---|\n{rows}\n\n");
-    let path = repository().join("docs/COMPAT.md");
+    let path = repository().join("docs/reference/COMPAT.md");
     let page = fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(TABLE_START).expect("the table's start marker");
     let (current, after) = rest.split_once(TABLE_END).expect("the table's end marker");
     if std::env::var_os("ENGENHO_UPDATE_REFERENCE").is_some_and(|value| value == "1") {
         fs::write(&path, [before, TABLE_START, table.as_str(), TABLE_END, after].concat()).unwrap();
     } else {
-        assert_eq!(current, table, "update docs/COMPAT.md with: {UPDATE_COMMAND}");
+        assert_eq!(current, table, "update docs/reference/COMPAT.md with: {UPDATE_COMMAND}");
     }
 }
 

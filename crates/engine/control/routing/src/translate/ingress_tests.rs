@@ -99,7 +99,7 @@ fn manual_lists_every_annotation() {
     };
     let rows = String::from_iter(ANNOTATIONS.iter().map(row));
     let table = format!("\n\n| Annotations | Supported | Note |\n|---|---|---|\n{rows}\n");
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../docs/INGRESS.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../docs/reference/GATEWAY.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (before, rest) = page.split_once(START).unwrap();
     let (current, after) = rest.split_once(END).unwrap();

@@ -11,7 +11,8 @@ use crate::it::setup::{BUSYBOX, Fixture};
 
 const IMAGE: &str = "docker.io/test/parity:1";
 
-/// Prefixes of the facts that are known to differ, with or without the variant name. docs/COMPAT.md lists them.
+/// Prefixes of the facts that are known to differ, with or without the variant name. docs/reference/COMPAT.md lists
+/// them.
 const KNOWN: &[&str] = &[
     // containerd passes on the limit that it inherited.
     "limit Max open files",

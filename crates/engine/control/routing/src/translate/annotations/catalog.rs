@@ -1,4 +1,5 @@
-//! Every annotation of ingress-nginx, and its support. The table in docs/INGRESS.md is generated from this list.
+//! Every annotation of ingress-nginx, and its support. The table in docs/reference/GATEWAY.md is generated from this
+//! list.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
