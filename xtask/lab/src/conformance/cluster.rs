@@ -96,10 +96,12 @@ impl Cluster {
         }
         let version = format!("--kubernetes-version={}", plan.args.kubernetes_version);
         let encryption = plan.args.pod_encryption.as_ref();
+        let gates = plan.args.feature_gates.as_ref();
         let builder = ClusterBuilder::on(ground)
             .runtime("embedded")
             .flags([format!("--registries={}", registries.display())])
             .flags(plan.previous.is_none().then_some(version))
+            .flags(gates.map(|gates| format!("--feature-gates={gates}")))
             .flags(encryption.map(|value| format!("--pod-encryption={value}")));
         let mut builder = match plan.args.through {
             EntryPoint::Leader => builder,

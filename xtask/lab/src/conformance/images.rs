@@ -157,6 +157,10 @@ pub(crate) fn build(
     if programs.join("sample-device-plugin").exists() {
         single_programs.push((e2e("sample-device-plugin:1.7"), "sample-device-plugin"));
     }
+    // Only the tests of autoscaling use it.
+    if programs.join("consumer").exists() {
+        single_programs.push((e2e("resource-consumer:1.14"), "consumer"));
+    }
     for (name, program) in single_programs {
         let mut root = from.distribution()?;
         from.program(&mut root, program)?;

@@ -14,7 +14,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use engenho_features::KubernetesVersion;
+use engenho_features::{Features, GateOverrides, KubernetesVersion};
 use engenho_harness::NetnsTestbed;
 use engenho_harness::images::TestImage;
 use xtask::binary::existing;
@@ -44,6 +44,14 @@ pub(crate) struct Args {
     /// Kubernetes version of the cluster, which must be that of the programs
     #[arg(long, value_name = "VERSION", default_value_t = KubernetesVersion::DEFAULT)]
     kubernetes_version: KubernetesVersion,
+    /// The members' --feature-gates
+    #[arg(
+        long,
+        value_name = "GATES",
+        conflicts_with = "previous",
+        required_if_eq("suite", "gates")
+    )]
+    feature_gates: Option<GateOverrides>,
     /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
@@ -90,6 +98,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         missing.join(", ")
     );
     let version = SuiteVersion::of(args.kubernetes_version)?;
+    let gates = args.feature_gates.clone().unwrap_or_default();
+    let features = Features::with_gates(args.kubernetes_version, &gates).context("invalid --feature-gates")?;
     let previous = args.previous.as_deref().map(existing).transpose()?;
     let binary = xtask::binary::given_or_built(args.binary.as_deref(), "dev")?;
     // Avoid /tmp and /run, because each host mounts its own.
@@ -107,6 +117,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         version.conformance_tests
     );
     let mut tests = args.suite.select(all);
+    if args.suite == Suite::Gates {
+        tests.retain(|name| suite::is_test_of_gates(name, &gates, features));
+    }
     tests.retain(|name| args.focus.as_ref().is_none_or(|focus| focus.is_match(name)));
     tests.retain(|name| !args.skip.as_ref().is_some_and(|skip| skip.is_match(name)));
     ensure!(!tests.is_empty(), "no test of the suite matches --focus and --skip");

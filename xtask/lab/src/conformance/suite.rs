@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
 use anyhow::{Context, ensure};
+use engenho_features::{Feature, Features, GateOverrides};
 use engenho_harness::Kubectl;
 use regex::Regex;
 
@@ -25,6 +26,8 @@ pub(crate) enum Suite {
     Other,
     /// Dynamic resource allocation tests for the default feature gates and API versions
     Dra,
+    /// The tests of the gates that --feature-gates turns on
+    Gates,
     /// The external storage tests, for the StorageClass `sized`
     Sized,
     /// The external storage tests, for the StorageClass `replicated`
@@ -50,6 +53,7 @@ static SUPPORTED_VOLUMES: LazyLock<Regex> = LazyLock::new(|| {
 });
 static DRA_OFF_BY_DEFAULT: LazyLock<Regex> =
     LazyLock::new(|| regex(r"OffByDefault|\[Alpha\]|\[Flaky\]|with v1beta[12] API"));
+static GATE_TAG: LazyLock<Regex> = LazyLock::new(|| regex(r"\[FeatureGate:(\w+)\]"));
 /// External storage tests that need SSH, another system, a populator's image or a kind of volume that the driver lacks.
 static STORAGE_SPECIAL: LazyLock<Regex> = LazyLock::new(|| {
     regex(concat!(
@@ -62,6 +66,14 @@ static STORAGE_FEATURES: LazyLock<Regex> = LazyLock::new(|| regex(r"\[Feature:Vo
 
 fn regex(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is a constant")
+}
+
+/// Returns whether a test is tagged with one of `gates`, and with no gate that is off.
+pub(crate) fn is_test_of_gates(name: &str, gates: &GateOverrides, features: Features) -> bool {
+    let tags = GATE_TAG.captures_iter(name).map(|tag| Feature::from_name(&tag[1]));
+    tags.collect::<Option<Vec<_>>>().is_some_and(|needed| {
+        needed.iter().all(|&gate| features.enabled(gate)) && gates.iter().any(|(gate, _)| needed.contains(&gate))
+    })
 }
 
 impl Suite {
@@ -80,7 +92,7 @@ impl Suite {
         let definition = match self {
             Self::Sized => include_str!("../../../storage/sized.yaml"),
             Self::Replicated => include_str!("../../../storage/replicated.yaml"),
-            Self::Conformance | Self::Other | Self::Dra => return None,
+            Self::Conformance | Self::Other | Self::Dra | Self::Gates => return None,
         };
         let Some(reason) = engenho_harness::volumes::missing_for_online_growth() else {
             return Some(definition.to_owned());
@@ -93,6 +105,7 @@ impl Suite {
         match self {
             Self::Conformance => name.contains("[Conformance]"),
             Self::Dra => name.contains("[DRA]") && !DRA_OFF_BY_DEFAULT.is_match(name),
+            Self::Gates => GATE_TAG.is_match(name),
             Self::Sized | Self::Replicated => {
                 name.contains("External Storage") && !STORAGE_SPECIAL.is_match(&STORAGE_FEATURES.replace_all(name, ""))
             }
@@ -219,6 +232,21 @@ mod tests {
         assert!(!contains("Dynamic PV (default fs)] subPath unmounts [Disruptive]"));
         assert!(contains("Dynamic PV (xfs)] clones [Feature:VolumeSourceXFS]"));
         assert!(!contains("Inline-volume (default fs)] volumes works"));
+    }
+
+    #[test]
+    fn gates_suite_excludes_tests_that_need_another_gate() {
+        let gates: GateOverrides = "ClusterTrustBundle=true".parse().unwrap();
+        let features = Features::with_gates(engenho_features::KubernetesVersion::V1_36, &gates).unwrap();
+        for (tags, wanted) in [
+            ("[FeatureGate:ClusterTrustBundle]", true),
+            ("[FeatureGate:ClusterTrustBundle] [FeatureGate:EnvFiles]", true),
+            ("[FeatureGate:ClusterTrustBundle] [FeatureGate:HPAScaleToZero]", false),
+            ("[FeatureGate:ClusterTrustBundle] [FeatureGate:Unknown]", false),
+            ("[FeatureGate:EnvFiles]", false),
+        ] {
+            assert_eq!(is_test_of_gates(tags, &gates, features), wanted, "{tags}");
+        }
     }
 
     #[test]
