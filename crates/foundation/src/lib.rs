@@ -2,6 +2,7 @@
 
 mod backoff;
 pub mod boot;
+pub mod cached_stat;
 pub mod clock;
 pub mod cork;
 pub mod disposal;
@@ -20,6 +21,7 @@ pub mod sock_diag;
 pub mod sync;
 pub mod task;
 pub mod text;
+pub mod tick;
 pub mod tree;
 pub mod unix_socket;
 pub mod versioned;
