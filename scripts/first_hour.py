@@ -22,7 +22,7 @@ from pathlib import Path
 from expected_output import mismatch
 
 REPOSITORY = Path(__file__).resolve().parent.parent
-PAGES = ["README.md", "docs/FIRST-CLUSTER.md", "examples/README.md", "docs/GATEWAY.md"]
+PAGES = ["README.md", "docs/FIRST-CLUSTER.md", "docs/TRY.md", "examples/README.md", "docs/GATEWAY.md"]
 DEADLINE_S = 240
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/run/rust/bin"
 
