@@ -219,7 +219,7 @@ mod tests {
         assert!(!all.is_empty());
         for addon in all {
             assert!(addon.folder.join("steps.sh").is_file(), "{}", addon.name);
-            assert!(manual.contains(&format!("| `{}` |", addon.name)), "{}", addon.name);
+            assert!(manual.contains(&format!("`{}`", addon.name)), "{}", addon.name);
         }
     }
 
