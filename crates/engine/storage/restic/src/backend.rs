@@ -1,13 +1,10 @@
 //! rustic_core's view of the storage during one operation.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use foundation::task::Thread;
 use parking_lot::Mutex;
 use rustic_core::{
     BytesList, ErrorKind, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
@@ -16,15 +13,13 @@ use rustic_core::{
 
 use crate::error::{Error, Failure, Result};
 use crate::lock::{Lease, Lock};
+use crate::parallel;
 use crate::storage::{CONFIG, Storage, file_name};
+use crate::uploads::Uploads;
 use crate::windows::Windows;
 
 /// Reads up to this size go through the cache of windows.
 const SMALL_BLOB_BYTES_MAX: usize = 128 << 10;
-
-/// Limits of the packs that are being uploaded. A single pack may be larger.
-const UPLOADS_MAX: usize = 6;
-const UPLOAD_BYTES_MAX: usize = 96 << 20;
 
 pub(crate) struct Backend {
     storage: Arc<dyn Storage>,
@@ -32,34 +27,28 @@ pub(crate) struct Backend {
     pub failure: Failure,
     /// Packs that are not removed.
     pub protected: Mutex<BTreeSet<Id>>,
-    /// Index files that rustic_core gets in place of the stored ones. It can read each once.
-    pub index: Mutex<Option<BTreeMap<Id, Bytes>>>,
-    /// A snapshot that rustic_core can read although it is not stored.
-    pub draft: OnceLock<(Id, Bytes)>,
-    /// The bytes that packs may still take.
-    pub room: OnceLock<Arc<AtomicU64>>,
-    /// Snapshots, keys and configurations. Writing one commits an operation, which is left to the caller.
+    /// Keys and configurations. Writing one commits an operation, which is left to the caller.
     withheld: Mutex<Vec<(FileType, Bytes)>>,
     config: OnceLock<Bytes>,
+    keys: OnceLock<Vec<(Id, u64)>>,
     windows: Arc<Windows>,
-    /// The uploads of packs, oldest first, with their sizes. rustic_core itself writes one pack at a time.
-    uploads: Mutex<VecDeque<(JoinHandle<()>, usize)>>,
+    /// rustic_core itself writes one pack at a time.
+    uploads: Uploads,
 }
 
 impl Backend {
-    pub(crate) fn new(storage: &Arc<dyn Storage>, lock: Option<&Lock>, windows: Arc<Windows>) -> Arc<Self> {
+    pub(crate) fn new(storage: &Arc<dyn Storage>, lock: Option<&Lock>) -> Arc<Self> {
+        let failure = Failure::default();
         Arc::new(Self {
             storage: storage.clone(),
             lease: lock.map(|lock| lock.lease.clone()),
-            failure: Failure::default(),
+            uploads: Uploads::new(storage, &failure),
+            failure,
             protected: Mutex::default(),
             withheld: Mutex::default(),
-            index: Mutex::default(),
-            draft: OnceLock::new(),
-            room: OnceLock::new(),
             config: OnceLock::new(),
-            windows,
-            uploads: Mutex::default(),
+            keys: OnceLock::new(),
+            windows: Windows::new(storage),
         })
     }
 
@@ -70,6 +59,19 @@ impl Backend {
             &options,
             &RepositoryBackends::new(backend, None),
         )?)
+    }
+
+    /// Reads the configuration and lists the keys, which rustic_core would do one after the other.
+    pub(crate) fn prefetch_keys(&self) -> Result<()> {
+        let keys = || Ok(self.storage.list(FileType::Key.dirname()).ok());
+        // Without a configuration, the keys do not matter. Otherwise rustic_core repeats a failed listing.
+        if let (Some(config), keys) = parallel::join(|| self.storage.read(CONFIG, None), keys)? {
+            self.config.get_or_init(|| config);
+            if let Some(keys) = keys {
+                self.keys.get_or_init(|| keys);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the last file of this kind that rustic_core wanted to write.
@@ -83,48 +85,7 @@ impl Backend {
 
     /// Waits for the uploads. Returns the operation's first failure if it had one, and otherwise `result`.
     pub(crate) fn outcome<T>(&self, result: Result<T>) -> Result<T> {
-        let mut uploads = self.uploads.lock();
-        while self.finish_oldest(&mut uploads) {}
-        self.failure.get().cloned().map_or(result, Err)
-    }
-
-    /// Returns false if there is no upload.
-    fn finish_oldest(&self, uploads: &mut VecDeque<(JoinHandle<()>, usize)>) -> bool {
-        let Some((upload, _)) = uploads.pop_front() else {
-            return false;
-        };
-        if upload.join().is_err() {
-            self.failure
-                .get_or_init(|| Error::system("upload a pack", "the thread panicked"));
-        }
-        true
-    }
-
-    /// Starts to write a pack. That is harmless even without the lock, until an index file names it.
-    fn upload(&self, name: String, content: Bytes) -> Result<()> {
-        let bytes = content.len();
-        if let Some(room) = self.room.get() {
-            let take = |left: u64| left.checked_sub(bytes as u64);
-            room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
-                .map_err(|_| Error::OverLimit)?;
-        }
-        let mut uploads = self.uploads.lock();
-        while (uploads.len() >= UPLOADS_MAX
-            || uploads.iter().map(|upload| upload.1).sum::<usize>() + bytes > UPLOAD_BYTES_MAX)
-            && self.finish_oldest(&mut uploads)
-        {}
-        if let Some(error) = self.failure.get() {
-            return Err(error.clone());
-        }
-        let storage = self.storage.clone();
-        let failure = self.failure.clone();
-        let upload = Thread::isolated("pack upload").spawn(move || {
-            if let Err(error) = storage.write(&name, content) {
-                failure.get_or_init(|| error);
-            }
-        });
-        uploads.push_back((upload.map_err(|error| Error::system("start a thread", error))?, bytes));
-        Ok(())
+        self.uploads.finish().and(result)
     }
 
     fn record<T>(&self, result: Result<T>) -> RusticResult<T> {
@@ -150,16 +111,15 @@ impl ReadBackend for Backend {
     }
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
-        let files = if kind == FileType::Config {
-            let config = self.record(self.storage.read(CONFIG, None))?;
-            let config = config.map(|config| self.config.get_or_init(|| config));
-            Vec::from_iter(config.map(|config| (Id::default(), config.len() as u64)))
-        } else if kind == FileType::Index
-            && let Some(files) = &*self.index.lock()
-        {
-            Vec::from_iter(files.iter().map(|(id, content)| (*id, content.len() as u64)))
-        } else {
-            self.record(self.storage.list(kind.dirname()))?
+        let files = match (kind, self.config.get(), self.keys.get()) {
+            (FileType::Config, Some(config), _) => vec![(Id::default(), config.len() as u64)],
+            (FileType::Config, None, _) => {
+                let config = self.record(self.storage.read(CONFIG, None))?;
+                let config = config.map(|config| self.config.get_or_init(|| config));
+                Vec::from_iter(config.map(|config| (Id::default(), config.len() as u64)))
+            }
+            (FileType::Key, _, Some(keys)) => keys.clone(),
+            _ => self.record(self.storage.list(kind.dirname()))?,
         };
         Ok(files
             .into_iter()
@@ -168,16 +128,7 @@ impl ReadBackend for Backend {
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        let known = match kind {
-            FileType::Config => self.config.get().cloned(),
-            FileType::Index => self.index.lock().as_mut().and_then(|files| files.remove(id)),
-            FileType::Snapshot => self
-                .draft
-                .get()
-                .filter(|draft| draft.0 == *id)
-                .map(|draft| draft.1.clone()),
-            _ => None,
-        };
+        let known = self.config.get().filter(|_| kind == FileType::Config).cloned();
         known.map_or_else(|| self.read(kind, id, None), Ok)
     }
 
@@ -211,7 +162,7 @@ impl WriteBackend for Backend {
             return Ok(());
         }
         if kind == FileType::Pack {
-            return self.record(self.upload(file_name(kind, id), whole.into()));
+            return self.record(self.uploads.start(file_name(kind, id), whole.into()));
         }
         self.record(self.lease_for_change().and_then(Lease::check))?;
         self.record(self.storage.write(&file_name(kind, id), whole.into()))

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,21 +9,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use rustic_core::repofile::{BlobType, SnapshotFile};
-use rustic_core::{BackupOptions, FileType, Id, ParentOptions, ReadSource, RusticResult};
+use jiff::Zoned;
+use rustic_core::repofile::{BlobType, ConfigFile, SnapshotFile};
+use rustic_core::{FileType, Id};
 
+use crate::archiver::{Archiver, Packer};
 use crate::error::{Error, Result};
-use crate::index;
 use crate::lock::{Access, Lease, Lock};
 use crate::metadata::pin_directory;
 use crate::reader::Reader;
 use crate::repository::{Repository, Snapshot};
-use crate::storage::{file_name, hex};
-use crate::walk::{Entries, Item, Report, Source};
+use crate::storage::{file_name, hash};
+use crate::walk::{Entries, Report, Source};
+use crate::{cipher, parallel};
 
-/// Size of one read of a large file.
-const READ_BYTES: usize = 256 << 10;
+/// Number of runs of the archiver for one draft.
+const ATTEMPTS_MAX: usize = 3;
 
 /// The labels of a new snapshot, and its parent.
 #[derive(Clone, Debug, Default)]
@@ -54,13 +54,17 @@ pub struct Backup {
 /// The repository at the start of a backup.
 pub(crate) struct Survey {
     pub reader: Reader,
-    /// The intact index files, without the lost packs. rustic_core stores again whatever they lack.
-    index_files: BTreeMap<Id, Bytes>,
     /// The packs that are missing, truncated or known to be damaged.
     pub lost: BTreeSet<Id>,
 }
 
 impl Survey {
+    /// Returns whether a blob is in a pack that is not lost.
+    pub(crate) fn has(&self, kind: BlobType, id: Id) -> bool {
+        let mut copies = self.reader.index.copies(kind, id);
+        copies.any(|(pack, _)| !self.lost.contains(&pack))
+    }
+
     /// Returns a warning if the repository is damaged.
     pub(crate) fn damage(&self) -> Option<String> {
         let packs = self.lost.iter().map(|id| file_name(FileType::Pack, id));
@@ -81,50 +85,7 @@ impl Survey {
 /// A snapshot whose data is in the repository, but whose own file is not.
 pub(crate) struct Draft {
     snapshot: SnapshotFile,
-    content: Bytes,
     report: Arc<Report>,
-}
-
-/// The entries of one run of the archiver.
-struct Input(Mutex<Option<Entries>>);
-
-impl ReadSource for Input {
-    type Open = Box<dyn Read + Send>;
-    type Iter = Box<dyn Iterator<Item = RusticResult<Item>> + Send>;
-
-    fn size(&self) -> RusticResult<Option<u64>> {
-        Ok(None)
-    }
-
-    fn entries(&self) -> Self::Iter {
-        let buffered = |mut item: Item| {
-            if item.node.meta.size > READ_BYTES as u64 {
-                let buffer = |open| Box::new(Buffered(BufReader::with_capacity(READ_BYTES, open))) as Self::Open;
-                item.open = item.open.map(buffer);
-            }
-            Ok(item)
-        };
-        Box::new(self.0.lock().take().into_iter().flatten().map(buffered))
-    }
-}
-
-/// The content of a large file. rustic_core's chunker asks for 4 KiB at a time, and after a short read never again for
-/// more than it got. So each read is filled up.
-struct Buffered(BufReader<Box<dyn Read + Send>>);
-
-impl Read for Buffered {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut filled = 0;
-        while filled < buffer.len() {
-            match self.0.read(&mut buffer[filled..]) {
-                Ok(0) => break,
-                Ok(count) => filled += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(filled)
-    }
 }
 
 /// One backup, from its lock to its snapshot file.
@@ -138,7 +99,8 @@ pub(crate) struct Run<'a> {
     labels: SnapshotFile,
     /// `None` only during a repair.
     lock: Option<Lock>,
-    room: Arc<AtomicU64>,
+    /// The bytes that packs may still take.
+    room: AtomicU64,
     damage: Option<String>,
 }
 
@@ -166,6 +128,7 @@ impl<'a> Run<'a> {
             hostname: request.host.clone(),
             ..SnapshotFile::default()
         };
+        labels.paths.add(request.path.clone());
         for tag in &request.tags {
             labels.tags.add(tag.clone());
         }
@@ -176,7 +139,7 @@ impl<'a> Run<'a> {
             path: path.into(),
             labels,
             lock: Some(lock),
-            room: Arc::new(AtomicU64::new(request.added_bytes_max.unwrap_or(u64::MAX))),
+            room: AtomicU64::new(request.added_bytes_max.unwrap_or(u64::MAX)),
             damage: None,
         })
     }
@@ -187,22 +150,32 @@ impl<'a> Run<'a> {
 
     /// Stores the data of `entries`. Files that are as in `earlier`, or else in the request's parent, are not read.
     pub(crate) fn draft(&mut self, earlier: Option<&Draft>, entries: &dyn Fn(Arc<Report>) -> Entries) -> Result<Draft> {
-        // A run can find a damaged tree. It may also store only one of a tree and a file with the same bytes, which is
-        // a fault of rustic_core. The next run adds what is missing.
-        let parents = match earlier.map(|earlier| hex(&earlier.snapshot.id)) {
-            Some(id) => [Some(id.clone()), Some(id), None],
-            None => [self.request.parent.clone(), None, None],
-        };
-        for parent in parents {
-            let mut survey = self.repository.survey()?;
+        // A run can find that a tree which it relies on is damaged. The next run stores it again.
+        for attempt in 0..ATTEMPTS_MAX {
+            let repository = &self.repository;
+            let parent = || match earlier {
+                Some(earlier) if attempt + 1 < ATTEMPTS_MAX => Ok(Some(earlier.snapshot.clone())),
+                None if attempt == 0 => self.parent(),
+                _ => Ok(None),
+            };
+            let inputs = || parallel::join(|| repository.config(), parent);
+            let (mut survey, (config, parent)) = parallel::join(|| repository.survey(), inputs)?;
             if self.damage.is_none() || earlier.is_none() {
                 survey = self.repair(survey)?;
             }
-            if let Some(draft) = self.try_draft(survey, earlier, parent, entries)? {
+            if let Some(draft) = self.try_draft(survey, &config, parent, entries)? {
                 return Ok(draft);
             }
         }
         Err(Error::Format("data that the backup needs is missing".to_owned()))
+    }
+
+    /// Returns the request's parent. A backup needs none, so it may be forgotten or damaged.
+    fn parent(&self) -> Result<Option<SnapshotFile>> {
+        match self.request.parent.as_ref().map(|id| self.repository.find(id)) {
+            Some(Err(Error::NoSnapshot { .. } | Error::Format(_))) => Ok(None),
+            found => found.transpose(),
+        }
     }
 
     /// restic reads only one copy of a blob, so a lost one should leave the index. That needs the exclusive lock. If
@@ -224,60 +197,37 @@ impl<'a> Run<'a> {
     fn try_draft(
         &self,
         survey: Survey,
-        earlier: Option<&Draft>,
-        parent: Option<String>,
+        config: &ConfigFile,
+        parent: Option<SnapshotFile>,
         entries: &dyn Fn(Arc<Report>) -> Entries,
     ) -> Result<Option<Draft>> {
-        let Survey {
-            mut reader,
-            index_files,
-            lost,
-        } = survey;
         let repository = &self.repository;
-        if let Some(parent) = parent.as_ref().filter(|_| repository.storage.is_remote()) {
-            let tree = match earlier {
-                Some(earlier) => Ok(earlier.snapshot.tree),
-                None => repository.find(parent).map(|parent| parent.tree),
-            };
-            // This reads the parent's trees into the cache, several packs at a time. rustic_core would wait for each.
-            match tree.and_then(|tree| reader.walk(tree.into_inner(), &mut |_| Ok(()))) {
-                // A backup needs no parent.
-                Err(Error::NoSnapshot { .. } | Error::Format(_)) => {}
-                walked => walked?,
-            }
+        let report = Arc::new(Report {
+            is_cancelled: self.request.is_cancelled.clone(),
+            ..Report::default()
+        });
+        let lease = &self.lock()?.lease;
+        let (tree, summary) = Archiver {
+            survey: &survey,
+            packer: &Packer::new(repository, config, &survey, lease, &self.room, &report.failure)?,
+            report: &report,
         }
-        // rustic_core 0.13 compares inode numbers only if it is told to ignore them.
-        let parents = ParentOptions::default()
-            .ignore_inode(true)
-            .force(parent.is_none())
-            .parents(Vec::<String>::from_iter(parent));
-        let options = BackupOptions::default().no_scan(true).parent_opts(parents);
-        let draft = repository.operate(Some(self.lock()?), reader.windows.clone(), |opened, backend| {
-            *backend.index.lock() = Some(index_files);
-            backend.room.get_or_init(|| Arc::clone(&self.room));
-            if let Some(earlier) = earlier {
-                backend
-                    .draft
-                    .get_or_init(|| (*earlier.snapshot.id, earlier.content.clone()));
-            }
-            let report = Arc::new(Report {
-                failure: backend.failure.clone(),
-                is_cancelled: self.request.is_cancelled.clone(),
-                ..Report::default()
-            });
-            let input = Input(Mutex::new(Some(entries(Arc::clone(&report)))));
-            let paths = [self.request.path.as_str().into()];
-            let snapshot = opened
-                .to_indexed_ids()?
-                .archive(&options, &input, self.labels.clone(), &paths)?;
-            Ok(Draft {
-                snapshot,
-                content: backend.withheld(FileType::Snapshot)?,
-                report,
-            })
-        })?;
-        reader.index.update(&*repository.storage, &repository.key)?;
-        let stored = repository.count_stored(&reader, &lost, draft.snapshot.tree.into_inner())?;
+        .run(
+            config,
+            parent.as_ref().map(|parent| parent.tree.into_inner()),
+            entries(Arc::clone(&report)),
+        )?;
+        let mut snapshot = self.labels.clone();
+        snapshot.tree = tree.into();
+        snapshot.summary = Some(summary);
+        // A draft has no ID.
+        snapshot.parent = parent.and_then(|parent| Some(parent.id).filter(|id| !id.is_null()).or(parent.parent));
+        let draft = Draft { snapshot, report };
+
+        let Survey { mut reader, lost } = survey;
+        let update = || reader.index.update(&*repository.storage, &repository.key);
+        let ((), sizes) = parallel::join(update, || repository.pack_sizes())?;
+        let stored = count_stored(&reader, &sizes, &lost, tree)?;
         repository.suspects.lock().extend(reader.damaged_packs());
         let ancestors = self.path.components().count() as u64 - 2;
         let is_complete = stored == Some(ancestors + draft.report.entries.load(Ordering::Relaxed));
@@ -297,9 +247,14 @@ impl<'a> Run<'a> {
             return Err(Error::Cancelled);
         }
         let lease = &self.lock()?.lease;
-        let (id, damage) = self
-            .repository
-            .store_snapshot(lease, *draft.snapshot.id, draft.content)?;
+        if let Some(summary) = &mut draft.snapshot.summary {
+            summary.backup_start = self.labels.time.clone();
+            summary.backup_end = Zoned::now();
+            summary.backup_duration = summary.backup_end.duration_since(&summary.backup_start).as_secs_f64();
+            summary.total_duration = summary.backup_duration;
+        }
+        let content = cipher::encrypt(&self.repository.key, &draft.snapshot)?;
+        let (id, damage) = self.repository.store_snapshot(lease, hash(&content), content)?;
         draft.snapshot.id = id.into();
         let mut warnings = Vec::from_iter(self.damage.clone().or(damage));
         let has_found_damage = !warnings.is_empty();
@@ -358,7 +313,7 @@ impl Repository {
     pub(crate) fn survey(&self) -> Result<Survey> {
         let mut reader = Reader::new(&self.storage, &self.key);
         // Other backups write their packs before the index, so the packs are listed last.
-        let mut index_files = reader.index.update(&*self.storage, &self.key)?;
+        reader.index.update(&*self.storage, &self.key)?;
         let mut lost = reader.index.lost_packs(&self.pack_sizes()?);
         let suspects = self.suspects.lock().clone();
         lost.extend(
@@ -368,59 +323,35 @@ impl Repository {
                 .map(|pack| pack.id)
                 .filter(|id| suspects.contains(id)),
         );
-        for (id, packs) in reader.index.files() {
-            let kept = Vec::from_iter(packs.iter().filter(|pack| !lost.contains(&pack.id)));
-            if kept.len() < packs.len() {
-                index_files.insert(id, index::encode(&self.key, &kept)?);
-            }
-        }
-        Ok(Survey {
-            reader,
-            index_files,
-            lost,
-        })
-    }
-
-    /// Returns the number of nodes below `root`, or `None` if a blob is missing. Fails if a pack was lost meanwhile.
-    fn count_stored(&self, reader: &Reader, lost: &BTreeSet<Id>, root: Id) -> Result<Option<u64>> {
-        let sizes = self.pack_sizes()?;
-        let mut count = 0;
-        let walked = reader.walk(root, &mut |node| {
-            count += 1;
-            for id in node.content.iter().flatten().map(|id| id.into_inner()) {
-                let copies = || {
-                    reader
-                        .index
-                        .copies(BlobType::Data, id)
-                        .filter(|copy| !lost.contains(&copy.0))
-                };
-                if !copies().any(|(pack, blob)| blob.is_within(sizes.get(&pack))) {
-                    return Err(match copies().next() {
-                        Some((pack, _)) => Error::LostPack {
-                            name: file_name(FileType::Pack, &pack),
-                        },
-                        None => reader.loss(BlobType::Data, id),
-                    });
-                }
-            }
-            Ok(())
-        });
-        match walked {
-            Err(Error::Format(_)) => Ok(None),
-            walked => walked.map(|()| Some(count)),
-        }
+        Ok(Survey { reader, lost })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn buffered_reads_are_short_only_at_the_end() {
-        let runs = io::repeat(1).take(5).chain(io::repeat(2).take(READ_BYTES as u64));
-        let mut content = Buffered(BufReader::with_capacity(READ_BYTES, Box::new(runs)));
-        let counts = Vec::from_iter((0..66).map(|_| content.read(&mut [0; 4096]).unwrap()));
-        assert_eq!(counts, [&[4096; 64][..], &[5, 0]].concat());
+/// Returns the number of nodes below `root`, or `None` if a blob is missing. Fails if a pack was lost meanwhile.
+fn count_stored(reader: &Reader, sizes: &BTreeMap<Id, u64>, lost: &BTreeSet<Id>, root: Id) -> Result<Option<u64>> {
+    let mut count = 0;
+    let walked = reader.walk(root, &mut |node| {
+        count += 1;
+        for id in node.content.iter().flatten().map(|id| id.into_inner()) {
+            let copies = || {
+                reader
+                    .index
+                    .copies(BlobType::Data, id)
+                    .filter(|copy| !lost.contains(&copy.0))
+            };
+            if !copies().any(|(pack, blob)| blob.is_within(sizes.get(&pack))) {
+                return Err(match copies().next() {
+                    Some((pack, _)) => Error::LostPack {
+                        name: file_name(FileType::Pack, &pack),
+                    },
+                    None => reader.loss(BlobType::Data, id),
+                });
+            }
+        }
+        Ok(())
+    });
+    match walked {
+        Err(Error::Format(_)) => Ok(None),
+        walked => walked.map(|()| Some(count)),
     }
 }

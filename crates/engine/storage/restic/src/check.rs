@@ -160,22 +160,33 @@ impl Repository {
 
     /// Returns those of these snapshots that lack a tree, an index entry or a pack. It reads no file content.
     pub fn damaged_among(&self, ids: &[String]) -> Result<BTreeSet<String>> {
+        // As in `peek_at_snapshot`, the lock only tells damage from the effect of a prune.
+        if self.find_damaged(ids)?.is_empty() {
+            return Ok(BTreeSet::new());
+        }
         let _lock = self.lock_if_possible()?;
-        let reader = self.reader()?;
+        self.find_damaged(ids)
+    }
+
+    fn find_damaged(&self, ids: &[String]) -> Result<BTreeSet<String>> {
+        let find = |id: &String| match self.find(id) {
+            Ok(snapshot) => Ok(Some(snapshot.tree.into_inner())),
+            Err(Error::Format(_) | Error::NoSnapshot { .. }) => Ok(None),
+            Err(error) => Err(error),
+        };
+        // A snapshot is written last, so the index and the packs of one that the caller knows exist already.
+        let data = || parallel::join(|| self.reader(), || self.pack_sizes());
+        let (roots, (reader, sizes)) = parallel::join(|| parallel::map(ids, parallel::REQUESTS_MAX, find), data)?;
         let mut checker = Checker {
             reader: &reader,
-            sizes: self.pack_sizes()?,
+            sizes,
             lost_blobs: BTreeSet::new(),
             damaged_packs: BTreeSet::new(),
             trees: BTreeMap::new(),
         };
         let mut damaged = BTreeSet::new();
-        for id in ids {
-            let is_whole = match self.find(id) {
-                Ok(snapshot) => checker.is_whole(snapshot.tree.into_inner(), 0)?,
-                Err(Error::Format(_) | Error::NoSnapshot { .. }) => false,
-                Err(error) => return Err(error),
-            };
+        for (id, root) in ids.iter().zip(roots) {
+            let is_whole = root.map_or(Ok(false), |root| checker.is_whole(root, 0))?;
             if !is_whole {
                 damaged.insert(id.clone());
             }

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use aes256ctr_poly1305aes::aead::Aead;
+use aes256ctr_poly1305aes::aead::{Aead, AeadInPlace};
 use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key, Nonce};
 use bytes::Bytes;
 use rustic_core::repofile::MasterKey;
@@ -33,10 +33,12 @@ fn cipher(key: &MasterKey) -> Aes256CtrPoly1305Aes {
 pub(crate) fn seal(key: &MasterKey, plain: &[u8]) -> Result<Bytes> {
     let (verb, mut nonce) = ("encrypt a file", [0_u8; NONCE_BYTES]);
     getrandom::fill(&mut nonce).map_err(|error| Error::system(verb, error))?;
-    let sealed = cipher(key)
-        .encrypt(&Nonce::from(nonce), plain)
-        .map_err(|error| Error::system(verb, error))?;
-    Ok([nonce.as_slice(), sealed.as_slice()].concat().into())
+    let mut sealed = Vec::with_capacity(plain.len() + OVERHEAD_BYTES);
+    sealed.extend_from_slice(&nonce);
+    sealed.extend_from_slice(plain);
+    let mac = cipher(key).encrypt_in_place_detached(&Nonce::from(nonce), &[], &mut sealed[NONCE_BYTES..]);
+    sealed.extend_from_slice(&mac.map_err(|error| Error::system(verb, error))?);
+    Ok(sealed.into())
 }
 
 /// Returns `None` for damaged data.
@@ -55,7 +57,17 @@ pub(crate) fn convert(from: &MasterKey, to: &MasterKey, sealed: &[u8]) -> Option
 }
 
 pub(crate) fn encrypt(key: &MasterKey, document: &impl Serialize) -> Result<Bytes> {
-    let plain = serde_json::to_vec(document).map_err(|error| Error::system("encrypt a file", error))?;
+    encrypt_compressed(key, document, None)
+}
+
+/// As [`encrypt`], with a level of zstd if the repository allows compression.
+pub(crate) fn encrypt_compressed(key: &MasterKey, document: &impl Serialize, level: Option<i32>) -> Result<Bytes> {
+    let verb = "encrypt a file";
+    let mut plain = serde_json::to_vec(document).map_err(|error| Error::system(verb, error))?;
+    if let Some(level) = level {
+        plain = zstd::bulk::compress(&plain, level).map_err(|error| Error::system(verb, error))?;
+        plain.insert(0, COMPRESSED);
+    }
     seal(key, &plain)
 }
 

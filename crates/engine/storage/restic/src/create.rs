@@ -11,7 +11,6 @@ use rustic_core::{ConfigOptions, Credentials, FileType, KeyOptions};
 use crate::backend::Backend;
 use crate::error::{Error, Result};
 use crate::storage::{CONFIG, Storage, file_name, hash};
-use crate::windows::Windows;
 
 /// Holds [`VERSION`], the key file as one line of JSON, and the configuration.
 const PROPOSAL: &str = "engenho-init";
@@ -79,7 +78,7 @@ fn propose(storage: &Arc<dyn Storage>, passphrase: &str) -> Result<Bytes> {
     config.set_datapack_size = PACK_SIZE.parse().ok();
     config.set_datapack_growfactor = Some(0);
     config.set_treepack_growfactor = Some(0);
-    let backend = Backend::new(storage, None, Windows::new(storage));
+    let backend = Backend::new(storage, None);
     let created = backend
         .repository()?
         .init(&Credentials::password(passphrase), &KeyOptions::default(), &config);

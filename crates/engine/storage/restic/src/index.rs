@@ -15,7 +15,7 @@ use crate::storage::{Storage, file_name, hash};
 use crate::{cipher, parallel};
 
 /// Number of blobs after which an index file ends, as in restic.
-const FILE_BLOBS_MAX: usize = 50_000;
+pub(crate) const FILE_BLOBS_MAX: usize = 50_000;
 
 #[derive(Deserialize)]
 struct Document {
@@ -34,8 +34,8 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Loads the files that are new since the last call, or all if one has gone. Returns the intact ones as stored.
-    pub(crate) fn update(&mut self, storage: &dyn Storage, key: &MasterKey) -> Result<BTreeMap<Id, Bytes>> {
+    /// Loads the files that are new since the last call, or all if one has gone.
+    pub(crate) fn update(&mut self, storage: &dyn Storage, key: &MasterKey) -> Result<()> {
         let mut listed = storage.list(FileType::Index.dirname())?;
         let names = BTreeSet::from_iter(listed.iter().map(|file| file.0));
         if !self.files.keys().all(|id| names.contains(id)) {
@@ -46,23 +46,19 @@ impl Index {
             let content = storage.read_verified(&file_name(FileType::Index, id), id)?;
             Ok(content.map(|content| {
                 let document = cipher::decrypt::<Document>(key, &content).filter(|_| hash(&content) == *id);
-                (*id, content, document)
+                (*id, document)
             }))
         })?;
-        let mut stored = BTreeMap::new();
-        for (id, content, document) in loaded.into_iter().flatten() {
+        for (id, document) in loaded.into_iter().flatten() {
             match document {
-                Some(document) => {
-                    self.add(id, document.packs.unwrap_or_default());
-                    stored.insert(id, content);
-                }
+                Some(document) => self.add(id, document.packs.unwrap_or_default()),
                 None => self.damaged.push(id),
             }
         }
         let mut sorted = std::mem::take(&mut self.sorted);
         sorted.sort_by_key(|position| self.key(*position));
         self.sorted = sorted;
-        Ok(stored)
+        Ok(())
     }
 
     fn add(&mut self, file: Id, packs: Vec<Pack>) {
@@ -113,7 +109,12 @@ impl Index {
 
 /// Returns an encrypted index file.
 pub(crate) fn encode(key: &MasterKey, packs: &[&Pack]) -> Result<Bytes> {
-    cipher::encrypt(key, &BTreeMap::from([("packs", packs)]))
+    encode_compressed(key, packs, None)
+}
+
+/// As [`encode`], with a level of zstd if the repository allows compression.
+pub(crate) fn encode_compressed(key: &MasterKey, packs: &[&Pack], level: Option<i32>) -> Result<Bytes> {
+    cipher::encrypt_compressed(key, &BTreeMap::from([("packs", packs)]), level)
 }
 
 /// Divides packs among index files.

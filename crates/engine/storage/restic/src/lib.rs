@@ -2,6 +2,7 @@
 //!
 //! Every function blocks, so call none from async code.
 
+mod archiver;
 mod backend;
 mod backup;
 mod check;
@@ -33,6 +34,7 @@ mod s3;
 mod sparse;
 mod status;
 mod storage;
+mod uploads;
 mod usage;
 mod walk;
 mod windows;

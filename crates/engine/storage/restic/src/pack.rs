@@ -53,11 +53,17 @@ impl Blob {
     /// Returns the verified content, or `None` if it is damaged. `part` is the pack from the offset `start`.
     pub(crate) fn open(&self, key: &MasterKey, part: &[u8], start: usize) -> Option<Vec<u8>> {
         let range = self.range();
-        let mut plain = cipher::open(key, part.get(range.start.checked_sub(start)?..range.end - start)?)?;
-        if self.uncompressed_length.is_some() {
-            plain = zstd::bulk::decompress(&plain, self.plain_bytes().min(PLAIN_BYTES_MAX)).ok()?;
-        }
+        let plain = self.decode(key, part.get(range.start.checked_sub(start)?..range.end - start)?)?;
         (plain.len() == self.plain_bytes() && hash(&plain) == self.id).then_some(plain)
+    }
+
+    /// Decrypts and decompresses the stored blob, without comparing it with its ID.
+    pub(crate) fn decode(&self, key: &MasterKey, sealed: &[u8]) -> Option<Vec<u8>> {
+        let opened = cipher::open(key, sealed)?;
+        match self.uncompressed_length {
+            Some(_) => zstd::bulk::decompress(&opened, self.plain_bytes().min(PLAIN_BYTES_MAX)).ok(),
+            None => Some(opened),
+        }
     }
 }
 
@@ -137,7 +143,6 @@ fn parse_entries(mut header: &[u8]) -> Option<Vec<Blob>> {
 /// Returns a new pack with these blobs of the pack `old`, which must have them.
 pub(crate) fn repack(key: &MasterKey, old: &[u8], kept: &[Blob]) -> Result<(Pack, Bytes)> {
     let mut content = Vec::new();
-    let mut header = Vec::new();
     let mut blobs = Vec::new();
     for blob in kept {
         blobs.push(Blob {
@@ -145,6 +150,14 @@ pub(crate) fn repack(key: &MasterKey, old: &[u8], kept: &[Blob]) -> Result<(Pack
             ..*blob
         });
         content.extend_from_slice(&old[blob.range()]);
+    }
+    finish(key, content, blobs)
+}
+
+/// Returns the pack whose `content` has these blobs and nothing else, and that content with its header.
+pub(crate) fn finish(key: &MasterKey, mut content: Vec<u8>, blobs: Vec<Blob>) -> Result<(Pack, Bytes)> {
+    let mut header = Vec::new();
+    for blob in &blobs {
         let kind = if blob.kind == BlobType::Tree { IS_TREE } else { 0 };
         header.push(kind | blob.uncompressed_length.map_or(0, |_| IS_COMPRESSED));
         header.extend(blob.length.to_le_bytes());

@@ -1,7 +1,9 @@
 //! Several blocking requests at a time, which hides the latency of remote storage.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Arc, OnceLock};
+use std::thread::Scope;
 
 use parking_lot::Mutex;
 
@@ -36,16 +38,42 @@ pub(crate) fn map<T: Sync, R: Send>(
 
 /// Runs two requests at a time.
 pub(crate) fn join<A: Send, B: Send>(
-    first: impl Fn() -> Result<A> + Sync,
-    second: impl Fn() -> Result<B> + Sync,
+    first: impl FnOnce() -> Result<A> + Send,
+    second: impl FnOnce() -> Result<B> + Send,
 ) -> Result<(A, B)> {
+    let first = Mutex::new(Some(first));
+    let second = Mutex::new(Some(second));
     let results = Mutex::new((None, None));
     run(2, 2, &|position| match position {
-        0 => first().map(|result| results.lock().0 = Some(result)),
-        _ => second().map(|result| results.lock().1 = Some(result)),
+        0 => call_once(&first).map(|result| results.lock().0 = result),
+        _ => call_once(&second).map(|result| results.lock().1 = result),
     })?;
     let (first, second) = results.into_inner();
     first.zip(second).ok_or(Error::Cancelled)
+}
+
+fn call_once<T>(work: &Mutex<Option<impl FnOnce() -> Result<T>>>) -> Result<Option<T>> {
+    work.lock().take().map(|work| work()).transpose()
+}
+
+/// Starts threads that call `work` for each item of the returned queue, until that is dropped.
+pub(crate) fn pool<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    name: &str,
+    threads: usize,
+    work: impl Fn(T) + Clone + Send + 'scope,
+) -> Result<SyncSender<T>> {
+    let (sender, receiver) = mpsc::sync_channel(threads);
+    let receiver = Arc::new(Mutex::new(receiver));
+    for _ in 0..threads {
+        let receiver = Arc::clone(&receiver);
+        let work = work.clone();
+        let worker = move || std::iter::from_fn(|| receiver.lock().recv().ok()).for_each(work);
+        let thread = std::thread::Builder::new().name(name.to_owned());
+        let started = thread.spawn_scoped(scope, worker);
+        started.map_err(|error| Error::system("start a thread", error))?;
+    }
+    Ok(sender)
 }
 
 fn run(count: usize, workers: usize, work: &(dyn Fn(usize) -> Result<()> + Sync)) -> Result<()> {

@@ -9,7 +9,6 @@ use rustic_core::{BlobId, FileType, Id, PruneOptions};
 use crate::error::{Error, Result};
 use crate::repository::{Opened, Repository};
 use crate::storage::{file_name, hash};
-use crate::windows::Windows;
 use crate::{cipher, parallel};
 
 impl Repository {
@@ -24,7 +23,7 @@ impl Repository {
             return Ok(());
         }
         let lock = self.lock_if_possible()?;
-        self.operate(lock.as_ref(), Windows::new(&self.storage), |opened, _| {
+        self.operate(lock.as_ref(), |opened, _| {
             if opened.config().append_only == Some(true) {
                 return Err(Error::DeletionRefused(
                     "the backup repository is append-only".to_owned(),
@@ -46,7 +45,7 @@ impl Repository {
     pub fn prune(&self) -> Result<()> {
         let lock = self.lock_for_rewrite(Duration::ZERO)?;
         self.storage.remove_leftovers()?;
-        self.operate(Some(&lock), Windows::new(&self.storage), |opened, backend| {
+        self.operate(Some(&lock), |opened, backend| {
             let options = PruneOptions::default().instant_delete(true);
             let plan = opened.prune_plan(&options)?;
             let packs = packs_of_ambiguous_blobs(&opened)?;

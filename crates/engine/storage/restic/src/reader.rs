@@ -26,7 +26,7 @@ pub(crate) struct Reader {
     storage: Arc<dyn Storage>,
     key: MasterKey,
     pub index: Index,
-    pub windows: Arc<Windows>,
+    windows: Arc<Windows>,
     /// The packs in which a blob was damaged or absent.
     damaged: Mutex<BTreeSet<Id>>,
 }

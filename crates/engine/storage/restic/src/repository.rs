@@ -21,7 +21,6 @@ use crate::read_only::ReadOnly;
 use crate::reader::Reader;
 use crate::s3::S3;
 use crate::storage::{CONFIG, Storage, file_name, hash, hex};
-use crate::windows::Windows;
 use crate::{cipher, create, index, parallel};
 
 /// Default time to wait for a prune.
@@ -126,7 +125,8 @@ impl Repository {
 
     fn unlock(storage: Arc<dyn Storage>, passphrase: &str) -> Result<Self> {
         let location = storage.location();
-        let backend = Backend::new(&storage, None, Windows::new(&storage));
+        let backend = Backend::new(&storage, None);
+        backend.prefetch_keys()?;
         match backend.repository()?.open(&Credentials::password(passphrase)) {
             Ok(opened) => Ok(Self::new(storage, opened.key(), hex(&opened.config().id))),
             Err(error) if backend.failure.get().is_some() => backend.outcome(Err(error.into())),
@@ -189,11 +189,16 @@ impl Repository {
 
     /// Fails unless the location still holds this repository.
     pub(crate) fn confirm_identity(&self) -> Result<()> {
+        self.config().map(drop)
+    }
+
+    /// Reads the configuration, and fails unless it is that of this repository.
+    pub(crate) fn config(&self) -> Result<ConfigFile> {
         let config = self.storage.read(CONFIG, None)?.ok_or_else(|| Error::NoRepository {
             location: self.storage.location(),
         })?;
         match cipher::decrypt::<ConfigFile>(&self.key, &config) {
-            Some(config) if hex(&config.id) == self.id => Ok(()),
+            Some(config) if hex(&config.id) == self.id => Ok(config),
             _ => Err(Error::Format(format!("{CONFIG} is damaged, or was replaced"))),
         }
     }
@@ -356,10 +361,9 @@ impl Repository {
     pub(crate) fn operate<T>(
         &self,
         lock: Option<&Lock>,
-        windows: Arc<Windows>,
         work: impl FnOnce(Opened, &Backend) -> Result<T>,
     ) -> Result<T> {
-        let backend = Backend::new(&self.storage, lock, windows);
+        let backend = Backend::new(&self.storage, lock);
         let opened = backend.repository()?.open(&Credentials::Masterkey(self.key.clone()));
         backend.outcome(opened.map_err(Error::from).and_then(|opened| work(opened, &backend)))
     }

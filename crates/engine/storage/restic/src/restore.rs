@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile};
 use rustic_core::{DataId, Id};
-use rustix::fs::{CWD, FileType, Mode, OFlags};
+use rustix::fs::{Advice, CWD, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::entry::lookup;
@@ -28,6 +29,9 @@ static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 /// Limits of the writes that are planned at a time, and of the paths of their files.
 const BATCH_WRITES_MAX: usize = 100_000;
 const BATCH_PATH_BYTES_MAX: usize = 16 << 20;
+
+/// A blob of this size goes to the disk at once. Smaller ones wait for the final sync, which can join them.
+const WRITEBACK_BYTES_MIN: u64 = 256 << 10;
 
 /// A longer path is resolved step by step.
 const PATH_BYTES_MAX: usize = 4000;
@@ -260,7 +264,9 @@ impl Writer<'_> {
                 let lost = || lost_in(relative, self.reader.loss(BlobType::Data, id));
                 let content = content.ok_or_else(lost)?;
                 self.at(relative, open)
-                    .and_then(|file| write_sparse(&file, *offset, content))
+                    .and_then(|file| {
+                        write_sparse(&file, *offset, content).map(|()| start_writeback(&file, *offset, content))
+                    })
                     .map_err(|error| Error::file("restore", relative, error))?;
             }
             Ok(())
@@ -305,6 +311,14 @@ fn create(path: &Path, node: &Node) -> io::Result<Option<File>> {
         NodeType::Socket => special(FileType::Socket, 0)?,
     }
     Ok(None)
+}
+
+/// Has the disk work on a large blob while the next ones are fetched. The final sync reports its errors.
+fn start_writeback(file: &File, offset: usize, data: &[u8]) {
+    if let Some(length) = NonZeroU64::new(data.len() as u64).filter(|length| length.get() >= WRITEBACK_BYTES_MIN) {
+        // On dirty pages, this advice starts their writeback without waiting for it.
+        let _ = rustix::fs::fadvise(file, offset as u64, Some(length), Advice::DontNeed);
+    }
 }
 
 /// Writes `data` at `offset`, except where it fills a block of the file with zeros.

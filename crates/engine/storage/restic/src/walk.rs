@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use foundation::ordered::Order;
 use parking_lot::Mutex;
-use rustic_core::ReadSourceEntry;
+use rustic_core::repofile::Node;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
@@ -22,7 +22,13 @@ const WARNINGS_MAX: usize = 20;
 pub(crate) const MOUNT_POINT: &str = "is a mount point, and was skipped";
 
 /// An entry, with the content of a regular file.
-pub(crate) type Item = ReadSourceEntry<Box<dyn Read + Send>>;
+pub(crate) struct Item {
+    /// Its absolute path in the snapshot.
+    pub path: PathBuf,
+    pub node: Node,
+    pub open: Option<Box<dyn Read + Send>>,
+}
+
 /// Each directory before its entries, in the order of their names.
 pub(crate) type Entries = Box<dyn Iterator<Item = Item> + Send>;
 
@@ -119,7 +125,7 @@ impl Walk {
             })),
             _ => None,
         };
-        Ok(Some(ReadSourceEntry {
+        Ok(Some(Item {
             path: path.to_owned(),
             node,
             open,

@@ -1,4 +1,4 @@
-//! The tree of a live directory as the input of rustic_core's archiver.
+//! The tree of a live directory as the input of the archiver.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use rustic_core::ReadSourceEntry;
 use rustix::io::Errno;
 
 use super::spool::Spooled;
@@ -112,7 +111,7 @@ impl Walk {
                 origin,
             })
         });
-        Ok(Some(ReadSourceEntry { path, node, open }))
+        Ok(Some(Item { path, node, open }))
     }
 }
 
@@ -206,7 +205,7 @@ impl Read for Content {
         let error = match result {
             Ok(Some(count)) => return Ok(count),
             Ok(None) if context.pass == Pass::Early => {
-                // rustic_core leaves out a file that it fails to read.
+                // The archiver leaves out a file that it fails to read.
                 if !matches!(std::mem::replace(&mut self.origin, Origin::Changed), Origin::Changed) {
                     context.missed.lock().insert((self.status.device, self.status.inode));
                     context.report.entries.fetch_sub(1, Ordering::Relaxed);

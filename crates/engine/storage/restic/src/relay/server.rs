@@ -123,9 +123,7 @@ impl<'a> Relay<'a> {
                 snapshots.extend(snapshot.id.parse::<Id>().ok().map(|id| (id, right)));
             }
         }
-        let stored = repository.storage.read(CONFIG, None)?;
-        let config = stored.and_then(|stored| cipher::decrypt::<ConfigFile>(&repository.key, &stored));
-        let mut config = config.ok_or_else(|| Error::Format(format!("{CONFIG} is damaged")))?;
+        let mut config = repository.config()?;
         config.datapack_size = Some(PACK_BYTES);
         config.treepack_size = Some(PACK_BYTES);
         config.datapack_growfactor = Some(0);
