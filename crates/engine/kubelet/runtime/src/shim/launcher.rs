@@ -16,7 +16,7 @@ use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, Exec
 use nix::errno::Errno;
 use nix::mount::MsFlags;
 use nix::sys::signal::{SigSet, Signal};
-use oci_spec::runtime::Spec;
+use oci_spec::runtime::{Process, Spec};
 use rustix::mount::{MoveMountFlags, move_mount};
 use rustix::process::{DumpableBehavior, Gid, Uid, set_dumpable_behavior};
 use rustix::thread::{CapabilitySet, CapabilitySets};
@@ -58,6 +58,24 @@ impl Launcher {
             report: Rc::new(report),
         }
     }
+
+    /// Finishes the setup of this process and starts the program.
+    pub(super) fn run(&self, process: Option<&Process>) -> ! {
+        let Err(failure) = match self.launch.pause {
+            true => pause(),
+            false => self.start(
+                process.and_then(Process::no_new_privileges) == Some(true),
+                process.and_then(|process| process.apparmor_profile().as_deref()),
+            ),
+        };
+        self.abort(&failure)
+    }
+
+    /// Reports a failure to the worker and exits.
+    pub(super) fn abort(&self, failure: &Failure) -> ! {
+        let _ = (&*self.report).write_all(&crate::protocol::line(failure));
+        os::exit(failure.code)
+    }
 }
 
 impl Executor for Launcher {
@@ -71,23 +89,11 @@ impl Executor for Launcher {
     }
 
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
-        let no_new_privileges = spec.process().as_ref().and_then(|process| process.no_new_privileges()) == Some(true);
-        let failure = match self.launch.pause {
-            true => pause(),
-            false => self.start(
-                no_new_privileges,
-                spec.process()
-                    .as_ref()
-                    .and_then(|process| process.apparmor_profile().as_deref()),
-            ),
-        };
-        let Err(failure) = failure;
-        let _ = (&*self.report).write_all(&crate::protocol::line(&failure));
-        os::exit(failure.code)
+        self.run(spec.process().as_ref())
     }
 }
 
-fn failed(what: &str) -> impl FnOnce(io::Error) -> Failure + '_ {
+pub(super) fn failed(what: &str) -> impl FnOnce(io::Error) -> Failure + '_ {
     move |error| Failure::other(format!("{what}: {error}"))
 }
 

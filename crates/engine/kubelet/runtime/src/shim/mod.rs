@@ -3,6 +3,7 @@
 //! [`shim_main`] is a zygote: it forks one shim per input line and exits at EOF. Loading this executable dirties 2.5 MB
 //! of pages, which forking lets all shims share. `ps` shows a shim as `shim-` followed by the start of the sandbox ID.
 
+mod exec;
 mod guest;
 mod launcher;
 mod log;

@@ -8,6 +8,7 @@ use std::time::Instant;
 use nix::sys::signalfd::SignalFd;
 use rustix::process::WaitOptions;
 
+use super::exec::Target;
 use super::log::now;
 use super::task::Task;
 use super::worker::{self, Job, Streams};
@@ -239,19 +240,16 @@ impl Shim {
                 dir,
                 terminal,
             } => {
-                let state = self.task(&container)?.start.state.clone();
+                let task = self.task(&container)?;
+                let starting = || Failure::other(format!("container {container} is not running"));
+                let target = Target::open(&task.start, task.pid.ok_or_else(starting)?).map_err(failed)?;
                 let mut descriptors = descriptors.into_iter();
                 let streams = Streams {
                     input: descriptors.next(),
                     output: descriptors.next(),
                     errors: descriptors.next(),
                 };
-                let job = Job::Exec {
-                    container,
-                    state,
-                    dir,
-                    terminal,
-                };
+                let job = Job::Exec { target, dir, terminal };
                 return self.fork(key, None, job, streams);
             }
             Request::Kill { signal } => {

@@ -15,12 +15,12 @@ use crate::{mounts, os};
 
 const DEVPTS_MAGIC: FsWord = 0x1cd1;
 
-/// Clears the field at `pointer` in an OCI file, so that libcontainer opens no terminal. The runtime cannot leave it out,
+/// Clears `process.terminal` in a `config.json`, so that libcontainer opens no terminal. The runtime cannot leave it out,
 /// because the shims of older releases need it.
-pub(super) fn hide_from_libcontainer(file: &Path, pointer: &str) -> io::Result<()> {
+pub(super) fn hide_from_libcontainer(file: &Path) -> io::Result<()> {
     let text = foundation::input::read(file, foundation::input::FILE_BYTES_MAX)?;
     let mut spec: serde_json::Value = serde_json::from_slice(&text)?;
-    if let Some(terminal) = spec.pointer_mut(pointer) {
+    if let Some(terminal) = spec.pointer_mut("/process/terminal") {
         *terminal = false.into();
     }
     fs::write(file, spec.to_string())

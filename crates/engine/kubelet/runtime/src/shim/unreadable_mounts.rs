@@ -1,6 +1,6 @@
 //! Hides the mounts from libcontainer whose line in the mount table is not UTF-8.
 //!
-//! One such line makes libcontainer fail every start and exec. Any pod can cause one, by renaming the directory of its
+//! One such line makes libcontainer fail every start. Any pod can cause one, by renaming the directory of its
 //! `subPath` mount.
 
 use std::fs;
@@ -19,12 +19,12 @@ const STACKED_MAX: usize = 16;
 /// Moves this process to a mount namespace without such mounts, if there are any. The host keeps them.
 ///
 /// Fails if the container of `bundle` uses one, because it would get the directory that the mount covers.
-pub(super) fn hide(bundle: Option<&Path>) -> Result<(), Failure> {
+pub(super) fn hide(bundle: &Path) -> Result<(), Failure> {
     let points = unreadable()?;
     if points.is_empty() {
         return Ok(());
     }
-    let sources = bundle.map(sources).transpose()?.unwrap_or_default();
+    let sources = sources(bundle)?;
     let is_used = |point: &&PathBuf| sources.iter().any(|source| source.starts_with(point));
     if let Some(point) = points.iter().find(is_used) {
         return Err(Failure::other(format!(

@@ -1,4 +1,4 @@
-//! Short-lived shim workers that start containers and exec processes with libcontainer.
+//! Short-lived shim workers that start containers, with libcontainer, and exec processes.
 //!
 //! libcontainer is slow and allocates memory. A forked worker keeps both costs out of the shim, and the process it
 //! starts is reparented to the shim when the worker exits.
@@ -9,7 +9,6 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Duration;
 
 use foundation::input;
 use libcontainer::container::builder::ContainerBuilder;
@@ -21,6 +20,7 @@ use rustix::mount::{OpenTreeFlags, open_tree};
 use tracing::level_filters::LevelFilter;
 use tracing::span;
 
+use super::exec::Target;
 use super::launcher::{HostHandles, Launcher};
 use super::log::now;
 use super::plain_text::plain;
@@ -34,17 +34,13 @@ use crate::spec::{LateMount, Launch, PodUserNamespace};
 /// Maximum size of a `launch` file, in bytes. The command line and the environment may each be 2 MiB.
 const LAUNCH_BYTES_MAX: u64 = 8 << 20;
 
-/// Age from which the files of an exec belong to no process that is still starting.
-const EXEC_FILE_AGE_MAX: Duration = Duration::from_secs(60);
-
 /// The process that a worker starts.
 pub(super) enum Job {
     /// A container.
     Start(Start),
     /// An exec process in a container, described by the files in `dir`.
     Exec {
-        container: String,
-        state: PathBuf,
+        target: Target,
         dir: PathBuf,
         terminal: bool,
     },
@@ -84,6 +80,9 @@ pub(super) fn run(job: Job, streams: Streams, result: UnixStream) -> ! {
     let _ = rustix::thread::set_name(c"engenho-start");
     let mut keep: Vec<RawFd> = streams.numbers().collect();
     keep.push(result.as_raw_fd());
+    if let Job::Exec { target, .. } = &job {
+        keep.push(target.init.as_raw_fd());
+    }
     let outcome = os::close_others(&keep)
         .and_then(|()| Ok(SigSet::empty().thread_set_mask()?))
         .map_err(|error| Failure::other(format!("failed to initialise the shim worker: {error}")));
@@ -122,63 +121,22 @@ struct StartedProcess {
 }
 
 fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
-    let error_log = ErrorLog::collect()?;
-    let (container, state, dir, with_terminal) = match job {
-        Job::Start(start) => (&start.container, &start.state, &start.bundle, start.terminal),
-        Job::Exec {
-            container,
-            state,
-            dir,
-            terminal,
-        } => (container, state, dir, *terminal),
+    let (dir, with_terminal) = match job {
+        Job::Start(start) => (&start.bundle, start.terminal),
+        Job::Exec { dir, terminal, .. } => (dir, *terminal),
     };
     let launch = Rc::new(read_launch(&dir.join("launch"))?);
     let mut taken = open_host_handles(&launch, &streams)?;
-    unreadable_mounts::hide(matches!(job, Job::Start(_)).then_some(dir.as_path()))?;
     let (mut reports, report) =
         io::pipe().map_err(|error| Failure::other(format!("failed to create pipe: {error}")))?;
     let console = with_terminal
-        .then(|| Console::new(job, state, &launch, &mut taken))
+        .then(|| Console::new(job, &launch, &mut taken))
         .transpose();
     let console = console.map_err(|error| Failure::other(format!("failed to create the console socket: {error}")))?;
-
-    let mut builder = ContainerBuilder::new(container.clone(), SyscallType::Linux)
-        .with_root_path(state)
-        .map_err(|error| error_log.failure(&error))?
-        .with_executor(Launcher::new(Rc::clone(&launch), taken, report))
-        .with_console_socket(console.as_ref().and_then(Console::path));
-    builder.stdin = streams.input;
-    builder.stdout = streams.output;
-    builder.stderr = streams.errors;
-
+    let launcher = Launcher::new(Rc::clone(&launch), taken, report);
     let pid = match job {
-        Job::Start(start) => {
-            // Remove the state of an earlier failed start.
-            let _ = fs::remove_dir_all(state.join(container));
-            let made = builder
-                .as_init(&start.bundle)
-                .with_systemd(false)
-                .with_detach(true)
-                .build();
-            let mut made = made.map_err(|error| error_log.failure(&error))?;
-            let pid = made.pid().map_or(0, Pid::as_raw);
-            let limited = check_cgroup(pid, container).and_then(|()| limit(&launch));
-            let started = limited.and_then(|()| made.start().map_err(|error| error_log.failure(&error)));
-            if let Err(failure) = started {
-                let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-                return Err(failure);
-            }
-            pid
-        }
-        Job::Exec { dir, .. } => {
-            remove_old_exec_files(&state.join(container));
-            let tenant = builder
-                .as_tenant()
-                .with_sub_cgroup(moved_to(state, container))
-                .with_detach(true)
-                .with_process(Some(dir.join("process.json")));
-            tenant.build().map_err(|error| error_log.failure(&error))?.as_raw()
-        }
+        Job::Start(start) => start_container(start, &launch, launcher, streams, console.as_ref())?,
+        Job::Exec { target, .. } => target.spawn(dir, launcher, streams)?,
     };
     let started_at = now();
     // The pipe closes on `execve`. Before that it may carry the reason for a failure.
@@ -197,33 +155,39 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
     })
 }
 
-/// Removes the socket and the link that libcontainer leaves in a container's state for each exec. Their names are
-/// random, so only their age tells them from those of a concurrent exec.
-fn remove_old_exec_files(state: &Path) {
-    for entry in fs::read_dir(state).into_iter().flatten().flatten() {
-        let modified = entry.metadata().and_then(|metadata| metadata.modified());
-        let is_old = modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > EXEC_FILE_AGE_MAX));
-        if is_old && entry.file_name().as_encoded_bytes().starts_with(b"tenant-") {
-            let _ = fs::remove_file(entry.path());
-        }
+/// Creates and starts a container, and returns the PID of its init process.
+fn start_container(
+    start: &Start,
+    launch: &Launch,
+    launcher: Launcher,
+    streams: Streams,
+    console: Option<&Console>,
+) -> Result<i32, Failure> {
+    let error_log = ErrorLog::collect()?;
+    unreadable_mounts::hide(&start.bundle)?;
+    let mut builder = ContainerBuilder::new(start.container.clone(), SyscallType::Linux)
+        .with_root_path(&start.state)
+        .map_err(|error| error_log.failure(&error))?
+        .with_executor(launcher)
+        .with_console_socket(console.and_then(Console::path));
+    builder.stdin = streams.input;
+    builder.stdout = streams.output;
+    builder.stderr = streams.errors;
+    // Remove the state of an earlier failed start.
+    let _ = fs::remove_dir_all(start.state.join(&start.container));
+    let made = builder
+        .as_init(&start.bundle)
+        .with_systemd(false)
+        .with_detach(true)
+        .build();
+    let mut made = made.map_err(|error| error_log.failure(&error))?;
+    let pid = made.pid().map_or(0, Pid::as_raw);
+    let limited = check_cgroup(pid, &start.container).and_then(|()| limit(launch));
+    let started = limited.and_then(|()| made.start().map_err(|error| error_log.failure(&error)));
+    if started.is_err() {
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
-}
-
-/// Returns the child cgroup that a container's init process has moved to, as init systems do. In cgroup v2 the
-/// container's own cgroup then accepts no more processes.
-fn moved_to(state: &Path, container: &str) -> Option<String> {
-    let pid = libcontainer::container::Container::load(state.join(container))
-        .ok()?
-        .pid()?;
-    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    child_cgroup(&groups, container).map(str::to_owned)
-}
-
-/// Finds the cgroup v2 path below a container's own in `/proc/PID/cgroup`. That file also lists each v1 hierarchy, such as
-/// the `net_cls` that some VPN clients mount on a v2 host.
-fn child_cgroup<'a>(groups: &'a str, container: &str) -> Option<&'a str> {
-    let unified = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
-    Some(unified.split_once(&format!("{container}/"))?.1)
+    started.map(|()| pid)
 }
 
 fn read_launch(path: &Path) -> Result<Launch, Failure> {
@@ -313,14 +277,13 @@ enum Console {
 }
 
 impl Console {
-    fn new(job: &Job, state: &Path, launch: &Launch, taken: &mut HostHandles) -> io::Result<Console> {
+    fn new(job: &Job, launch: &Launch, taken: &mut HostHandles) -> io::Result<Console> {
         let has_dev_volume = launch.late_mounts.iter().any(|mount| mount.target == "/dev");
-        let (file, pointer) = match job {
-            Job::Exec { dir, .. } => (dir.join("process.json"), "/terminal"),
-            Job::Start(start) if has_dev_volume => (start.bundle.join("config.json"), "/process/terminal"),
-            Job::Start(_) => return Console::listen(state),
-        };
-        terminal::hide_from_libcontainer(&file, pointer)?;
+        match job {
+            Job::Exec { .. } => {}
+            Job::Start(start) if has_dev_volume => terminal::hide_from_libcontainer(&start.bundle.join("config.json"))?,
+            Job::Start(start) => return Console::listen(&start.state),
+        }
         let (ours, theirs) = UnixStream::pair()?;
         taken.terminal = Some(theirs);
         Ok(Console::Launcher(ours))
@@ -464,7 +427,7 @@ impl tracing::field::Visit for EventText {
 
 #[cfg(test)]
 mod tests {
-    use super::{child_cgroup, root_cause};
+    use super::root_cause;
 
     #[test]
     fn failed_mount_names_its_errno() {
@@ -476,17 +439,5 @@ mod tests {
         assert_eq!(cause("mount /a: ENOENT").as_deref(), Some("mount /a: ENOENT"));
         assert_eq!(root_cause("mount /a: syscall").as_deref(), Some("mount /a: syscall"));
         assert_eq!(root_cause(""), None);
-    }
-
-    #[test]
-    fn child_cgroup_is_found_beside_v1_hierarchies() {
-        for (groups, expected) in [
-            ("0::/pod/abc/init.scope\n", Some("init.scope")),
-            ("2:net_cls:/\n1:name=systemd:/abc/x\n0::/pod/abc/a/b\n", Some("a/b")),
-            ("1:net_cls:/\n0::/pod/abc\n", None),
-            ("1:pids:/pod/abc/init.scope\n0::/system.slice/engenho.service\n", None),
-        ] {
-            assert_eq!(child_cgroup(groups, "abc"), expected, "{groups}");
-        }
     }
 }

@@ -181,26 +181,41 @@ async fn shared_pid_namespace_reaps_and_kills_leftovers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_of_earlier_execs_are_removed() {
+async fn exec_process_is_confined_like_the_init_process() {
+    /// Prints the confinement of the shell's children, one item on each line.
+    const CONFINEMENT: &str = "grep -E '^(Umask|Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp|SigBlk)' /proc/self/status
+        cat /proc/self/cgroup /proc/self/limits /proc/self/oom_score_adj
+        for kind in /proc/self/ns/*; do readlink $kind; done
+        ls /proc/self/fd | xargs; pwd; echo leader $(($(cut -d' ' -f6 /proc/$$/stat) == $$)); echo end";
     let Some(fixture) = Fixture::new().await else {
         return;
     };
     let runtime = fixture.start().await;
-    let pod = Pod::new(&runtime, "probed", fixture.dir.path()).await;
-    let main = pod.start(pod.container("main", "sleep 1000")).await;
-    let find_sockets = |action: &[&str]| {
-        let mut find = std::process::Command::new("find");
-        find.arg(fixture.dir.path()).args(["-name", "tenant-*"]).args(action);
-        String::from_utf8(find.output().expect("find").stdout).expect("paths")
-    };
-    for _ in 0..3 {
-        pod.exec_script(&main, "true").await;
+    let pod = Pod::new(&runtime, "confined", fixture.dir.path()).await;
+    for (name, is_restricted) in [("root", false), ("restricted", true)] {
+        let mut config = pod.container(name, &format!("{CONFINEMENT}; exec sleep 1000"));
+        if is_restricted {
+            config
+                .linux
+                .get_or_insert_default()
+                .resources
+                .get_or_insert_default()
+                .oom_score_adj = 900;
+            let security = security(&mut config);
+            security.run_as_user = Some(v1::Int64Value { value: 1000 });
+            security.run_as_group = Some(v1::Int64Value { value: 2000 });
+            security.supplemental_groups = vec![3000];
+            security.no_new_privs = true;
+            security.seccomp = Some(v1::SecurityProfile::default());
+        }
+        let id = pod.start(config).await;
+        let of_init = until("the output of the init process", || async {
+            Some(pod.log(name)).filter(|lines| lines.last().is_some_and(|line| line == "end"))
+        })
+        .await;
+        assert_eq!(pod.exec_script(&id, CONFINEMENT).await, of_init.join("\n"));
+        assert_eq!(of_init.contains(&"Seccomp:\t2".to_owned()), is_restricted);
     }
-    let old = find_sockets(&["-print", "-exec", "touch", "-d", "1 hour ago", "{}", "+"]);
-    assert!(!old.is_empty(), "libcontainer no longer leaves files");
-    pod.exec_script(&main, "true").await;
-    let left = find_sockets(&[]);
-    assert!(old.lines().all(|path| !left.contains(path)), "{left}");
 }
 
 #[tokio::test]
