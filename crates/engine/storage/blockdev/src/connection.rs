@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,11 @@ use crate::buffers::Buffers;
 use crate::frontend::{Fault, Handler, IN_FLIGHT_MAX, Op, Reply, Request};
 use crate::fuse::{self, Action};
 use crate::handover::Descriptors;
+use crate::idle::IdleDevices;
 use crate::os;
 use crate::shared::{Flag, Pending, Shared};
 
-/// The time without requests after which a device gives its buffers back.
+/// The time without requests after which a device gives its buffers and its thread back.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 /// The written data at which a batch goes to the handler, although more requests may wait.
 const BATCH_BYTES: usize = 256 << 10;
@@ -26,6 +27,7 @@ pub(crate) struct Connection {
     /// An eventfd that interrupts the thread's wait.
     waker: File,
     buffers: Buffers,
+    idle: Arc<IdleDevices>,
     state: Mutex<State>,
 }
 
@@ -45,7 +47,7 @@ struct State {
 
 impl Connection {
     /// Starts to serve a new or inherited connection.
-    pub(crate) fn start(files: Arc<Descriptors>) -> io::Result<Arc<Self>> {
+    pub(crate) fn start(files: Arc<Descriptors>, idle: &Arc<IdleDevices>) -> io::Result<Arc<Self>> {
         let mut shared = Shared::open(&files.memory)?;
         let unanswered = shared.recover(&files.fuse)?;
         let state = Mutex::new(State {
@@ -61,6 +63,7 @@ impl Connection {
             files,
             waker: os::eventfd()?,
             buffers: Buffers::default(),
+            idle: Arc::clone(idle),
             state,
         });
         for request in unanswered {
@@ -75,6 +78,17 @@ impl Connection {
         Thread::critical("block device")
             .spawn(move || reader.run(thread))
             .map(drop)
+    }
+
+    /// Gives an idle device a thread again.
+    pub(crate) fn resume(self: &Arc<Self>) -> io::Result<()> {
+        let thread = self.state.lock().thread;
+        self.spawn(thread)
+    }
+
+    /// Returns the descriptors whose input needs the thread.
+    pub(crate) fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.files.fuse.as_fd(), self.waker.as_fd()]
     }
 
     /// Replaces a thread that is blocked in the handler. That one ends when the handler returns.
@@ -159,7 +173,9 @@ impl Connection {
                 }
                 state.called_at = None;
             }
-            self.wait(events);
+            if !self.wait(events) {
+                return self.idle.add(self.clone());
+            }
         }
     }
 
@@ -190,22 +206,24 @@ impl Connection {
         libc::POLLIN
     }
 
-    fn wait(&self, events: i16) {
-        let mut timeout = Some(IDLE_MAX);
+    /// Returns false if the device has become idle.
+    fn wait(&self, events: i16) -> bool {
+        let [fuse, waker] = self.descriptors();
         loop {
-            match os::poll(
-                [(self.files.fuse.as_fd(), events), (self.waker.as_fd(), libc::POLLIN)],
-                timeout,
-            ) {
+            match os::poll([(fuse, events), (waker, libc::POLLIN)], Some(IDLE_MAX)) {
                 [0, 0] => {
-                    timeout = (!self.shared().trim()).then_some(IDLE_MAX);
                     self.buffers.trim();
+                    if self.shared().trim() {
+                        return false;
+                    }
+                    continue;
                 }
                 // The connection was aborted, or the loop device is gone.
-                [fuse, _] if fuse & libc::POLLERR != 0 => return self.close(),
-                [_, 0] => return,
-                _ => return drop((&self.waker).read(&mut [0; 8])),
+                [fuse, _] if fuse & libc::POLLERR != 0 => self.close(),
+                [_, 0] => {}
+                _ => drop((&self.waker).read(&mut [0; 8])),
             }
+            return true;
         }
     }
 

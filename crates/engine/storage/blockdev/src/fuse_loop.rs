@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::frontend::{Device, Frontend, Handler, SECTOR_BYTES, TAG_BYTES_MAX};
 use crate::fuse;
 use crate::handover::Descriptors;
+use crate::idle::IdleDevices;
 use crate::job::Job;
 use crate::loop_device::{self, Number};
 use crate::server::Keeper;
@@ -22,10 +23,11 @@ use crate::shared::{Flag, Shared};
 const NAME_BYTES_MAX: usize = 160;
 const SIZE_BYTES_MAX: u64 = 1 << 60;
 
-/// Block devices from FUSE and the loop driver, with one thread each.
+/// Block devices from FUSE and the loop driver, with one thread for each that is not idle.
 pub struct FuseLoop {
     keeper: Keeper,
     prefix: String,
+    idle: Arc<IdleDevices>,
     entries: Mutex<BTreeMap<String, Entry>>,
     /// Detached devices that were still open. A later detach deletes them.
     lingering: Mutex<Vec<Number>>,
@@ -123,13 +125,15 @@ impl FuseLoop {
 
     fn adopt(keeper: Keeper, owner: &Path) -> io::Result<Self> {
         let (prefix, mut kept) = (prefix(owner)?, keeper.kept());
+        let idle = IdleDevices::start()?;
         let mut entries = BTreeMap::new();
         for (number, label) in loop_device::list()? {
             let name = label.rsplit(':').next().unwrap_or_default().to_owned();
             let connection = match kept.get(&label) {
-                Some(files) if Shared::open(&files.memory)?.is(Flag::Attached) => {
-                    kept.remove(&label).map(Connection::start).transpose()?
-                }
+                Some(files) if Shared::open(&files.memory)?.is(Flag::Attached) => kept
+                    .remove(&label)
+                    .map(|files| Connection::start(files, &idle))
+                    .transpose()?,
                 _ if label.starts_with(&prefix) && number.is_held() && !entries.contains_key(&name) => None,
                 _ => continue,
             };
@@ -151,6 +155,7 @@ impl FuseLoop {
         Ok(Self {
             keeper,
             prefix,
+            idle,
             entries: Mutex::new(entries),
             lingering: Mutex::default(),
         })
@@ -164,7 +169,7 @@ impl FuseLoop {
     fn create(&self, label: String, tag: &[u8], size_bytes: u64) -> io::Result<Entry> {
         let ((fuse, mount), memory) = (fuse::mount()?, Shared::create(size_bytes, tag)?);
         let files = Arc::new(Descriptors { fuse, memory });
-        let connection = Connection::start(files.clone())?;
+        let connection = Connection::start(files.clone(), &self.idle)?;
         let bind = || -> io::Result<Number> {
             self.keeper.keep(&label, files)?;
             self.keeper.run(Job::Bind, &label, mount.into())?;

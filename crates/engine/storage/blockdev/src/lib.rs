@@ -21,6 +21,7 @@ mod frontend;
 mod fuse;
 mod fuse_loop;
 mod handover;
+mod idle;
 mod job;
 mod keeper;
 mod loop_device;

@@ -133,6 +133,18 @@ pub(crate) fn poll<const N: usize>(fds: [(BorrowedFd<'_>, i16); N], timeout: Opt
     fds.map(|fd| fd.revents)
 }
 
+/// Waits until a descriptor has input or an error, and returns which do. After a signal, none does.
+pub(crate) fn await_input<'a>(fds: impl Iterator<Item = BorrowedFd<'a>>) -> Vec<bool> {
+    let mut fds = Vec::from_iter(fds.map(|fd| libc::pollfd {
+        fd: fd.as_raw_fd(),
+        events: libc::POLLIN,
+        revents: 0,
+    }));
+    // SAFETY: the vector has that many entries.
+    unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, -1) };
+    fds.iter().map(|fd| fd.revents != 0).collect()
+}
+
 /// The loop ioctls that take a number or nothing.
 #[derive(Clone, Copy)]
 pub(crate) enum LoopCall {

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use engenho_blockdev::{Frontend, FuseLoop, Keeper};
 use engenho_peer_link::Identity;
@@ -15,6 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::assignments::Assignments;
 use crate::control::Config;
 use crate::registry::Registry;
+use crate::timer::Timer;
 use crate::volume::Volume;
 
 pub(crate) struct Host {
@@ -26,6 +27,7 @@ pub(crate) struct Host {
     pub store: Store,
     pub frontend: Box<dyn Frontend>,
     pub revision: Revision,
+    pub timer: Timer,
     /// The number of volumes that share the node's rate for resyncs and scrubs.
     pub copying: AtomicU64,
     /// Set once the stored volumes have started.
@@ -51,6 +53,7 @@ impl Host {
                 value: Mutex::new(random()?),
                 changed: Condvar::new(),
             },
+            timer: Timer::default(),
             copying: AtomicU64::new(0),
             registry: OnceLock::new(),
             config,
@@ -82,6 +85,16 @@ impl Revision {
         self.changed.wait_while_for(&mut value, |value| *value == seen, timeout);
         *value
     }
+}
+
+/// Returns the next whole multiple of `period`, so that the periodic work of all threads shares its wake-ups.
+pub(crate) fn next_tick(period: Duration) -> Instant {
+    foundation::tick::next_at(period).into_std()
+}
+
+/// Returns the time until [`next_tick`].
+pub(crate) fn until_tick(period: Duration) -> Duration {
+    next_tick(period).saturating_duration_since(Instant::now())
 }
 
 /// Returns a random positive number that fits into an integer of the Kubernetes API.

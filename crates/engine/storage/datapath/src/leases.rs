@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engenho_peer_link::{Link, connect};
@@ -17,7 +17,7 @@ use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::hello;
-use crate::host::Host;
+use crate::host::{Host, until_tick};
 use crate::registry::Registry;
 use crate::users::Users;
 use crate::volume::Volume;
@@ -26,6 +26,8 @@ use crate::volume::Volume;
 pub(crate) const HELLO: &str = "/leases";
 /// The longest time between two reviews of a lease, and between two attempts to renew one.
 const TICK: Duration = Duration::from_millis(200);
+/// Replaces [`TICK`] while no lease of this node can expire, and none is being waited out.
+const CALM_TICK: Duration = Duration::from_secs(1);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two rounds, however often the status changes.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -71,9 +73,13 @@ pub(crate) fn enforce(host: &Arc<Host>, registry: &Arc<Registry>) {
                 askers.insert(key, thread);
             }
         }
+        let is_calm = volumes.iter().all(|volume| volume.is_lease_calm());
         drop(volumes);
-        std::thread::sleep(PAUSE);
-        seen = host.revision.after(seen, TICK);
+        let reviewed_at = Instant::now();
+        seen = host
+            .revision
+            .after(seen, until_tick(if is_calm { CALM_TICK } else { TICK }));
+        std::thread::sleep(PAUSE.saturating_sub(reviewed_at.elapsed()));
     }
 }
 
@@ -137,9 +143,10 @@ impl Asker {
             for volume in volumes.drain(..).filter(|volume| granted.contains(&volume.name)) {
                 volume.note_grant(node, asked_ms);
             }
-            std::thread::sleep(PAUSE);
+            let answered_at = Instant::now();
             let interval = if granted == names { RENEWAL_INTERVAL } else { TICK };
-            seen = self.host.revision.after(seen, interval);
+            seen = self.host.revision.after(seen, until_tick(interval));
+            std::thread::sleep(PAUSE.saturating_sub(answered_at.elapsed()));
         }
     }
 }

@@ -1,20 +1,22 @@
 //! The helper process that serves and replicates volumes, and its [`Client`].
 //!
 //! Every decision about data is made by the state machines of `engenho-replication`. This crate connects them to block
-//! devices, images and peers. Volumes share no thread, queue or connection, so a slow one delays no other.
+//! devices, images and peers. Volumes share no queue, connection or thread that can block, so a slow one delays no
+//! other.
 //!
 //! | Thread | Count | Work |
 //! |---|---|---|
-//! | Device | One for an attached volume | Submits requests to the primary, and runs fast local reads |
-//! | Replica | One for a volume | Runs the replica's requests in order, and copies or merges snapshots between them |
+//! | Device | One for a device in use | Submits requests to the primary, and runs fast local reads |
+//! | Idle devices | One | Starts the thread of a device at its next request |
+//! | Replica | One for a volume with work or snapshots | Runs the replica's requests in order, and copies or merges snapshots between them |
 //! | View | One for a running backup of a file system | Reads its temporary snapshot |
-//! | Timer | One for a volume | Drives the primary's timeouts, resyncs and scrubs |
+//! | Timer | One | Drives the timeouts, pings, resyncs and scrubs of all primaries |
 //! | Link | Two at each end, for a volume's remote replica | Read and write the connection |
 //! | Lease | One, and two at each end for a peer | Renew and grant leases, and stop the pods of an expired one |
 //! | Scrub | One for a running scrub of a volume's snapshots | Verifies them, and repairs them from other nodes |
 //! | Control | One for a request | Answers the member |
 //!
-//! A volume that only a deleted claim or snapshots keep has no thread while it has no work.
+//! A volume that only a deleted claim or snapshots keep also closes its files and links while it has no work.
 
 mod assignments;
 mod client;
@@ -24,6 +26,7 @@ mod host;
 mod leases;
 mod registry;
 mod server;
+mod timer;
 mod users;
 mod volume;
 

@@ -22,7 +22,7 @@ use crate::control::{
     CONFIG_FILE, Info, PROCESSES, PROTOCOL, Refusal, Request, Response, SOCKET, STOP_STEP_MAX, Status, WATCH_MAX,
     failed_to,
 };
-use crate::host::{Host, about};
+use crate::host::{Host, about, until_tick};
 use crate::registry::Registry;
 use crate::{hello, leases};
 
@@ -95,6 +95,9 @@ fn serve(keeper: Keeper, run_dir: &Path, listener: &UnixListener) -> io::Result<
     let config = serde_json::from_slice(&fs::read(&config).map_err(about(&config))?)?;
     let host = Arc::new(Host::new(config, keeper.clone(), run_dir)?);
     let _only_process = lock(&host.config.state).map_err(about(&host.config.state))?;
+    foundation::tick::align();
+    let timed = host.clone();
+    Thread::critical("volume timer").spawn(move || timed.timer.run())?;
     let registry = Arc::new(Registry::resume(host.clone())?);
     host.registry.get_or_init(|| Arc::downgrade(&registry));
     let server = Arc::new(Server {
@@ -181,7 +184,7 @@ fn respond<T: Serialize>(mut stream: &UnixStream, response: Response<T>) {
 impl Server {
     fn keep_up(&self) {
         loop {
-            std::thread::sleep(UPKEEP_INTERVAL);
+            std::thread::sleep(until_tick(UPKEEP_INTERVAL));
             if self.peers.lock().is_err()
                 && let Ok(listener) = listen(&self.host, &self.registry)
             {

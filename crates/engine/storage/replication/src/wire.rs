@@ -212,6 +212,11 @@ impl Request {
         matches!(self.command, Command::Io(Io::Flush) | Command::Stamp { .. })
     }
 
+    /// Returns true if the request only tests the session, which needs no disk.
+    pub fn is_ping(&self) -> bool {
+        matches!(self.command, Command::Ping)
+    }
+
     /// Returns true if the primary's own replica may execute the request before earlier ones.
     ///
     /// A read may: it goes only to a complete replica, so no change that it overtakes is acknowledged yet.

@@ -1,7 +1,8 @@
-//! The queue of a replica's requests.
+//! The queue of a replica's requests. The replica has a thread only while it has work.
 
-use std::sync::Arc;
+use std::io;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use engenho_peer_link::Sender;
@@ -16,6 +17,12 @@ const OVERHEAD_BYTES: usize = 512;
 const SMALL_BYTES_MAX: usize = 128 << 10;
 /// The time for which reads pass a sync. Their answers must not hide a hung disk from the primary for longer.
 const OVERTAKING_MAX: Duration = Duration::from_secs(2);
+
+/// The time without work after which the replica's thread ends.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// Starts the replica's thread.
+type Starter = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 /// A link from a primary on another node.
 pub(super) struct Caller {
@@ -57,6 +64,7 @@ pub(super) struct Batch {
 struct State {
     next: Batch,
     closed: bool,
+    has_thread: bool,
     /// Whether the local device has read since the last flush. Only then is it worth a context switch to let reads pass.
     has_reads: bool,
     /// The time since which the replica's thread syncs without the replica's lock, amid a batch.
@@ -64,6 +72,10 @@ struct State {
 }
 
 impl State {
+    fn has_work(&self) -> bool {
+        self.next.apply || !self.next.jobs.is_empty()
+    }
+
     fn take_reads(&mut self) -> Vec<Job> {
         if self.closed || self.next.apply {
             return Vec::new();
@@ -79,9 +91,15 @@ pub(super) struct Inbox {
     state: Mutex<State>,
     filled: Condvar,
     emptied: Condvar,
+    starter: OnceLock<Starter>,
 }
 
 impl Inbox {
+    /// Sets the function that starts the replica's thread, which must run until [`Self::await_work`] returns false.
+    pub(crate) fn start_threads_with(&self, starter: Starter) {
+        self.starter.get_or_init(|| starter);
+    }
+
     /// Adds a job without blocking, and without waking the replica's thread.
     pub(crate) fn push(&self, job: Job, encoded_bytes: usize) {
         let mut state = self.state.lock();
@@ -100,8 +118,18 @@ impl Inbox {
         !state.closed
     }
 
+    /// Wakes or starts the replica's thread, if it has work. The timer repeats a start that fails.
     pub(crate) fn wake(&self) {
-        self.filled.notify_one();
+        let mut state = self.state.lock();
+        if state.closed || !state.has_work() {
+            return;
+        }
+        if state.has_thread {
+            drop(state);
+            self.filled.notify_one();
+        } else {
+            state.has_thread = self.starter.get().is_some_and(|start| start().is_ok());
+        }
     }
 
     pub(crate) fn request_apply(&self) {
@@ -111,27 +139,38 @@ impl Inbox {
 
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
-        self.wake();
+        self.filled.notify_one();
         self.emptied.notify_all();
     }
 
-    /// Empties a closed queue, and opens it again. Its last reader must have ended.
+    /// Closes the queue, and waits until the replica's thread has left it.
+    pub(crate) fn close_and_wait(&self) {
+        self.close();
+        self.emptied
+            .wait_while(&mut self.state.lock(), |state| state.has_thread);
+    }
+
+    /// Empties the queue after [`Self::close_and_wait`], and opens it again.
     pub(crate) fn reopen(&self) {
         *self.state.lock() = State::default();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        let state = self.state.lock();
-        !state.next.apply && state.next.jobs.is_empty()
+        !self.state.lock().has_work()
     }
 
-    /// Waits until there is work, the queue is closed, or the deadline has passed.
-    pub(crate) fn await_work(&self, deadline: Option<Instant>) {
-        let is_idle = |state: &mut State| !state.closed && !state.next.apply && state.next.jobs.is_empty();
-        match deadline {
-            Some(deadline) => _ = self.filled.wait_while_until(&mut self.state.lock(), is_idle, deadline),
-            None => self.filled.wait_while(&mut self.state.lock(), is_idle),
+    /// Waits until there is work, or the deadline has passed. Returns false if the thread must end instead, because
+    /// the queue is closed, or has been idle without a deadline.
+    pub(crate) fn await_work(&self, deadline: Option<Instant>) -> bool {
+        let mut state = self.state.lock();
+        let until = deadline.unwrap_or_else(|| Instant::now() + IDLE_MAX);
+        let is_idle = |state: &mut State| !state.closed && !state.has_work();
+        self.filled.wait_while_until(&mut state, is_idle, until);
+        state.has_thread = !state.closed && (deadline.is_some() || state.has_work());
+        if !state.has_thread {
+            self.emptied.notify_all();
         }
+        state.has_thread
     }
 
     pub(crate) fn take(&self) -> Batch {
@@ -154,6 +193,17 @@ impl Inbox {
 
     pub(crate) fn end_sync(&self) {
         self.state.lock().syncing_since = None;
+    }
+
+    /// Takes all jobs, if the only work is pings.
+    pub(crate) fn take_pings(&self) -> Option<Vec<Job>> {
+        let mut state = self.state.lock();
+        let is_busy = state.closed || state.next.apply || state.syncing_since.is_some();
+        if is_busy || !state.next.jobs.iter().all(|job| job.request.is_ping()) {
+            return None;
+        }
+        self.emptied.notify_all();
+        Some(std::mem::take(&mut state.next).jobs)
     }
 
     /// Takes all jobs, if the only work is reads, small writes, and flushes that hold up no reader. During a sync, it
@@ -179,6 +229,8 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering::Relaxed;
+
     use super::*;
 
     const READ: Io = Io::Read { offset: 0, length: 1 };
@@ -205,6 +257,32 @@ mod tests {
         push(&inbox, &Io::Flush);
         assert_eq!(small_io(&inbox), None);
         assert!(inbox.take_has_reads() && !inbox.take_has_reads());
+    }
+
+    #[test]
+    fn thread_is_started_for_work_and_again_after_a_failure_or_its_end() {
+        let inbox = Inbox::default();
+        let starts = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&starts);
+        inbox.start_threads_with(Box::new(move || match counter.fetch_add(1, Relaxed) {
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            _ => Ok(()),
+        }));
+        let starts_after_wake = || {
+            inbox.wake();
+            starts.load(Relaxed)
+        };
+        assert_eq!(starts_after_wake(), 0);
+        push(&inbox, &Io::Flush);
+        assert_eq!([(); 3].map(|()| starts_after_wake()), [1, 2, 2]);
+        assert!(inbox.await_work(None) && inbox.take_pings().is_none());
+        assert_eq!(inbox.take().jobs.len(), 1);
+        assert!(inbox.await_work(Some(Instant::now())) && !inbox.await_work(None));
+        push(&inbox, &Io::Flush);
+        assert_eq!(starts_after_wake(), 3);
+        inbox.close();
+        assert!(!inbox.await_work(None));
+        assert_eq!(starts_after_wake(), 3);
     }
 
     #[test]

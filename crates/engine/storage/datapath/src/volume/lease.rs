@@ -57,6 +57,16 @@ impl Volume {
         peers.map(|(node, peer)| (node.clone(), peer.clone())).collect()
     }
 
+    /// Returns true if only a new record can make the lease matter: no copy must renew it, no fencing waits for its
+    /// end, and any device is that of a lone copy, which renews its own.
+    pub(crate) fn is_lease_calm(&self) -> bool {
+        let record = self.record();
+        let node = &self.host.config.node;
+        let is_own = record.revision > 0 && (!record.guarded || record.is_attached_to(node));
+        let has_grantor = Lease::grantors(&record, node).next().is_some();
+        !has_grantor && record.fencing.is_none() && (is_own || self.primary.lock().device.is_none())
+    }
+
     pub(crate) fn note_grant(&self, node: &str, asked_ms: u64) {
         self.leases.lock().own.note_grant(node, asked_ms);
     }

@@ -16,7 +16,7 @@ mod suspend;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use engenho_replication::{Record, Report};
 use foundation::task::Thread;
@@ -34,7 +34,7 @@ pub(crate) struct Volume {
     /// Held while the device is created, grown or removed.
     device_turn: Mutex<()>,
     /// Held while the assignment on disk changes, and while the volume is suspended or resumed.
-    assignment_turn: Mutex<suspend::Threads>,
+    assignment_turn: Mutex<suspend::NeededAt>,
     views: Mutex<export::Devices>,
     /// `None` until the store is open, and after the volume is retired.
     replica: Mutex<Option<replica::Machine>>,
@@ -58,7 +58,7 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// Starts the threads, with the record and the device of the last process. Does no I/O.
+    /// Starts the volume, with the record and the device of the last process. Does no I/O.
     pub(crate) fn start(
         host: &Arc<Host>,
         name: &str,
@@ -70,7 +70,7 @@ impl Volume {
             name: name.to_owned(),
             host: host.clone(),
             device_turn: Mutex::default(),
-            assignment_turn: Mutex::default(),
+            assignment_turn: Mutex::new(suspend::NeededAt(Instant::now())),
             views: Mutex::default(),
             replica: Mutex::default(),
             primary: Mutex::new(primary::Driver::new(&host.config.node, resumed)?),
@@ -88,8 +88,12 @@ impl Volume {
             suspended: AtomicBool::new(false),
             retired: AtomicBool::new(false),
         });
-        let started = volume.start_threads(&mut volume.assignment_turn.lock());
-        started.inspect_err(|_| volume.end_threads())?;
+        let weak = Arc::downgrade(&volume);
+        volume.inbox.start_threads_with(Box::new(move || {
+            let volume = weak.upgrade().ok_or(io::ErrorKind::NotFound)?;
+            volume.spawn("volume replica", |volume| volume.run_replica())
+        }));
+        host.timer.add(&volume);
         if let Some(device) = device {
             volume.serve_device(device).map_err(io::Error::other)?;
         }
@@ -109,9 +113,9 @@ impl Volume {
 
     /// Stores and applies a record. An older one is ignored: the report then shows the planner that it was rewound.
     pub(crate) fn assign(self: &Arc<Self>, record: Record) -> Response<()> {
-        let mut threads = self.turn(&self.assignment_turn)?;
+        let mut needed_at = self.turn(&self.assignment_turn)?;
         if record.supersedes(&self.record()) {
-            self.resume(&mut threads)?;
+            self.resume(&mut needed_at)?;
             self.host
                 .assignments
                 .save(&self.name, &record, self.options())
@@ -123,13 +127,13 @@ impl Volume {
 
     /// Stores and applies the options, beside the record.
     pub(crate) fn configure(self: &Arc<Self>, options: VolumeOptions) -> Response<()> {
-        let mut threads = self.turn(&self.assignment_turn)?;
+        let mut needed_at = self.turn(&self.assignment_turn)?;
         let record = self.record();
         if record.revision == 0 {
             return Err(Refusal::NotReady.because(format!("volume {} has no record yet", self.name)));
         }
         if options != self.options() {
-            self.resume(&mut threads)?;
+            self.resume(&mut needed_at)?;
             let saved = self.host.assignments.save(&self.name, &record, options);
             saved.map_err(failed_to("store the volume's options"))?;
             *self.options.lock() = options;
@@ -143,6 +147,8 @@ impl Volume {
         let previous = self.record();
         self.leases.lock().leave_record(&previous, &self.host.config.node);
         *self.record.lock() = record.clone();
+        // The lease must follow the record even if the replica's disk hangs.
+        self.host.revision.advance();
         self.inbox.request_apply();
         self.review_incoming();
         self.drive(|driver| {
@@ -211,7 +217,10 @@ impl Volume {
     fn end_threads(&self) {
         self.retired.store(true, Ordering::SeqCst);
         self.inbox.close();
-        self.primary.lock().outgoing.clear();
+        let mut driver = self.primary.lock();
+        driver.outgoing.clear();
+        self.count_as_copying(&mut driver, false);
+        drop(driver);
         self.review_incoming();
     }
 

@@ -13,7 +13,7 @@ use super::Volume;
 use super::inbox::Job;
 use super::links::Outgoing;
 use crate::control::Device;
-use crate::host::random;
+use crate::host::{next_tick, random};
 
 /// The longest sleep of the timer, which also repeats the driver's own failed work.
 const TICK_MAX: Duration = Duration::from_secs(1);
@@ -26,6 +26,10 @@ pub(super) struct Driver {
     pub token: Option<u64>,
     pub device: Option<Device>,
     pub is_growing: bool,
+    /// Whether a thread tries to suspend the volume. The timer leaves it alone meanwhile.
+    is_suspending: bool,
+    /// Whether the node counts the volume as copying.
+    is_counted: bool,
     pub growth_problem: Option<String>,
     /// The device's unanswered requests by tag.
     pub replies: BTreeMap<u64, Reply>,
@@ -45,6 +49,8 @@ impl Driver {
             token: resumed,
             device: None,
             is_growing: false,
+            is_suspending: false,
+            is_counted: false,
             growth_problem: None,
             replies: BTreeMap::new(),
             outgoing: BTreeMap::new(),
@@ -59,6 +65,7 @@ impl Driver {
     pub(crate) fn renew(&mut self, node: &str) -> io::Result<()> {
         *self = Self {
             last_id: self.last_id,
+            is_suspending: self.is_suspending,
             ..Self::new(node, None)?
         };
         Ok(())
@@ -140,8 +147,9 @@ impl Volume {
             0
         };
         let wake_at = now + Duration::from_millis(pause_ms);
-        if wake_at < driver.wake_at || pause_ms == 0 {
+        if pause_ms == 0 || (wake_at < driver.wake_at && !driver.machine.is_quiet()) {
             driver.wake_at = wake_at;
+            self.host.timer.wake_by(wake_at);
             self.primary_changed.notify_all();
         }
         self.publish(&mut driver.published, (driver.machine.report(), device));
@@ -159,28 +167,47 @@ impl Volume {
         has_jobs
     }
 
-    pub(super) fn run_timer(self: &Arc<Self>) {
-        let mut is_counted = false;
-        while !self.is_retired() && !self.try_suspend() {
-            self.review_snapshot_scrub();
-            self.review_snapshot_copies();
-            self.host.frontend.unblock(&self.name, BLOCKED_MAX);
-            self.review_incoming();
-            self.drive(|driver| {
-                driver.wake_at = Instant::now() + TICK_MAX;
-                self.review_outgoing(driver);
-                self.review_size(driver);
-                let sharers = self.count_as_copying(&mut is_counted, self.is_copying(driver));
-                driver
-                    .machine
-                    .set_copy_rate(Tuning::default().copy_bytes_per_second / sharers.max(1));
-            });
-            let mut driver = self.primary.lock();
-            while let Some(pause) = driver.wake_at.checked_duration_since(Instant::now()) {
-                self.primary_changed.wait_for(&mut driver, pause);
+    /// Does the work that is due, and returns the time of the next call. Never waits for a disk or a peer.
+    pub(crate) fn tick_if_due(self: &Arc<Self>) -> Option<Instant> {
+        {
+            let driver = self.primary.lock();
+            if driver.is_suspending || self.is_retired() || self.is_suspended() {
+                return None;
+            }
+            if Instant::now() < driver.wake_at {
+                return Some(driver.wake_at);
             }
         }
-        self.count_as_copying(&mut is_counted, false);
+        self.review_snapshot_scrub();
+        self.review_snapshot_copies();
+        self.host.frontend.unblock(&self.name, BLOCKED_MAX);
+        self.review_incoming();
+        self.advance(|driver| {
+            driver.wake_at = next_tick(TICK_MAX);
+            self.review_outgoing(driver);
+            self.review_size(driver);
+            let is_copying = self.is_copying(driver) && !self.is_retired();
+            let sharers = self.count_as_copying(driver, is_copying);
+            driver
+                .machine
+                .set_copy_rate(Tuning::default().copy_bytes_per_second / sharers.max(1));
+        });
+        if !self.inbox.is_empty() {
+            self.dispatch_pings();
+        }
+        let is_suspendable = self.is_unused() && !self.has_caller();
+        let mut driver = self.primary.lock();
+        if is_suspendable {
+            // That syncs the replica, so it has a thread of its own.
+            let started = self.spawn("volume suspension", |volume| {
+                volume.try_suspend();
+                let mut driver = volume.primary.lock();
+                driver.is_suspending = false;
+                volume.host.timer.wake_by(driver.wake_at);
+            });
+            driver.is_suspending = started.is_ok();
+        }
+        Some(driver.wake_at)
     }
 
     fn is_copying(&self, driver: &Driver) -> bool {
@@ -191,9 +218,9 @@ impl Volume {
     }
 
     /// Updates the node's number of copying volumes, and returns it.
-    fn count_as_copying(&self, is_counted: &mut bool, is_copying: bool) -> u64 {
+    pub(super) fn count_as_copying(&self, driver: &mut Driver, is_copying: bool) -> u64 {
         let copying = &self.host.copying;
-        match (std::mem::replace(is_counted, is_copying), is_copying) {
+        match (std::mem::replace(&mut driver.is_counted, is_copying), is_copying) {
             (false, true) => copying.fetch_add(1, Relaxed) + 1,
             (true, false) => copying.fetch_sub(1, Relaxed) - 1,
             _ => copying.load(Relaxed),

@@ -53,12 +53,14 @@ impl Volume {
     pub(super) fn run_replica(&self) {
         let (mut retry_at, mut work_at, mut review_at) = (None, None, None);
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= Instant::now());
-        loop {
-            self.inbox
-                .await_work([retry_at, work_at, review_at].into_iter().flatten().min());
+        while self
+            .inbox
+            .await_work([retry_at, work_at, review_at].into_iter().flatten().min())
+        {
             let mut replica = self.replica.lock();
             if self.is_retired() || self.is_suspended() {
-                return;
+                // The queue is about to be closed, or the volume to resume.
+                continue;
             }
             if replica.take_if(|machine| self.is_deleted(machine)).is_some() {
                 self.inbox.request_apply();
@@ -237,6 +239,17 @@ impl Volume {
                 self.inbox.request_apply();
             }
             return;
+        }
+        self.dispatch_pings();
+    }
+
+    /// Has the queued jobs run, without waiting for a disk. Pings run on this thread, so an idle replica needs none.
+    pub(super) fn dispatch_pings(&self) {
+        if let Some(mut replica) = self.replica.try_lock()
+            && let Some(machine) = replica.as_mut()
+            && let Some(jobs) = self.inbox.take_pings()
+        {
+            jobs.into_iter().for_each(|job| self.run_job(machine, job, false));
         }
         self.inbox.wake();
     }

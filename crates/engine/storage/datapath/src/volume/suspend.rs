@@ -4,14 +4,11 @@
 //! in a new process when a record, an option, a primary's link or a repair needs it. Both changes hold the
 //! assignment's turn.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use engenho_replication::Phase;
-use foundation::task::Thread;
 use parking_lot::MutexGuard;
 
 use super::repair::Scrub;
@@ -21,12 +18,8 @@ use crate::control::{Response, failed_to};
 /// The time for which a volume keeps running after it was needed. The planner takes several steps in a row.
 const LINGER: Duration = Duration::from_secs(3);
 
-/// The state of a volume's threads, which the assignment's turn protects.
-#[derive(Default)]
-pub(super) struct Threads {
-    replica: Option<JoinHandle<()>>,
-    needed_at: Option<Instant>,
-}
+/// The last time at which the volume was needed. The assignment's turn protects it.
+pub(super) struct NeededAt(pub Instant);
 
 impl Volume {
     pub(super) fn is_suspended(&self) -> bool {
@@ -34,16 +27,9 @@ impl Volume {
     }
 
     /// Returns whether only a deleted claim or snapshots keep the volume.
-    fn is_unused(&self) -> bool {
+    pub(super) fn is_unused(&self) -> bool {
         let record = self.record();
         !record.attached && (self.options().is_kept || record.phase == Phase::Deleting)
-    }
-
-    pub(super) fn start_threads(self: &Arc<Self>, threads: &mut Threads) -> io::Result<()> {
-        threads.needed_at = Some(Instant::now());
-        let volume = self.clone();
-        threads.replica = Some(Thread::critical("volume replica").spawn(move || volume.run_replica())?);
-        self.spawn("volume timer", Self::run_timer)
     }
 
     /// Resumes the volume if it is suspended, and delays its next suspension.
@@ -56,8 +42,8 @@ impl Volume {
     }
 
     /// [`Self::keep_running`] for the holder of the assignment's turn.
-    pub(super) fn resume(self: &Arc<Self>, threads: &mut Threads) -> Response<()> {
-        threads.needed_at = Some(Instant::now());
+    pub(super) fn resume(self: &Arc<Self>, needed_at: &mut NeededAt) -> Response<()> {
+        needed_at.0 = Instant::now();
         if !self.is_suspended() {
             return Ok(());
         }
@@ -66,57 +52,43 @@ impl Volume {
             driver
                 .renew(&self.host.config.node)
                 .map_err(failed_to("resume the volume"))?;
+            self.inbox.reopen();
             self.suspended.store(false, SeqCst);
         }
         self.apply((*self.record()).clone());
-        self.start_threads(threads).map_err(|error| {
-            self.suspended.store(true, SeqCst);
-            self.primary.lock().outgoing.clear();
-            self.join_replica_thread(threads);
-            replica::close(&mut self.replica.lock());
-            failed_to("resume the volume")(error)
-        })
+        self.host.timer.wake_by(Instant::now());
+        Ok(())
     }
 
-    /// Suspends the volume if it is unused and has no work. Only the timer calls it, and must end if it returns true.
-    pub(super) fn try_suspend(&self) -> bool {
-        if !self.is_unused() {
-            return false;
-        }
-        let Some(mut threads) = self.assignment_turn.try_lock() else {
-            return false;
+    /// Suspends the volume if it is unused and has no work. The timer must leave it alone meanwhile.
+    pub(super) fn try_suspend(&self) {
+        let Some(needed_at) = self.assignment_turn.try_lock() else {
+            return;
         };
-        if !self.is_unused() || threads.needed_at.is_some_and(|at| at.elapsed() < LINGER) {
-            return false;
+        if !self.is_unused() || needed_at.0.elapsed() < LINGER {
+            return;
         }
         let Some(mut replica) = self.replica.try_lock() else {
-            return false;
+            return;
         };
         let is_scrubbing = *self.scrub.lock() == Scrub::Running
             || self.record().pending_snapshot_scrub(&self.host.config.node).is_some();
         let is_copying = self.snapshot_copy.lock().has_work();
         if is_scrubbing || is_copying || !replica.as_ref().is_some_and(|machine| self.is_at_rest(machine)) {
-            return false;
+            return;
         }
         {
             let mut driver = self.primary.lock();
             if driver.device.is_some() || !driver.machine.is_idle() || !self.inbox.is_empty() || self.has_caller() {
-                return false;
+                return;
             }
             self.suspended.store(true, SeqCst);
             driver.outgoing.clear();
+            self.count_as_copying(&mut driver, false);
         }
         self.review_incoming();
         replica::suspend(&mut replica);
         MutexGuard::unlock_fair(replica);
-        self.join_replica_thread(&mut threads);
-        true
-    }
-
-    fn join_replica_thread(&self, threads: &mut Threads) {
-        self.inbox.close();
-        // A panic of that thread ends the process.
-        let _ = threads.replica.take().map(JoinHandle::join);
-        self.inbox.reopen();
+        self.inbox.close_and_wait();
     }
 }

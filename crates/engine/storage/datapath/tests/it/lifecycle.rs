@@ -38,6 +38,28 @@ fn only_the_primary_of_a_volume_reaches_its_replica() {
 }
 
 #[test]
+fn idle_volume_has_no_thread_and_serves_its_next_request() {
+    let Some(mut cluster) = Cluster::new(&["a"]) else {
+        return;
+    };
+    let devices = ["v", "w"].map(|name| cluster.create(name, &["a"]));
+    let tasks = format!("/proc/{}/task", cluster.nodes["a"].info().pid);
+    let has_no_thread = |_: &Cluster| {
+        let threads = std::fs::read_dir(&tasks).unwrap().flatten();
+        let mut names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+        !names.any(|name| ["volume replica", "block device"].contains(&name.trim()))
+    };
+    write(&devices[0], 0, 1).unwrap();
+    cluster.until("the end of the threads", has_no_thread);
+    write(&devices[1], 0, 2).unwrap();
+    assert_holds(&devices[0], 0, 1);
+    assert_holds(&devices[1], 0, 2);
+    cluster.until("the second end of the threads", has_no_thread);
+    cluster.close("v", "a");
+    assert!(cluster.status("v", "a").device.is_none());
+}
+
+#[test]
 fn forgotten_volume_keeps_its_data_and_the_helper_exits() {
     let Some(mut cluster) = Cluster::new(&["a"]) else {
         return;

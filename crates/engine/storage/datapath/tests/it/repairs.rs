@@ -118,7 +118,7 @@ fn is_suspended(cluster: &Cluster, node: &str) -> bool {
     let entries = |name| fs::read_dir(process.join(name)).unwrap().flatten();
     let mut files = entries("fd").filter_map(|entry| fs::read_link(entry.path()).ok());
     let mut threads = entries("task").filter_map(|entry| fs::read_to_string(entry.path().join("comm")).ok());
-    let of_volume = ["volume replica", "volume timer", "volume dialler", "link writer"];
+    let of_volume = ["volume replica", "volume dialler", "link writer"];
     !files.any(|file| file.starts_with(&node.config.store)) && !threads.any(|name| of_volume.contains(&name.trim()))
 }
 

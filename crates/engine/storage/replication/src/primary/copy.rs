@@ -191,18 +191,26 @@ impl Primary {
 
     /// Returns true if nothing is lost by dropping this state machine: it has no device, and no work on any replica.
     pub fn is_idle(&self) -> bool {
+        let has_device = matches!(self.device, DeviceState::Attaching | DeviceState::Ready { .. });
+        !has_device && (self.is_settled() || !self.record.is_primary(&self.node))
+    }
+
+    /// Returns true if the next poll may be late, because it can only ping or repeat a failed snapshot.
+    pub fn is_quiet(&self) -> bool {
+        self.candidates.is_empty() && self.is_settled()
+    }
+
+    fn is_settled(&self) -> bool {
         let copies = &self.copies;
         let is_copying = !copies.resyncs.is_empty() || !copies.suspect.is_empty() || copies.running_scrub.is_some();
         let is_recorded = self.record.scrub <= self.record.scrubbed.as_ref().map_or(0, |verdict| verdict.scrub);
-        let is_settled = self.stage == Stage::Serving
+        self.stage == Stage::Serving
             && self.record.served == self.record.epoch
             && self.report().is_some_and(|report| report.faults.is_empty())
             && self.calls.is_empty()
             && self.checkpoints.is_clean()
             && is_recorded
-            && !is_copying;
-        let has_device = matches!(self.device, DeviceState::Attaching | DeviceState::Ready { .. });
-        !has_device && (is_settled || !self.record.is_primary(&self.node))
+            && !is_copying
     }
 
     /// Changes the rate of resyncs and scrubs, so that a node's volumes can share one limit.
