@@ -45,6 +45,16 @@ pub(crate) enum Outgoing {
     Finish,
 }
 
+impl Outgoing {
+    /// Returns the payload, which is empty for a control message.
+    pub(crate) fn data(&self) -> &[u8] {
+        match self {
+            Self::Data(_, data) => data,
+            _ => &[],
+        }
+    }
+}
+
 /// Server-to-client half of a stream.
 #[derive(Clone)]
 pub(crate) struct Output {

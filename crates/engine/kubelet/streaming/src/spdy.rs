@@ -11,10 +11,12 @@ use tokio_util::task::TaskTracker;
 
 use crate::Limits;
 use crate::idle::Activity;
-use crate::mux::{self, CHUNK_BYTES, Ending, Input, OUT_MAX, Outgoing, Output, Source, incoming, make_room};
+use crate::mux::{self, Ending, Input, OUT_MAX, Outgoing, Output, Source, incoming, make_room};
 
 /// Bytes consumed before a WINDOW_UPDATE is sent. A client with flow control starts with a 64 KiB window.
 const WINDOW_UPDATE_BYTES: u32 = 32 * 1024;
+/// Maximum number of messages in one write. Eight chunks make a frame of 256 KiB.
+const BATCH_MAX: usize = 8;
 
 /// A stream that the client opened and the server has not accepted yet.
 pub(crate) struct Opened {
@@ -171,32 +173,56 @@ fn send_window_update(out: &mpsc::Sender<Outgoing>, stream: u32, taken: u32) -> 
     if is_told { 0 } else { taken }
 }
 
-async fn write(mut writer: impl AsyncWrite + Unpin, mut outgoing: mpsc::Receiver<Outgoing>, activity: &Activity) {
-    let (mut encoder, mut frames, mut last) = (Encoder::default(), BytesMut::new(), 0);
-    while let Some(first) = outgoing.recv().await {
-        let (mut next, mut is_finished) = (Some(first), false);
-        while let Some(out) = next.take() {
-            match out {
+/// Encoder of a connection's output.
+#[derive(Default)]
+struct Framer {
+    encoder: Encoder,
+    /// Frames that have not been written.
+    frames: BytesMut,
+    /// The last accepted stream.
+    last: u32,
+}
+
+impl Framer {
+    /// Appends the frames of `messages`, and returns whether they end the connection.
+    ///
+    /// Adjacent chunks of a stream share a frame, because kubectl passes each frame through three goroutines.
+    fn encode(&mut self, messages: &[Outgoing]) -> bool {
+        let frames = &mut self.frames;
+        let is_same_stream = |one: &Outgoing, other: &Outgoing| matches!((one, other), (Outgoing::Data(one, _), Outgoing::Data(other, _)) if one == other);
+        for run in messages.chunk_by(is_same_stream) {
+            match run[0] {
                 Outgoing::Accept(stream) => {
-                    last = stream;
-                    encoder.accept(stream, &mut frames);
+                    self.last = stream;
+                    self.encoder.accept(stream, frames);
                 }
-                Outgoing::Data(stream, data) => spdy::data(stream, &data, false, &mut frames),
-                Outgoing::End(stream) => spdy::data(stream, &[], true, &mut frames),
-                Outgoing::Reset(stream, reason) => spdy::reset(stream, reason, &mut frames),
-                Outgoing::Pong(id) => spdy::ping(id, &mut frames),
-                Outgoing::WindowUpdate(stream, bytes) => spdy::window(stream, bytes, &mut frames),
+                Outgoing::Data(stream, _) => {
+                    let chunks = run.iter().map(Outgoing::data);
+                    spdy::data_header(stream, chunks.clone().map(<[u8]>::len).sum(), false, frames);
+                    chunks.for_each(|chunk| frames.extend_from_slice(chunk));
+                }
+                Outgoing::End(stream) => spdy::data(stream, &[], true, frames),
+                Outgoing::Reset(stream, reason) => spdy::reset(stream, reason, frames),
+                Outgoing::Pong(id) => spdy::ping(id, frames),
+                Outgoing::WindowUpdate(stream, bytes) => spdy::window(stream, bytes, frames),
                 Outgoing::Finish => {
-                    spdy::go_away(last, &mut frames);
-                    is_finished = true;
+                    spdy::go_away(self.last, frames);
+                    return true;
                 }
-            }
-            if !is_finished && frames.len() < CHUNK_BYTES {
-                next = outgoing.try_recv().ok();
             }
         }
+        false
+    }
+}
+
+async fn write(mut writer: impl AsyncWrite + Unpin, mut outgoing: mpsc::Receiver<Outgoing>, activity: &Activity) {
+    let mut framer = Framer::default();
+    let mut batch = Vec::new();
+    while outgoing.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        let is_finished = framer.encode(&batch);
+        batch.clear();
         let written = async {
-            writer.write_all_buf(&mut frames).await?;
+            writer.write_all_buf(&mut framer.frames).await?;
             writer.flush().await
         };
         if written.await.is_err() {
@@ -208,5 +234,60 @@ async fn write(mut writer: impl AsyncWrite + Unpin, mut outgoing: mpsc::Receiver
             let _ = writer.shutdown().await;
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::mux::CHUNK_BYTES;
+
+    #[test]
+    fn only_adjacent_chunks_of_one_stream_share_a_frame() {
+        let chunk = |stream, text: &'static str| Outgoing::Data(stream, text.into());
+        let mut framer = Framer::default();
+        assert!(framer.encode(&[
+            chunk(1, "a"),
+            chunk(1, "b"),
+            chunk(3, "c"),
+            chunk(1, "d"),
+            Outgoing::End(1),
+            Outgoing::Finish,
+            Outgoing::Pong(1),
+        ]));
+        let mut decoder = Decoder::default();
+        let frames = Vec::from_iter(std::iter::from_fn(|| decoder.next(&mut framer.frames).unwrap()));
+        let data = |stream, text: &'static str| Frame::Data {
+            stream,
+            data: text.into(),
+            end: text.is_empty(),
+        };
+        assert_eq!(
+            frames,
+            [data(1, "ab"), data(3, "c"), data(1, "d"), data(1, ""), Frame::GoAway]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_that_does_not_read_stops_the_source() {
+        const SOURCE_BYTES: u64 = 8 << 20;
+        let (near, mut client) = tokio::io::duplex(1024);
+        let (out, outgoing) = mpsc::channel(OUT_MAX);
+        let activity = Activity::new();
+        let mut source = tokio::io::repeat(7).take(SOURCE_BYTES);
+        let mut writing = std::pin::pin!(write(near, outgoing, &activity));
+        let output = Output::new(1, out);
+        let both = futures_util::future::join(output.send_all(&mut source), writing.as_mut());
+        assert!(
+            tokio::time::timeout(std::time::Duration::from_secs(60), both)
+                .await
+                .is_err()
+        );
+        let taken = usize::try_from(SOURCE_BYTES - source.limit()).unwrap();
+        assert_eq!(taken, (BATCH_MAX + OUT_MAX + 1) * CHUNK_BYTES);
+        let header = client.read_u64().now_or_never().unwrap().unwrap();
+        assert_eq!(header, 1 << 32 | (BATCH_MAX * CHUNK_BYTES) as u64);
     }
 }

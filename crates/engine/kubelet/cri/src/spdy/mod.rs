@@ -230,12 +230,17 @@ pub fn data(stream: u32, data: &[u8], end: bool, out: &mut BytesMut) {
     let mut part = parts.next().unwrap_or_default();
     loop {
         let is_last = end && parts.peek().is_none();
-        out.put_u32(stream);
-        out.put_u32(if is_last { FIN << 24 } else { 0 } | length(part.len()));
+        data_header(stream, part.len(), is_last, out);
         out.put_slice(part);
         let Some(next) = parts.next() else { return };
         part = next;
     }
+}
+
+/// Writes the header of a data frame. The caller appends `bytes` of payload, which must be less than 16 MiB.
+pub fn data_header(stream: u32, bytes: usize, end: bool, out: &mut BytesMut) {
+    out.put_u32(stream);
+    out.put_u32(if end { FIN << 24 } else { 0 } | length(bytes));
 }
 
 /// Writes an RST_STREAM, which aborts a stream in both directions.
