@@ -18,8 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::KubeletSlot;
 
-/// Buffer size in each direction of an in-process connection.
-const BUFFER_BYTES: usize = 64 * 1024;
+/// Maximum buffered bytes in each direction of an in-process connection. Its two tasks take turns at this interval.
+const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Dials the kubelets of members over the mesh, and all other destinations over TCP. Also serves the connections that
 /// arrive from other members.

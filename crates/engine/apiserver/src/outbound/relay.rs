@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures_util::future::try_join;
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-const BUFFER_BYTES: usize = 32 * 1024;
+/// With the overhead of its TLS records, a full buffer still fits one 64 KiB segment of the kernel.
+const BUFFER_BYTES: usize = 60 * 1024;
 /// Time for which a client's input is discarded after the backend has stopped taking it.
 const LINGER: Duration = Duration::from_secs(600);
 
@@ -44,13 +45,14 @@ pub async fn relay(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead 
 
 /// Copies to EOF, and passes that on.
 async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> Result<(), Broken> {
-    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     loop {
-        let length = from.read(&mut buffer).await.map_err(|_| Broken::Reader)?;
+        buffer.clear();
+        let length = from.read_buf(&mut buffer).await.map_err(|_| Broken::Reader)?;
         if length == 0 {
             return to.shutdown().await.map_err(|_| Broken::Writer);
         }
-        to.write_all(&buffer[..length]).await.map_err(|_| Broken::Writer)?;
+        to.write_all(&buffer).await.map_err(|_| Broken::Writer)?;
         to.flush().await.map_err(|_| Broken::Writer)?;
     }
 }

@@ -31,8 +31,8 @@ use super::{Inner, Target};
 use crate::pod_cache::PodCache;
 use crate::pod_view::LookupError;
 
-/// Target size of a response chunk, in bytes.
-const PIECE_BYTES: usize = 64 * 1024;
+/// Target size of a response chunk, in bytes. Each chunk costs a switch to a blocking thread and back.
+const PIECE_BYTES: usize = 256 * 1024;
 /// Maximum bytes read in one step, so that a disconnected client is noticed even if all lines are filtered out.
 const STEP_BYTES: usize = 4 * 1024 * 1024;
 /// Wait after a container exits, because its last lines may be written slightly later.
