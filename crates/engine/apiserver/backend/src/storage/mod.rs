@@ -299,10 +299,12 @@ impl Storage {
         loop {
             let before = self.client.consensus.status().leader;
             let result = self.linearize().await;
+            if !matches!(result, Err(ReadError::Timeout { .. })) {
+                return result;
+            }
             let now = self.client.consensus.status();
             let is_electing = now.leader != before || now.leader.is_none_or(|leader| now.missing.contains(&leader));
-            let is_timeout = matches!(result, Err(ReadError::Timeout { .. }));
-            if !is_timeout || !is_electing || tokio::time::Instant::now() >= deadline {
+            if !is_electing || tokio::time::Instant::now() >= deadline {
                 return result;
             }
             tokio::time::sleep(ELECTION_POLL).await;
