@@ -132,7 +132,8 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         && handshake.is_none()
         && context.features().enabled(Feature::WatchListCompression)
         && gzip::is_accepted(&context.headers);
-    let stream = stream::unfold(watch, move |mut watch| async move {
+    // Boxed, because `unfold` moves its state for each chunk.
+    let stream = stream::unfold(Box::new(watch), move |mut watch| async move {
         let chunk = watch.next().await?;
         let chunk = if is_compressed { gzip::member(&chunk) } else { Ok(chunk) };
         Some((chunk.map(Frame::data), watch))
