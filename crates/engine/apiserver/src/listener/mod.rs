@@ -8,6 +8,7 @@ mod forward;
 mod front_proxy;
 mod gzip;
 mod io;
+mod read_ahead;
 mod revocation;
 mod serve;
 mod tls;
@@ -44,6 +45,7 @@ pub use tls::{ClientRoots, PeerCertificate, RootsError, server_config};
 
 use self::authenticate::{Authenticated, Requester};
 use self::connections::Connections;
+use self::read_ahead::ReadAhead;
 use self::unauthenticated::Http2Guard;
 use crate::audit;
 use crate::context::observers::Observers;
@@ -211,6 +213,8 @@ impl Listener {
                         match passthrough {
                             Some(hook) => stop.run_until_cancelled(hook.pass(stream)).await.unwrap_or(()),
                             None => {
+                                let (reader, writer) = stream.into_split();
+                                let stream = tokio::io::join(ReadAhead::new(reader), writer);
                                 listener
                                     .connection(&listener.tls, Box::new(stream), peer.ip().to_canonical(), stop)
                                     .await
