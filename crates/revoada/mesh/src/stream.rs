@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -68,12 +70,24 @@ trait Duplex: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex for T {}
 
 /// A bidirectional byte stream with a peer. After a shutdown the peer reads the data already written, then EOF.
-pub struct MeshStream(Box<dyn Duplex>);
+pub struct MeshStream(Box<dyn Duplex>, Option<Arc<AtomicBool>>);
 
 impl MeshStream {
     /// Wraps any byte stream, for example a TCP stream of a simulation.
     pub fn new(io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Self {
-        Self(Box::new(io))
+        Self(Box::new(io), None)
+    }
+
+    /// Sets the flag of [`Self::draining`].
+    #[must_use]
+    pub fn with_draining(self, is_draining: Arc<AtomicBool>) -> Self {
+        Self(self.0, Some(is_draining))
+    }
+
+    /// Returns a flag that is set while the stream's connection drains, because another one has superseded it. It is
+    /// then closed within seconds, so a session must move its new requests to a new stream.
+    pub fn draining(&self) -> Option<Arc<AtomicBool>> {
+        self.1.clone()
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
@@ -56,7 +57,40 @@ pub(crate) struct RpcClient {
 
 struct Shared {
     mesh: Arc<dyn Mesh>,
-    sessions: Mutex<HashMap<(MemberId, StreamClass), Channel>>,
+    sessions: Mutex<HashMap<(MemberId, StreamClass), Session>>,
+}
+
+struct Session {
+    channel: Channel,
+    /// The [flag](revoada_mesh::MeshStream::draining) of the channel's current stream.
+    is_draining: Arc<Mutex<Option<Arc<AtomicBool>>>>,
+}
+
+impl Session {
+    fn new(mesh: &Arc<dyn Mesh>, peer: MemberId, class: StreamClass) -> Self {
+        let mesh = Arc::clone(mesh);
+        let is_draining = Arc::new(Mutex::new(None));
+        let current = Arc::clone(&is_draining);
+        let connector = tower::service_fn(move |_: Uri| {
+            let mesh = Arc::clone(&mesh);
+            let current = Arc::clone(&current);
+            async move {
+                let stream = mesh.open(peer, class).await.map_err(std::io::Error::other)?;
+                *current.lock() = stream.draining();
+                std::io::Result::Ok(TokioIo::new(stream))
+            }
+        });
+        let channel = Endpoint::from_static("http://member.mesh")
+            .initial_stream_window_size(1024 * 1024)
+            .initial_connection_window_size(4 * 1024 * 1024)
+            .connect_with_connector_lazy(connector);
+        Self { channel, is_draining }
+    }
+
+    fn is_draining(&self) -> bool {
+        let flag = self.is_draining.lock();
+        flag.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
+    }
 }
 
 impl RpcClient {
@@ -90,27 +124,15 @@ impl RpcClient {
         self.shared.sessions.lock().retain(|(peer, _), _| keep(peer));
     }
 
+    /// A session on a draining connection is replaced. It ends with its last call, and so lets that connection close.
     fn session(&self, peer: MemberId, class: StreamClass) -> Channel {
+        let new = || Session::new(&self.shared.mesh, peer, class);
         let mut sessions = self.shared.sessions.lock();
-        sessions
-            .entry((peer, class))
-            .or_insert_with(|| {
-                let mesh = Arc::clone(&self.shared.mesh);
-                let connector = tower::service_fn(move |_: Uri| {
-                    let mesh = Arc::clone(&mesh);
-                    async move {
-                        mesh.open(peer, class)
-                            .await
-                            .map(TokioIo::new)
-                            .map_err(std::io::Error::other)
-                    }
-                });
-                Endpoint::from_static("http://member.mesh")
-                    .initial_stream_window_size(1024 * 1024)
-                    .initial_connection_window_size(4 * 1024 * 1024)
-                    .connect_with_connector_lazy(connector)
-            })
-            .clone()
+        let session = sessions.entry((peer, class)).or_insert_with(new);
+        if session.is_draining() {
+            *session = new();
+        }
+        session.channel.clone()
     }
 }
 
@@ -165,4 +187,70 @@ fn connect_error(status: &tonic::Status) -> Option<Option<Refusal>> {
         next = error.source();
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use bytes::Bytes;
+    use revoada_mesh::{IncomingStream, MeshStream, PeerStatus};
+    use tokio::io::DuplexStream;
+
+    use super::*;
+    use crate::rpc::pb::CallRequest;
+
+    /// A mesh whose peers never answer. It keeps the flag and the far end of each stream.
+    #[derive(Default)]
+    struct SilentMesh(Mutex<Vec<(Arc<AtomicBool>, DuplexStream)>>);
+
+    #[async_trait::async_trait]
+    impl Mesh for SilentMesh {
+        fn me(&self) -> MemberId {
+            MemberId([1; 32])
+        }
+
+        async fn open(&self, _: MemberId, _: StreamClass) -> Result<MeshStream, MeshError> {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let is_draining = Arc::default();
+            self.0.lock().push((Arc::clone(&is_draining), far));
+            Ok(MeshStream::new(near).with_draining(is_draining))
+        }
+
+        async fn accept(&self) -> Option<IncomingStream> {
+            None
+        }
+
+        async fn gossip_send(&self, _: MemberId, _: Bytes) -> Result<(), MeshError> {
+            Ok(())
+        }
+
+        async fn gossip_recv(&self) -> Option<(MemberId, Bytes)> {
+            None
+        }
+
+        fn peers(&self) -> Vec<PeerStatus> {
+            Vec::new()
+        }
+
+        fn update_addresses(&self, _: MemberId, _: Vec<SocketAddr>) {}
+
+        fn reset_backoff(&self, _: MemberId) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_calls_leave_a_draining_connection() {
+        let mesh = Arc::new(SilentMesh::default());
+        let client = RpcClient::new(mesh.clone());
+        let peer = MemberId([2; 32]);
+        let streams_after_call = async || {
+            let mut service = client.peer(peer);
+            let result = call(peer, Duration::from_secs(1), service.call(CallRequest::default())).await;
+            assert!(matches!(result, Err(RpcError::Timeout { .. })), "{result:?}");
+            mesh.0.lock().len()
+        };
+        assert_eq!([streams_after_call().await, streams_after_call().await], [1, 1]);
+        mesh.0.lock()[0].0.store(true, Ordering::Relaxed);
+        assert_eq!([streams_after_call().await, streams_after_call().await], [2, 2]);
+    }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -76,6 +76,8 @@ pub(crate) struct Link {
     /// The cluster epoch that both sides agreed on in the hello exchange.
     epoch: u64,
     streams: AtomicUsize,
+    /// See [`MeshStream::draining`].
+    is_draining: Arc<AtomicBool>,
 }
 
 impl Link {
@@ -107,6 +109,7 @@ impl Link {
             paths,
             epoch,
             streams: AtomicUsize::new(0),
+            is_draining: Arc::default(),
         }))
     }
 
@@ -181,7 +184,8 @@ impl Link {
         send.write_all(&[class.to_byte()])
             .await
             .map_err(|error| lost(error.to_string()))?;
-        Ok(MeshStream::new(LinkStream::new(self.clone(), send, recv)))
+        let stream = MeshStream::new(LinkStream::new(self.clone(), send, recv));
+        Ok(stream.with_draining(Arc::clone(&self.is_draining)))
     }
 
     /// Sends a gossip message, as a datagram if it fits in one.
@@ -245,6 +249,10 @@ impl Link {
                 },
             }
         }
+    }
+
+    pub(crate) fn set_draining(&self, is_draining: bool) {
+        self.is_draining.store(is_draining, Ordering::Relaxed);
     }
 
     /// Closes a superseded connection once its streams have ended.

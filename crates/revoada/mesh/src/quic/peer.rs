@@ -203,7 +203,9 @@ impl Peer {
         };
         state.present = Some(used);
         state.draining.retain(|link| link.is_open());
-        state.draining.extend(loser.clone());
+        state
+            .draining
+            .extend(loser.clone().inspect(|loser| loser.set_draining(true)));
         drop(state);
         self.changed.notify_waiters();
         loser
@@ -220,7 +222,7 @@ impl Peer {
         }
         state.last_address = link.address();
         // The peer may consider the other connection the active one.
-        state.present = state.draining.pop();
+        state.present = state.draining.pop().inspect(|other| other.set_draining(false));
         state.last_seen_ms = Some(now_ms);
         let unconnected = state.present.is_none();
         let is_shutdown = matches!(
