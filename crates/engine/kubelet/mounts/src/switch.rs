@@ -14,7 +14,9 @@ use tokio::time::{Instant, sleep};
 use crate::VolumeError;
 use crate::api::with_timeout;
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(25);
+/// The pause before a commit with an unknown outcome is sent again.
+const COMMIT_RETRY: Duration = Duration::from_millis(500);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for the leader to accept or end a switch. It covers an election, and the wait before a rollback.
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -173,7 +175,7 @@ impl Switch {
                     return Err(self.failure(now.as_deref()));
                 }
                 _ if Instant::now() >= deadline => return Err(error),
-                _ => sleep(5 * POLL).await,
+                _ => sleep(COMMIT_RETRY).await,
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -19,7 +20,8 @@ const FULL_BYTES: u64 = 4 << 20;
 pub(crate) struct MountedImage {
     mount: OwnedFd,
     context: OwnedFd,
-    _device: LoopFile,
+    /// `None` if the image is a block device itself.
+    _device: Option<LoopFile>,
     image: File,
 }
 
@@ -37,9 +39,10 @@ impl MountedImage {
     fn open(path: &Path, may_write: bool, fs_type: &str, options: &[&str]) -> Result<Self> {
         let mount = || -> io::Result<Self> {
             let image = File::options().read(true).write(may_write).open(path)?;
-            let device = LoopFile::attach(&image)?;
+            let is_device = image.metadata()?.file_type().is_block_device();
+            let device = (!is_device).then(|| LoopFile::attach(&image)).transpose()?;
             let context = fsopen(fs_type, FsOpenFlags::FSOPEN_CLOEXEC)?;
-            fsconfig_set_string(&context, "source", device.path())?;
+            fsconfig_set_string(&context, "source", device.as_ref().map_or(path, LoopFile::path))?;
             // A snapshot has the UUID of its volume, which may be mounted too.
             for option in options.iter().copied().chain((fs_type == "xfs").then_some("nouuid")) {
                 fsconfig_set_flag(&context, option)?;

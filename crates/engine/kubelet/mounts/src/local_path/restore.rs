@@ -267,9 +267,7 @@ impl Restorer {
             "annotations": {SELECTED_NODE: self.node_name}}});
         with_timeout(claims.patch(claim, Patch::Merge(&select))).await?;
         let wait = Wait::new(format!("claim {namespace}/{claim} to be bound"), PROVISIONING_TIMEOUT);
-        let bound = wait
-            .every(Duration::from_millis(200))
-            .until_some(move || async move { volume_name(&with_timeout(claims.get(claim)).await.ok()?) });
+        let bound = wait.until_some(move || async move { volume_name(&with_timeout(claims.get(claim)).await.ok()?) });
         bound
             .await
             .map(drop)

@@ -3,11 +3,14 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_volume_api::{SIZE_BYTES_MAX, quantity};
 use foundation::file;
 use foundation::human::bytes;
+use foundation::task::Thread;
 
 use crate::mount::MountedImage;
 use crate::tree::Usage;
@@ -18,6 +21,7 @@ const BYTES_PER_INODE: u64 = 16 << 10;
 /// Btrfs and ZFS can compress, so they may hold more than their free space.
 const COMPRESSING: [u32; 2] = [0x9123_683e, 0x2fc1_2fc1];
 const COMPRESSION_RATIO_MAX: u64 = 4;
+const WRITEBACK_PAUSE: Duration = Duration::from_millis(100);
 
 /// The file system to create.
 pub(super) struct Layout<'a> {
@@ -48,7 +52,10 @@ pub(super) fn create(path: &Path, layout: &Layout<'_>, write: &dyn Fn(&Path) -> 
         let may_grow = size_bytes < layout.size_bytes_max;
         let mut lack_bytes = lack(&mounted, layout.usage)?;
         if lack_bytes == 0 || !may_grow {
-            let Err(error) = write(&mounted.root()) else {
+            let writeback = Writeback::start(path)?;
+            let written = write(&mounted.root());
+            drop(writeback);
+            let Err(error) = written else {
                 let finished = mounted.finish();
                 return finished.context("failed to write the image: check the free space of the data directory");
             };
@@ -69,6 +76,25 @@ pub(super) fn create(path: &Path, layout: &Layout<'_>, write: &dyn Fn(&Path) -> 
             );
         }
         size_bytes = needed_bytes.min(layout.size_bytes_max);
+    }
+}
+
+/// A thread that keeps syncing an image until this is dropped. The loop device only fills the host's page cache, so the
+/// disk would otherwise begin its work when all files are written.
+struct Writeback {
+    _stop: SyncSender<()>,
+}
+
+impl Writeback {
+    fn start(path: &Path) -> io::Result<Self> {
+        // Linux reports a write error to each open file, so this one takes none from the final sync.
+        let image = File::open(path)?;
+        let (stop, stopped) = mpsc::sync_channel(0);
+        Thread::isolated("image writeback").spawn(move || {
+            while stopped.recv_timeout(WRITEBACK_PAUSE) == Err(RecvTimeoutError::Timeout) && image.sync_data().is_ok() {
+            }
+        })?;
+        Ok(Self { _stop: stop })
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) const WORK: &str = "work";
 /// The first replica gets this time, and that of a copy at [`BYTES_PER_SECOND_MIN`].
 const SEED_SECONDS: u64 = 180;
 const BYTES_PER_SECOND_MIN: u64 = 5 << 20;
+/// The replica takes the files over, which usually needs only a few round trips to the leader.
+const SEED_POLL: Duration = Duration::from_millis(25);
 /// Time for a node to report that it has closed the device of a deleted pod.
 pub(super) const RELEASE_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -165,7 +167,7 @@ impl LocalNode {
         let volumes = self.client.custom::<Volume>("");
         api::call("create the Volume", volumes.create(&volume)).await?;
         let deadline = Duration::from_secs(SEED_SECONDS + bytes / BYTES_PER_SECOND_MIN);
-        let wait = Wait::new("the first replica", deadline).every(Duration::from_millis(500));
+        let wait = Wait::new("the first replica", deadline).every(SEED_POLL);
         let populated = wait.until(async || {
             let now = api::call("read the Volume", volumes.get(volume.name())).await?;
             ensure!(now.is_populated(), "{} {}", now.status.state, now.status.message);

@@ -280,21 +280,27 @@ impl Recovery {
             Kind::Image => Some(Box::pin(local.lock_imports(None)).await?),
             Kind::Foreign => return Err(foreign(&binding)),
         };
-        Box::pin(self.check_backup(&binding, backup)).await?;
+        let is_new = binding.claim.metadata.uid.is_none();
         let repository = Arc::clone(&self.repository);
         let id = backup.id.clone();
-        let is_new = binding.claim.metadata.uid.is_none();
-        let measured = blocking(move || {
+        let verified = blocking(move || {
             // The claim is created before its data is read.
             if is_new && !repository.damaged_among(std::slice::from_ref(&id))?.is_empty() {
                 repository.verify(&id)?;
             }
-            Ok(usage_of(&repository.size(&id)?))
+            Ok(())
         });
+        let repository = Arc::clone(&self.repository);
+        let id = backup.id.clone();
+        let measured = blocking(move || Ok(usage_of(&repository.size(&id)?)));
+        // Each of them waits for several round trips to the repository.
+        let (checked, verified, measured) =
+            tokio::join!(Box::pin(self.check_backup(&binding, backup)), verified, measured);
+        checked?;
         let content = Content {
             repository: &self.repository,
             backup,
-            usage: measured.await.map_err(unchanged)?,
+            usage: verified.and(measured).map_err(unchanged)?,
         };
         let (volume, replaced) = match &lock {
             None => Box::pin(local.restore_directory(&mut binding, content, may_replace)).await?,
