@@ -130,7 +130,7 @@ pub(crate) async fn run(agent: &Agent) {
         agent
             .has_disk
             .send_if_modified(|known| known.replace(has_disk) != Some(has_disk));
-        tokio::time::sleep(INTERVAL).await;
+        foundation::tick::next(INTERVAL).await;
     }
 }
 

@@ -78,15 +78,15 @@ async fn keep_published(agent: &Agent, rooms: &watch::Sender<Option<Room>>) {
         let directories = agent.options.directories.clone();
         let measured = foundation::sync::try_blocking(move || measure(&directories, kubelet), Into::into).await;
         rooms.send_replace(measured.as_ref().ok().copied());
-        let delay = match publish(agent, measured, problem.clone()).await {
-            Ok(()) => INTERVAL,
+        let pause = match publish(agent, measured, problem.clone()).await {
+            Ok(()) => foundation::tick::next(INTERVAL),
             Err(error) => {
                 tracing::debug!(%error, "failed to publish the node's storage");
-                retry.next_delay()
+                tokio::time::sleep(retry.next_delay())
             }
         };
         tokio::select! {
-            () = tokio::time::sleep(delay) => {}
+            () = pause => {}
             _ = info.changed() => {}
             _ = has_disk.changed() => {}
         }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use engenho_datapath::Status;
 
 use crate::program::Program;
 use crate::{Agent, mount};
@@ -16,17 +17,20 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run(agent: &Agent, name: &str) {
     // A restarted data path has forgotten its errors.
     let mut is_suspect = true;
+    let mut status = agent.status.subscribe();
+    let has_errors = |status: &Option<Status>| {
+        let volume = status.as_ref().and_then(|status| status.volumes.get(name));
+        volume.is_some_and(|volume| volume.statistics.io_errors > 0)
+    };
     loop {
+        if !is_suspect {
+            // The agent holds the sender, so this cannot fail.
+            let _ = status.wait_for(has_errors).await;
+        }
         tokio::time::sleep(INTERVAL).await;
-        let has_errors = agent.status.borrow().as_ref().is_some_and(|status| {
-            status
-                .volumes
-                .get(name)
-                .is_some_and(|volume| volume.statistics.io_errors > 0)
-        });
         // A new mount needs space. Until then, the pods can at least read.
         let is_full = agent.space.lock().is_some_and(|space| space.free_bytes == 0);
-        if (is_suspect || has_errors) && !is_full {
+        if !is_full {
             match revive(agent, name).await {
                 Ok(()) => is_suspect = false,
                 Err(error) => tracing::debug!(volume = name, %error, "failed to check file system; retrying"),

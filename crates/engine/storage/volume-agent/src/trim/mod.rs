@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use engenho_client::Key;
+use engenho_datapath::Device;
 use tokio::time::Instant;
 
 use self::plan::{Conditions, Ledger, Usage};
@@ -32,17 +33,31 @@ struct Mounted {
 pub(crate) async fn run(agent: &Agent, name: &str) {
     let began = Instant::now();
     let mut known: Option<(PathBuf, Ledger)> = None;
+    let mut previous: Option<Usage> = None;
+    // Set after two equal measurements.
+    let mut last: Option<Usage> = None;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        foundation::tick::next(INTERVAL).await;
+        // The last measurement of an idle volume still holds.
+        let unchanged =
+            last.filter(|usage| device_of(agent, name).is_some_and(|(_, bytes)| bytes == usage.written_bytes));
+        if let (Some(usage), Some((_, ledger))) = (unchanged, &known)
+            && !conditions(agent, name).is_some_and(|now| ledger.is_due(usage, now, began.elapsed()))
+        {
+            continue;
+        }
         let Ok(Some(mounted)) = measure(agent, name).await else {
             continue;
         };
+        // A file system frees blocks some time after the writes that it needs for that.
+        last = previous.replace(mounted.usage).filter(|usage| *usage == mounted.usage);
         known.take_if(|(device, _)| *device != mounted.device);
         let (_, ledger) = known.get_or_insert_with(|| (mounted.device.clone(), Ledger::default()));
         ledger.observe(mounted.usage);
         if !conditions(agent, name).is_some_and(|now| ledger.is_due(mounted.usage, now, began.elapsed())) {
             continue;
         }
+        last = None;
         match trim(agent, name, &mounted).await {
             Ok(true) => {
                 let after = measure(agent, name).await.ok().flatten();
@@ -69,18 +84,19 @@ fn conditions(agent: &Agent, name: &str) -> Option<Conditions> {
     })
 }
 
+/// Returns the volume's working device, and the bytes that were written to it.
+fn device_of(agent: &Agent, name: &str) -> Option<(Device, u64)> {
+    let status = agent.status.borrow();
+    let status = status.as_ref()?.volumes.get(name)?;
+    let device = status.device.clone().filter(|device| !device.failed)?;
+    Some((device, status.statistics.written_bytes))
+}
+
 /// Reads only counters in memory, so it neither waits for the volume nor writes to it.
 async fn measure(agent: &Agent, name: &str) -> Result<Option<Mounted>> {
-    let status = agent
-        .status
-        .borrow()
-        .as_ref()
-        .and_then(|all| all.volumes.get(name).cloned());
-    let Some(status) = status else { return Ok(None) };
-    let Some(device) = status.device.filter(|device| !device.failed) else {
+    let Some((device, written_bytes)) = device_of(agent, name) else {
         return Ok(None);
     };
-    let written_bytes = status.statistics.written_bytes;
     let image = agent.options.directories.store.join(name).join("replica/image");
     let lock = agent.locks.lock(name.to_owned()).await;
     let measure = move || {

@@ -10,7 +10,7 @@ const URGENT: (u64, Duration) = (1 << 20, Duration::from_secs(30));
 const DAILY: (u64, Duration) = (64 << 20, Duration::from_secs(24 * 60 * 60));
 
 /// One measurement of a volume.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Usage {
     /// The data path's counter, which restarts with it.
     pub written_bytes: u64,
