@@ -8,6 +8,7 @@ use engenho_cri::{Runtime, v1};
 use engenho_features::{Feature, KubernetesVersion};
 use engenho_mounts::{Volumes, is_in_user_namespace};
 use foundation::ordered::Order;
+use foundation::tick;
 use k8s_openapi::api::core::v1::{ContainerImage, NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures};
 use tokio::time::{Instant, sleep_until};
 
@@ -66,7 +67,7 @@ impl NodeStatusUpdater {
                 Some(_) => PERIOD_UNREADY,
             };
             node.update_status(|report| &mut report.not_ready, problem);
-            let next = Instant::now() + period;
+            let next = tick::next_at(period);
             // Changes of volumes and devices are forwarded without another runtime status check.
             loop {
                 let volumes = in_use.borrow_and_update().clone();

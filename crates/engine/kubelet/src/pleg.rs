@@ -9,10 +9,11 @@ use std::time::Duration;
 use engenho_cri::{Runtime, RuntimeError, v1};
 use engenho_podspec::POD_UID;
 use foundation::ordered::Order;
+use foundation::tick::Ticks;
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use crate::clock;
 use crate::metrics::Metrics;
@@ -70,8 +71,7 @@ impl Pleg {
                 }
             };
             let period = if events.is_some() { PERIOD_WITH_EVENTS } else { PERIOD };
-            let mut ticks = interval(period);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut ticks = Ticks::every(period);
             let Some(mut events) = events else {
                 // Poll for a while, then try the event stream again.
                 let until = Instant::now() + PERIOD_WITH_EVENTS;
@@ -83,7 +83,7 @@ impl Pleg {
             };
             loop {
                 tokio::select! {
-                    _ = ticks.tick() => self.relist(&mut before).await,
+                    () = ticks.tick() => self.relist(&mut before).await,
                     event = events.next() => match event {
                         Some(Ok(event)) => {
                             let sandbox = event.pod_sandbox_status.and_then(|status| status.metadata);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use engenho_podspec::is_critical;
 use engenho_podspec::status::Failure;
-use tokio::time::{MissedTickBehavior, interval};
+use foundation::tick::Ticks;
 
 use self::plan::{MetThreshold, Observation, RecentUse, ThresholdHistory};
 pub use self::plan::{Signal, SoftThreshold, ThresholdValue, Thresholds};
@@ -59,8 +59,7 @@ pub(crate) struct EvictionManager {
 impl EvictionManager {
     /// Monitors the thresholds and evicts pods until the future is dropped.
     pub(crate) async fn run(self) {
-        let mut ticks = interval(PERIOD);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = Ticks::every(PERIOD);
         let mut history = ThresholdHistory::default();
         let mut last_eviction: Option<(String, u64)> = None;
         let mut recent_use = RecentUse::default();

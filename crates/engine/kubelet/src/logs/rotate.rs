@@ -16,6 +16,7 @@ use engenho_cri::{Runtime, RuntimeError};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use foundation::file::{self, Staged};
+use foundation::{cached_stat, tick};
 use k8s_openapi::jiff::Timestamp;
 
 use super::rotated_files;
@@ -65,9 +66,13 @@ impl LogRotator {
     /// Runs until the future is dropped.
     pub(crate) async fn run(self) {
         let mut seen = Seen::new();
+        let mut has_worked = true;
         loop {
-            // Sleep a full period after each pass, because rotated files are named by the second.
-            tokio::time::sleep(PERIOD).await;
+            match has_worked {
+                // A full period must pass, because rotated files are named by the second.
+                true => tokio::time::sleep(PERIOD).await,
+                false => tick::next(PERIOD).await,
+            }
             let mut running: Vec<(String, PathBuf)> = Vec::new();
             if self.progress.borrow().is_complete() {
                 for view in self.pod_cache.all() {
@@ -88,9 +93,28 @@ impl LogRotator {
                 }
             }
             running.retain(|(_, log)| !log.as_os_str().is_empty());
-            seen = rotate_all(&self.runtime, self.rotation, running, seen).await;
+            has_worked = !have_only_grown(self.rotation, &running, &mut seen);
+            if has_worked {
+                seen = rotate_all(&self.runtime, self.rotation, running, seen).await;
+            }
         }
     }
+}
+
+/// Returns true if the kernel's cache shows that these are the logs in `seen`, and that none is oversized or has been
+/// rotated. Records their sizes. This saves an idle node the wake-up of a blocking thread.
+fn have_only_grown(rotation: LogRotation, logs: &[(String, PathBuf)], seen: &mut Seen) -> bool {
+    logs.len() == seen.len()
+        && logs.iter().all(|(_, log)| {
+            let (Some((inode, size)), Ok(now)) = (seen.get_mut(log), cached_stat::lookup(log)) else {
+                return false;
+            };
+            let has_grown = *inode == now.stx_ino && (*size..=rotation.bytes_max).contains(&now.stx_size);
+            if has_grown {
+                *size = now.stx_size;
+            }
+            has_grown
+        })
 }
 
 /// Rotates the oversized logs among these, one at a time. `logs` holds the ID and log path of each running container.
@@ -229,6 +253,30 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_replaced_or_oversized_log_needs_a_check() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("0.log");
+        let logs = vec![("id".to_owned(), log.clone())];
+        let rotation = LogRotation {
+            bytes_max: 4,
+            files_max: 2,
+        };
+        std::fs::write(&log, "a").unwrap();
+        assert!(!have_only_grown(rotation, &logs, &mut Seen::new()));
+        let (_, mut seen) = check(rotation, logs.clone(), &Seen::new());
+        assert!(!have_only_grown(rotation, &[], &mut seen));
+        let mut is_quiet_with = |content: &str| {
+            std::fs::write(&log, content).unwrap();
+            have_only_grown(rotation, &logs, &mut seen)
+        };
+        assert_eq!(is_quiet_with("abcd"), cached_stat::lookup(&log).is_ok());
+        assert!(!is_quiet_with("abcde"));
+        assert!(!is_quiet_with("ab"), "it was truncated");
+        std::fs::rename(&log, dir.path().join("0.log.1")).unwrap();
+        assert!(!is_quiet_with("abcd"), "it is another file");
+    }
 
     #[test]
     fn files_that_a_shim_rotated_are_compressed_and_keep_their_time() {

@@ -10,7 +10,9 @@ use engenho_features::Features;
 use engenho_podspec::is_static;
 use foundation::ordered::Gather;
 use foundation::sync::run_blocking;
+use foundation::{cached_stat, tick};
 use k8s_openapi::api::core::v1::Pod;
+use rustix::io::Errno;
 
 use super::manifest;
 use crate::mirror_pods::MirrorPods;
@@ -50,7 +52,10 @@ impl FileSource {
         loop {
             let (path, node, features) = (dir.clone(), self.node_name.clone(), self.features);
             let before = std::mem::take(&mut known);
-            let read = run_blocking(move || read_all(&path, &node, features, before)).await;
+            let read = match cached_stat::lookup(dir) {
+                Err(Errno::NOENT) => Some(Ok(BTreeMap::new())),
+                _ => run_blocking(move || read_all(&path, &node, features, before)).await,
+            };
             match read {
                 Some(Ok(all)) => {
                     known = all;
@@ -63,7 +68,7 @@ impl FileSource {
                 // The process is exiting.
                 None => return,
             }
-            tokio::time::sleep(PERIOD).await;
+            tick::next(PERIOD).await;
         }
     }
 
