@@ -11,7 +11,7 @@ use engenho_mounts::local_path::{DEFAULT_ROOT, Inventory};
 use engenho_mounts::{self as volumes, Protected};
 use foundation::finding::{Finding, Findings};
 use foundation::paths::Paths;
-use foundation::task;
+use foundation::{task, tick};
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
@@ -86,7 +86,7 @@ async fn report_space(slot: Arc<KubeletSlot>, findings: Arc<Findings>) {
             let found = foundation::sync::run_blocking(move || kubelet.disk_findings()).await;
             findings.set("kubelet disks", found.unwrap_or_default());
         }
-        tokio::time::sleep(SPACE_INTERVAL).await;
+        tick::next(SPACE_INTERVAL).await;
     }
 }
 
@@ -136,7 +136,7 @@ pub async fn guard_uninstallers(
                 )],
             ),
         }
-        stop.run_until_cancelled(tokio::time::sleep(GUARD_INTERVAL)).await;
+        stop.run_until_cancelled(tick::next(GUARD_INTERVAL)).await;
     }
 }
 

@@ -78,7 +78,7 @@ pub fn reserve_ports(deps: PortDeps) -> BoxFuture<'static, ()> {
                 return std::future::pending().await;
             };
             reservation = back;
-            tokio::time::sleep(INTERVAL).await;
+            foundation::tick::next(INTERVAL).await;
         }
     })
 }
@@ -106,7 +106,7 @@ impl Reservation {
             addresses: addresses::of_host().unwrap_or_default(),
             pod_gateways: addresses::of_interface(&options.bridge),
             node_ips: extra.ips.clone(),
-            sockets: self.scanner.scan(),
+            sockets: self.scanner.servers(),
             network,
         };
         let replication = deps.slot.volume_agent().and_then(|agent| agent.port());

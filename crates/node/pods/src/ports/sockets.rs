@@ -18,6 +18,8 @@ const UNCONNECTED: &str = "07";
 const SOCKETS_MAX: usize = 4096;
 /// Number of consecutive scans after which any socket counts as a server.
 const SCANS_MAX: u8 = 4;
+/// Number of scans in a row that unchanged socket counts may replace. One server may have closed while another opened.
+const SKIPS_MAX: u8 = 2;
 /// Process name of the gateway's data plane, which keeps its sockets while the member restarts.
 const GATEWAY: &str = "engenho-gateway";
 
@@ -59,11 +61,40 @@ pub(crate) struct Scanner {
     seen: BTreeMap<u64, (u8, Option<bool>)>,
     /// The servers of the last scan. `None` before the first.
     servers: Option<BTreeSet<(Protocol, SocketAddr)>>,
+    /// The last scan, if it has left no socket undecided.
+    settled: Option<Settled>,
+}
+
+#[derive(Debug)]
+struct Settled {
+    counts: Vec<u64>,
+    sockets: Vec<Socket>,
+    skips: u8,
 }
 
 impl Scanner {
-    /// Returns the host's servers. Blocking.
-    pub(crate) fn scan(&mut self) -> Vec<Socket> {
+    /// Returns the host's servers. A scan walks the kernel's hash tables however empty they are, so some are skipped
+    /// while the host has as many sockets as before. Blocking.
+    pub(crate) fn servers(&mut self) -> Vec<Socket> {
+        let counts = socket_counts();
+        if let Some(last) = &mut self.settled
+            && last.counts == counts
+            && last.skips < SKIPS_MAX
+        {
+            last.skips += 1;
+            return last.sockets.clone();
+        }
+        let sockets = self.scan();
+        let is_settled = !counts.is_empty() && self.seen.values().all(|(_, is_ours)| is_ours.is_some());
+        self.settled = is_settled.then(|| Settled {
+            counts,
+            sockets: sockets.clone(),
+            skips: 0,
+        });
+        sockets
+    }
+
+    fn scan(&mut self) -> Vec<Socket> {
         let tcp = (!self.lacks_diag).then(diag::tcp_listeners).flatten();
         self.lacks_diag = tcp.is_none();
         let tcp = tcp.unwrap_or_else(|| read_tables("tcp", Protocol::Tcp));
@@ -99,6 +130,22 @@ impl Scanner {
         self.servers = Some(sockets.iter().map(|socket| (socket.protocol, socket.address)).collect());
         sockets
     }
+}
+
+/// Returns the numbers of TCP and UDP sockets in each IP family.
+fn socket_counts() -> Vec<u64> {
+    let read = |name| input::read_to_string(Path::new("/proc/thread-self/net").join(name), input::FILE_BYTES_MAX);
+    let tables = ["sockstat", "sockstat6"].map(|name| read(name).unwrap_or_default());
+    counts_in(&tables.concat())
+}
+
+fn counts_in(sockstat: &str) -> Vec<u64> {
+    let count = |line: &str| {
+        let (protocol, rest) = line.split_once(": inuse ")?;
+        let count = rest.split(' ').next()?.parse().ok();
+        count.filter(|_| matches!(protocol, "TCP" | "TCP6" | "UDP" | "UDP6"))
+    };
+    sockstat.lines().filter_map(count).collect()
 }
 
 /// Returns the servers in a protocol's tables in `/proc/net`.
@@ -220,6 +267,23 @@ mod tests {
     use std::net::{TcpListener, UdpSocket};
 
     use super::*;
+
+    #[test]
+    fn socket_counts_are_those_of_tcp_and_udp() {
+        let sockstat = "sockets: used 9\nTCP: inuse 3 orphan 0 tw 7\nUDP: inuse 2 mem 1\nRAW: inuse 1\nTCP6: inuse 4\n";
+        assert_eq!(counts_in(sockstat), [3, 2, 4]);
+    }
+
+    #[test]
+    fn new_server_is_found_even_if_another_has_closed() {
+        let closed = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut scanner = Scanner::default();
+        scanner.servers();
+        let opened = TcpListener::bind("127.0.0.1:0").unwrap();
+        drop(closed);
+        let servers = (0..=SKIPS_MAX).fold(Vec::new(), |_, _| scanner.servers());
+        assert!(servers.iter().any(|it| it.address == opened.local_addr().unwrap()));
+    }
 
     #[test]
     fn servers_are_found_and_udp_clients_are_not() {
