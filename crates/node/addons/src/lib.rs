@@ -23,6 +23,7 @@ use engenho_apiserver::Identity;
 use engenho_client::{Api, Selector, Subscription, Watch, WatchEvent, WatchGroup};
 use engenho_member::api::ApiRouter;
 use foundation::Backoff;
+use foundation::cached_stat::Version;
 use foundation::finding::{Finding, Findings};
 use futures_util::future::{BoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Secret;
@@ -42,10 +43,24 @@ const RECONCILE_DEADLINE: Duration = Duration::from_secs(600);
 /// Time after which a listing that has not ended causes a warning.
 const LISTING_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Lists the directory on the blocking pool, because a symlink in it can lead to a share that hangs.
-async fn list(folder: &Folder, with_subfolders: bool, findings: &Findings) -> Result<Listing, Finding> {
+/// Lists the directory on the blocking pool, because a symlink in it can lead to a share that hangs. `bare` keeps the
+/// version at which it had no entry at all, which makes the polls of an unused directory cheap.
+async fn list(
+    folder: &Folder,
+    with_subfolders: bool,
+    findings: &Findings,
+    bare: &mut Option<Version>,
+) -> Result<Listing, Finding> {
+    let version = Version::of(&folder.0);
+    if version.is_some() && version == *bare {
+        return Ok(Listing::new());
+    }
     let (copy, path) = (Folder(folder.0.clone()), folder.0.display());
-    let listing = tokio::task::spawn_blocking(move || copy.list(with_subfolders));
+    let listing = tokio::task::spawn_blocking(move || {
+        let listing = copy.list(with_subfolders)?;
+        let is_bare = listing.is_empty() && std::fs::read_dir(&copy.0).is_ok_and(|mut all| all.next().is_none());
+        std::io::Result::Ok((listing, is_bare))
+    });
     let report = |is_slow: bool| {
         let message = format!("no add-on is applied, because reading {path} hangs");
         let finding = Finding::warning("AddonsUnreadable", message, "check its disk and its symlinks");
@@ -53,7 +68,8 @@ async fn list(folder: &Folder, with_subfolders: bool, findings: &Findings) -> Re
     };
     let listing = report_if_slow(listing, report).await;
     let listing = listing.unwrap_or_else(|error| Err(error.into()));
-    listing.map_err(|error| {
+    *bare = version.filter(|_| matches!(listing, Ok((_, true))));
+    listing.map(|(listing, _)| listing).map_err(|error| {
         Finding::warning(
             "AddonsUnreadable",
             format!("failed to read {path}: {error}"),
@@ -107,6 +123,7 @@ pub fn manage(
         let mut changes: Option<Subscription<Secret>> = None;
         let mut tick = Box::pin(member.tick(Duration::ZERO));
         let mut seen = None;
+        let mut bare = None;
         let mut due = None;
         let mut backoff = Backoff::new(INTERVAL, RETRY_MAX);
         let (mut syncer, mut pruner, mut pruner_term) = (Syncer::default(), Pruner::default(), None);
@@ -133,7 +150,7 @@ pub fn manage(
             // Below that level, a leader of 0.4.0 would not see a file in a subfolder, and prune its objects.
             let with_subfolders = revoada_core::format::has_base(member.level());
             if member.class() == Some(revoada_core::Class::Node) {
-                let listing = list(&folder, with_subfolders, &findings).await;
+                let listing = list(&folder, with_subfolders, &findings, &mut bare).await;
                 let has_files = listing.is_ok_and(|listing| !listing.is_empty());
                 let message = format!("{} is ignored on a member of class node", folder.0.display());
                 let finding = Finding::warning("AddonsIgnored", message, "move the manifests to a control member");
@@ -143,7 +160,7 @@ pub fn manage(
                 (seen, changes) = (None, None);
                 continue;
             }
-            let listing = list(&folder, with_subfolders, &findings).await;
+            let listing = list(&folder, with_subfolders, &findings, &mut bare).await;
             let view = member.membership_view();
             let is_replica = view.chain().member(&member.id()).is_some_and(|me| me.role.is_replica());
             let origin = current_origin();
