@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use foundation::cached_stat::Version;
 use foundation::file::{PRIVATE, Staged};
 
 /// Name of the stamp in the data directory.
@@ -33,6 +34,11 @@ impl Stamp {
             path: data_dir.join(STAMP_FILE),
             generation: read_generation(Path::new(GENERATION_FILE)),
         }
+    }
+
+    /// Returns all that [`Self::is_copy`] depends on, if that is known without waiting for the disk.
+    pub fn inputs(&self) -> Option<(Version, Option<u128>)> {
+        Some((Version::of(&self.path)?, self.generation))
     }
 
     /// Returns whether the stamp was copied, or is of another generation. A missing or damaged stamp shows nothing.

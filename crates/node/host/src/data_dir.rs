@@ -152,7 +152,7 @@ impl DataDir {
                     Ok(Err(error)) => tracing::debug!(%error, "failed to refill the disk space reserve"),
                     Err(error) => tracing::warn!(%error, "failed to refill the disk space reserve"),
                 }
-                tokio::time::sleep(REFILL_INTERVAL).await;
+                foundation::tick::next(REFILL_INTERVAL).await;
             }
         })
     }

@@ -408,7 +408,7 @@ impl ImageService {
             if let Err(error) = collect.await {
                 tracing::warn!(error = %format!("{error:#}"), "failed to run image garbage collection; retrying");
             }
-            tokio::time::sleep(COLLECT_INTERVAL).await;
+            foundation::tick::next(COLLECT_INTERVAL).await;
         }
     }
 }

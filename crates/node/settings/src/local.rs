@@ -155,12 +155,13 @@ impl Settings {
                     self.edited.send_replace(edited);
                 }
             }
-            let is_watching = !is_settled || reads_own_files || seen.keys().any(|key| names_file(key));
+            let is_watching = reads_own_files || seen.keys().any(|key| names_file(key));
             tokio::select! {
                 _ = received.changed(), if is_settled => {}
                 _ = loaded.changed(), if is_settled => {}
                 Ok(()) = views.changed(), if is_settled => {}
-                () = tokio::time::sleep(INTERVAL), if is_watching => {}
+                () = tokio::time::sleep(INTERVAL), if !is_settled => {}
+                () = foundation::tick::next(INTERVAL), if is_settled && is_watching => {}
             }
         }
     }

@@ -179,6 +179,7 @@ fn serve(
         LogFormat::Text => Arc::new(TextProgress::default()),
     };
     configure_process();
+    foundation::tick::align();
     crate::container::prepare(data_dir, &config.runtime, config.standard_paths)?;
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -42,16 +42,19 @@ fn goes_on_alone(view: &MembershipView, findings: &Findings) -> bool {
 /// Repeats the check, and renews the stamp after writes. Never returns.
 pub(super) async fn watch(member: Member, data_dir: PathBuf, findings: Arc<Findings>) {
     let mut stamped = None;
+    let mut original = None;
     loop {
         member.tick(INTERVAL).await;
-        let dir = data_dir.clone();
-        let read = move || {
-            let stamp = Stamp::of(&dir);
-            (stamp.is_copy(), stamp)
+        let stamp = Stamp::of(&data_dir);
+        let inputs = stamp.inputs();
+        let checked = match inputs.is_some() && inputs == original {
+            true => Ok((false, stamp)),
+            false => tokio::task::spawn_blocking(move || (stamp.is_copy(), stamp)).await,
         };
-        let Ok((is_copy, stamp)) = tokio::task::spawn_blocking(read).await else {
+        let Ok((is_copy, stamp)) = checked else {
             continue;
         };
+        original = inputs.filter(|_| !is_copy);
         if is_copy && !goes_on_alone(&member.membership_view(), &findings) && member.mark_copied().await.is_err() {
             continue;
         }
