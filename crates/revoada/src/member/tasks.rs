@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foundation::task::{self, Task};
+use foundation::tick;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, Sleep};
 use tokio_util::context::TokioContext;
@@ -63,14 +64,9 @@ impl Shared {
 
     /// See [`Member::tick`].
     pub(crate) fn tick(&self, period: Duration) -> Sleep {
-        tokio::time::sleep_until(next_tick(self.tasks.started, Instant::now(), period))
+        let origin = tick::origin().unwrap_or(self.tasks.started);
+        tokio::time::sleep_until(tick::first_after(origin, Instant::now(), period))
     }
-}
-
-/// Returns the first multiple of `period` from `origin` that is after `now`.
-fn next_tick(origin: Instant, now: Instant, period: Duration) -> Instant {
-    let passed_ns = (now - origin).as_nanos().checked_rem(period.as_nanos());
-    now + period - Duration::from_nanos(passed_ns.unwrap_or(0) as u64)
 }
 
 fn panicked(name: &str) -> String {
@@ -89,8 +85,8 @@ impl Member {
         self.run(task::critical(name, task));
     }
 
-    /// Sleeps until the next multiple of `period` since this member started. Periodic tasks that use it share their
-    /// wakeups, which cost an idle member more than the tasks' work.
+    /// Sleeps until the next multiple of `period` on the [shared timer](foundation::tick). In simulated time, the
+    /// multiples count from this member's start.
     pub fn tick(&self, period: Duration) -> Sleep {
         self.shared.tick(period)
     }
@@ -103,18 +99,5 @@ impl Member {
     /// Halts the member because a task supervised elsewhere has panicked.
     pub fn report_panic(&self, name: &str) {
         self.shared.halt(panicked(name));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ticks_of_different_periods_coincide() {
-        let (origin, ms) = (Instant::now(), Duration::from_millis);
-        let next = |now, period| next_tick(origin, origin + ms(now), ms(period)) - origin;
-        assert_eq!([next(901, 100), next(850, 200), next(3, 1_000)], [ms(1_000); 3]);
-        assert_eq!(next(1_000, 200), ms(1_200));
     }
 }
