@@ -3,12 +3,14 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 
 /// Size and alignment of a block for `O_DIRECT`.
 const BLOCK_BYTES: usize = 4096;
+/// Maximum size of a device's statistics: 17 numbers of 64 bits.
+const STAT_BYTES_MAX: usize = 512;
 
 /// A probe of one file system. Its calls block for as long as the disk hangs. A simulated probe cannot block, and
 /// returns [`io::ErrorKind::WouldBlock`] instead.
@@ -27,7 +29,7 @@ pub trait DiskProbe: Send + Sync + 'static {
 pub(crate) struct OsProbe {
     file: File,
     /// The device's statistics in sysfs.
-    stat: PathBuf,
+    stat: Option<File>,
 }
 
 #[repr(align(4096))]
@@ -45,7 +47,7 @@ impl OsProbe {
         let _ = rustix::fs::fcntl_setfl(&file, OFlags::DIRECT | OFlags::NOATIME);
         let device = file.metadata()?.dev();
         let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-        let stat = PathBuf::from(format!("/sys/dev/block/{major}:{minor}/stat"));
+        let stat = File::open(format!("/sys/dev/block/{major}:{minor}/stat")).ok();
         Ok(Self { file, stat })
     }
 
@@ -86,7 +88,9 @@ impl DiskProbe for OsProbe {
 
     fn device_writes(&self) -> Option<u64> {
         const SECTORS_WRITTEN: usize = 6;
-        let stat = std::fs::read_to_string(&self.stat).ok()?;
+        let mut buffer = [0; STAT_BYTES_MAX];
+        let length = self.stat.as_ref()?.read_at(&mut buffer, 0).ok()?;
+        let stat = std::str::from_utf8(&buffer[..length]).ok()?;
         stat.split_whitespace().nth(SECTORS_WRITTEN)?.parse().ok()
     }
 }
