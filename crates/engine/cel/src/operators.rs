@@ -51,11 +51,16 @@ pub(crate) fn equal(a: &Value<'_>, b: &Value<'_>, meter: &mut Meter) -> Result<b
     })
 }
 
-fn kind<'a>(list: &List<'a>) -> ListKind<'a> {
+fn schema_of<'a>(list: &List<'a>) -> Option<&'a serde_json::Value> {
     match list {
-        List::Json(_, schema) => list_kind(*schema),
-        List::Owned(_) => ListKind::Atomic,
+        List::Json(_, schema) => *schema,
+        List::Joined(_, schema) => Some(schema),
+        List::Owned(_) => None,
     }
+}
+
+fn kind<'a>(list: &List<'a>) -> ListKind<'a> {
+    list_kind(schema_of(list))
 }
 
 fn equal_lists(a: &List<'_>, b: &List<'_>, meter: &mut Meter) -> Result<bool> {
@@ -206,7 +211,11 @@ fn add<'a>(a: &Value<'a>, b: &Value<'a>, meter: &mut Meter) -> Result<Value<'a>>
         (Value::List(a), Value::List(b)) => {
             meter.step((a.len() + b.len()) as u64)?;
             meter.allocate_elements(a.len() + b.len())?;
-            join(a, b, meter).map(Value::list)
+            let all = join(a, b, meter)?;
+            Ok(match schema_of(a).filter(|_| !matches!(kind(a), ListKind::Atomic)) {
+                Some(schema) => Value::List(List::Joined(all.into(), schema)),
+                None => Value::list(all),
+            })
         }
         _ => Err(EvalError::no_overload()),
     }

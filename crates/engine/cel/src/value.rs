@@ -108,6 +108,8 @@ pub enum List<'a> {
     Json(&'a [Json], Option<&'a Json>),
     /// Created during evaluation.
     Owned(Arc<Vec<Value<'a>>>),
+    /// The result of `+` on a `set` or `map` list, with that list's schema.
+    Joined(Arc<Vec<Value<'a>>>, &'a Json),
 }
 
 /// A map from keys to values.
@@ -272,7 +274,7 @@ impl<'a> List<'a> {
     pub fn len(&self) -> usize {
         match self {
             Self::Json(items, _) => items.len(),
-            Self::Owned(items) => items.len(),
+            Self::Owned(items) | Self::Joined(items, _) => items.len(),
         }
     }
 
@@ -285,7 +287,7 @@ impl<'a> List<'a> {
     pub fn get(&self, index: usize) -> Option<Value<'a>> {
         match self {
             Self::Json(items, schema) => items.get(index).map(|item| crate::json::value(item, items_of(*schema))),
-            Self::Owned(items) => items.get(index).cloned(),
+            Self::Owned(items) | Self::Joined(items, _) => items.get(index).cloned(),
         }
     }
 
