@@ -59,7 +59,7 @@ pub fn prepare(server: &Loopback, resource: &Arc<Resource>, json: &Bytes) -> Res
     }
     let allocations = match (&*resource.group, &*resource.plural) {
         // The source may have had any node port range.
-        ("", "services") => strategy::services::create(&context, &mut object, 1..=u16::MAX)?,
+        ("", "services") => strategy::services::create(&context, &mut object, strategy::services::ALL_PORTS)?,
         _ => strategy::hooks(resource).begin_create(&context, &mut object)?,
     };
     warnings.extend(validate(&context, &object)?);

@@ -73,6 +73,11 @@ pub trait Admitter: Send + Sync {
     fn inverts_failure_policy(&self, _write: &Write<'_>, _call: &FailedCall<'_>) -> bool {
         false
     }
+
+    /// Returns the ports that objects of its kinds use on the nodes. They are never picked as node ports.
+    fn ports_in_use(&self, _server: &Loopback) -> Result<Vec<u16>, Status> {
+        Ok(Vec::new())
+    }
 }
 
 /// A failed call to an admission webhook.

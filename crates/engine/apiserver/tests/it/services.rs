@@ -81,6 +81,23 @@ async fn changed_node_port_range_spares_existing_services_and_member_ports() {
 }
 
 #[tokio::test]
+async fn lost_allocation_of_a_node_port_is_repaired_in_any_range() {
+    let mut options = Options::new(Features::V1_34);
+    options.node_ports = 8_000..=8_100;
+    let w = World::with(options).await;
+    let spec = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 8_080}]});
+    create(&w, SERVICES, service("a", spec.clone())).await;
+    let key = format!("{}8080", engenho_apiserver::import::NODE_PORT_KEYS);
+    let storage = w.api.storage();
+    let mut loss = engenho_apiserver::storage::TxnExtras::default();
+    loss.delete(key.clone(), storage.revision_of(&key).unwrap());
+    assert!(storage.txn(loss.into_txn(), None).await.unwrap());
+    engenho_apiserver::bootstrap(&w.api, None).await.unwrap();
+    let second = Some(service("b", spec));
+    assert_refused(w.call("POST", SERVICES, second).await, 422, "already allocated");
+}
+
+#[tokio::test]
 async fn service_cannot_have_more_node_ports_than_its_deletion_releases() {
     let mut options = Options::new(Features::V1_34);
     options.node_ports = 1..=65_535;

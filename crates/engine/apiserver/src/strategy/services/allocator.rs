@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
 use engenho_catalog::{Catalog, Resource};
@@ -15,8 +16,10 @@ use revoada_core::env::Entropy;
 use serde_json::{Value, json};
 
 use super::families::family_of;
-use crate::base::{object, random};
+use crate::base::{object, random, times};
+use crate::context::ServerState;
 pub use crate::context::deps::NODE_PORTS;
+use crate::context::extension::Loopback;
 use crate::protocol::status::Status;
 use crate::storage::{Storage, TxnExtras};
 use crate::strategy::fields;
@@ -120,6 +123,7 @@ fn to_number(address: IpAddr) -> u128 {
 
 /// Collects one request's allocations and releases, to be committed with the Service.
 pub(crate) struct Allocator<'a> {
+    server: &'a Arc<ServerState>,
     storage: &'a Storage,
     catalog: &'a Catalog,
     entropy: &'a dyn Entropy,
@@ -132,40 +136,31 @@ pub(crate) struct Allocator<'a> {
     freed: BTreeSet<String>,
     /// Node ports that a scan of this request has found in use, by offset in the range. Later scans skip the lookup.
     is_port_used: Vec<bool>,
-    /// The range from which free node ports come.
-    pub ports: RangeInclusive<u16>,
-    /// The part of `ports` that is used up first.
-    pub usual_ports: RangeInclusive<u16>,
     /// The node ports that may be requested.
     pub allowed_ports: RangeInclusive<u16>,
-    /// The node ports that are allocated only on request.
-    pub skipped_ports: &'a [u16],
 }
 
 impl<'a> Allocator<'a> {
     pub(crate) fn new(
+        server: &'a Arc<ServerState>,
         storage: &'a Storage,
         catalog: &'a Catalog,
-        entropy: &'a dyn Entropy,
         ranges: Vec<Range>,
         owner: (&'a str, &'a str),
-        now: String,
     ) -> Self {
         Self {
+            server,
             storage,
             catalog,
-            entropy,
+            entropy: &*server.deps.entropy,
             ranges,
             owner,
-            now,
+            now: times::seconds(server.deps.clock.unix_ms()),
             extras: TxnExtras::default(),
             taken: BTreeSet::new(),
             freed: BTreeSet::new(),
             is_port_used: Vec::new(),
-            ports: NODE_PORTS,
-            usual_ports: NODE_PORTS,
-            allowed_ports: NODE_PORTS,
-            skipped_ports: &[],
+            allowed_ports: server.deps.options.node_ports.clone(),
         }
     }
 
@@ -276,7 +271,8 @@ impl<'a> Allocator<'a> {
     /// Allocates a requested node port.
     pub(crate) fn port(&mut self, port: u16) -> Result<(), AllocationError> {
         if !self.allowed_ports.contains(&port) {
-            return Err(AllocationError::ForeignPort(*self.ports.start(), *self.ports.end()));
+            let ports = &self.server.deps.options.node_ports;
+            return Err(AllocationError::ForeignPort(*ports.start(), *ports.end()));
         }
         let key = format!("{NODE_PORT_KEYS}{port}");
         if !self.is_free(&key) {
@@ -286,25 +282,47 @@ impl<'a> Allocator<'a> {
         Ok(())
     }
 
+    /// Returns, by offset in the range, which node ports are allocated only on request because something listens there.
+    fn listened_ports(&self) -> Result<Vec<bool>, Status> {
+        let options = &self.server.deps.options;
+        let server = Loopback(Arc::clone(self.server));
+        let mut listened = BTreeSet::from_iter(options.member_ports.iter().copied());
+        for admitter in &options.extensions.admitters {
+            listened.extend(admitter.ports_in_use(&server)?);
+        }
+        Ok(options
+            .node_ports
+            .clone()
+            .map(|port| listened.contains(&port))
+            .collect())
+    }
+
     /// Allocates a free node port.
-    pub(crate) fn any_port(&mut self) -> Result<u16, AllocationError> {
-        let (first, count) = (*self.ports.start(), self.ports.len());
-        let (start, size) = (u128::from(*self.usual_ports.start()), self.usual_ports.len() as u128);
+    pub(crate) fn any_port(&mut self) -> Result<Result<u16, AllocationError>, Status> {
+        if self.is_port_used.is_empty() {
+            self.is_port_used = self.listened_ports()?;
+        }
+        let options = &self.server.deps.options;
+        let first = *options.node_ports.start();
+        let count = options.node_ports.len();
+        let usual = options.usual_node_ports();
+        let start = u128::from(*usual.start());
+        let size = usual.len() as u128;
         // The static band is left to explicitly requested ports until the rest is full.
         let band = if size <= 16 { 0 } else { (size / 32).clamp(16, 128) };
-        let (middle, end) = (start + band, start + size);
-        self.is_port_used.resize(count, false);
+        let middle = start + band;
+        let end = start + size;
         let lowest = u128::from(first);
         let parts = [middle..end, start..middle, end..lowest + count as u128, lowest..start];
         for part in parts.into_iter().filter(|part| !part.is_empty()) {
             for port in from_random_offset(part, self.entropy).filter_map(|port| u16::try_from(port).ok()) {
                 let is_used = &mut self.is_port_used[usize::from(port - first)];
-                if !std::mem::replace(is_used, true) && !self.skipped_ports.contains(&port) && self.port(port).is_ok() {
-                    return Ok(port);
+                if !std::mem::replace(is_used, true) && self.port(port).is_ok() {
+                    return Ok(Ok(port));
                 }
             }
         }
-        Err(AllocationError::Full)
+        Ok(Err(AllocationError::Full))
     }
 
     fn take_port(&mut self, key: String) {

@@ -7,6 +7,7 @@ mod fields;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use engenho_catalog::Catalog;
 use engenho_features::KubernetesVersion;
@@ -16,10 +17,13 @@ use super::Hooks;
 use allocator::{AllocationError, Allocator, Range};
 pub use allocator::{NODE_PORT_KEYS, NODE_PORTS};
 
-use crate::base::{object, times};
+use crate::base::object;
 use crate::context::{Context, ServerState};
 use crate::protocol::status::{FieldError, Status};
 use crate::storage::{Storage, TxnExtras, parse_stored};
+
+/// The node ports that an existing Service may have.
+pub(crate) const ALL_PORTS: RangeInclusive<u16> = 1..=u16::MAX;
 
 /// Hooks of Services.
 pub(super) struct Services;
@@ -58,19 +62,7 @@ fn invalid(context: &Context, service: &Value, errors: &[FieldError]) -> Status 
 }
 
 fn allocator<'a>(context: &'a Context, owner: (&'a str, &'a str), ranges: Vec<Range>) -> Allocator<'a> {
-    let mut allocator = Allocator::new(
-        context.storage(),
-        &context.catalog,
-        &*context.server.deps.entropy,
-        ranges,
-        owner,
-        context.now(),
-    );
-    allocator.ports = context.server.deps.options.node_ports.clone();
-    allocator.usual_ports = context.server.deps.options.usual_node_ports();
-    allocator.allowed_ports = allocator.ports.clone();
-    allocator.skipped_ports = &context.server.deps.options.member_ports;
-    allocator
+    Allocator::new(&context.server, context.storage(), &context.catalog, ranges, owner)
 }
 
 /// Returns the CIDRs from which a request may allocate cluster IPs.
@@ -212,7 +204,7 @@ fn delete(context: &Context, old: &Value) -> Result<TxnExtras, Status> {
 
 /// Records the allocations of Services that were stored without them, such as the bootstrapped `kubernetes` Service.
 /// Returns the number of such Services. Call it on the leader, with its term as `fence`.
-pub(crate) async fn claim_all(server: &ServerState, fence: Option<u64>) -> Result<usize, Status> {
+pub(crate) async fn claim_all(server: &Arc<ServerState>, fence: Option<u64>) -> Result<usize, Status> {
     let (storage, catalog) = (&server.storage, server.catalog());
     let Some(resource) = catalog.resource("", "v1", "services") else {
         return Ok(0);
@@ -222,15 +214,9 @@ pub(crate) async fn claim_all(server: &ServerState, fence: Option<u64>) -> Resul
     for kv in storage.list(&resource.storage_prefix())?.kvs {
         let service: Value = parse_stored(&storage.open(&kv)?.bytes)?;
         let owner = (object::namespace(&service), object::name(&service));
-        let deps = &server.deps;
-        let mut allocator = Allocator::new(
-            storage,
-            &catalog,
-            &*deps.entropy,
-            ranges.clone(),
-            owner,
-            times::seconds(deps.clock.unix_ms()),
-        );
+        let mut allocator = Allocator::new(server, storage, &catalog, ranges.clone(), owner);
+        // A Service keeps its ports when the range changes.
+        allocator.allowed_ports = ALL_PORTS;
         for ip in fields::cluster_ips(&service) {
             // Usually this Service has already allocated the IP.
             let _ = allocator.address(ip)?;
@@ -363,7 +349,7 @@ fn port_refused(context: &Context, service: &Value, at: usize, port: u16, error:
 
 fn any_port(allocator: &mut Allocator<'_>) -> Result<u16, Status> {
     let failed = |error| Status::internal(format!("failed to allocate a nodePort: {error}"));
-    allocator.any_port().map_err(failed)
+    allocator.any_port()?.map_err(failed)
 }
 
 /// Allocates the node ports of a new Service. Ports with the same number and different protocols share one.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use engenho_apimachinery::pod_grants;
 use engenho_apiserver::extension::Extensions;
 use engenho_apiserver::{Identity, Options, body, bootstrap, grants};
-use engenho_controller_testing::World;
+use engenho_controller_testing::{World, until};
 use serde_json::{Value, json};
 
 use crate::addresses::admission::{ServiceAddresses, missing_address_grants};
@@ -392,4 +392,49 @@ async fn tenant_gets_no_new_node_port_of_members_or_gateways() {
         let message = send_as(&world, "edit", "PATCH", &format!("{services}/given"), patch.clone()).await;
         assert_outcome(&message, expected, &patch);
     }
+}
+
+#[tokio::test]
+async fn node_ports_and_listeners_of_different_namespaces_stay_apart() {
+    const API: &str = "/apis/gateway.networking.k8s.io/v1";
+    let world = cluster_with(|options| options.node_ports = 30_000..=30_003).await;
+    let hosts = super::one_member();
+    let term = super::lead(&world, &hosts, 1);
+    let class = format!("{API}/gatewayclasses/engenho");
+    until("the GatewayClass", || world.get(&class)).await;
+    let gateway = |class: &str, port: u16| {
+        let listeners = json!([{"name": "a", "port": port, "protocol": "HTTP"}]);
+        json!({"metadata": {"name": format!("g{port}")}, "spec": {"gatewayClassName": class, "listeners": listeners}})
+    };
+    let gateways = format!("{API}/namespaces/bank/gateways");
+    world.create(&gateways, gateway("engenho", 30_000)).await;
+    world.create(&gateways, gateway("other", 30_002)).await;
+    let mut set = gateway("engenho", 30_001);
+    set["spec"] = json!({"parentRef": {"name": "g30000"}, "listeners": set["spec"]["listeners"]});
+    world.create(&format!("{API}/namespaces/bank/listenersets"), set).await;
+
+    let with_port = |port: u16| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
+    let picked = |count: u16| {
+        let ports = Vec::from_iter((1..=count).map(|port| json!({"name": format!("p{port}"), "port": port})));
+        json!({"type": "NodePort", "ports": ports})
+    };
+    let cases = [
+        (with_port(30_000), "only an administrator"),
+        (with_port(30_001), "only an administrator"),
+        (with_port(30_002), ""),
+        (picked(2), ""),
+        (picked(3), "range is full"),
+    ];
+    check_creations(&world, &cases).await;
+
+    world
+        .create(&format!("{TEAM}/services"), service("first", with_port(30_003)))
+        .await;
+    let (code, refusal) = world.send("POST", &gateways, gateway("engenho", 30_003)).await;
+    assert!(
+        code == 403 && refusal.to_string().contains("is the node port"),
+        "{refusal}"
+    );
+    world.create(&gateways, gateway("other", 30_003)).await;
+    term.stop().await;
 }

@@ -4,6 +4,7 @@
 //! Only what a write adds is checked. What an administrator has written therefore stays allowed, with the same ports.
 
 mod endpoints;
+mod listeners;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use serde_json::Value;
 
 use self::plan::{Address, Addresses, Balancer, Exposure, GRANT, Granted, Refusal, Source, node_ports};
 use super::{ADDRESS_ANNOTATION, LEASE_PREFIX, OWNER_ANNOTATION, SHARERS_ANNOTATION};
+use crate::api::GROUP;
 use crate::names::SYSTEM;
 
 /// Maximum number of frontends that a tenant's write may add, and that an upgrade grants to a namespace.
@@ -37,7 +39,7 @@ impl Admitter for ServiceAddresses {
         matches!(
             (group, plural, subresource),
             ("", "services", "" | "status") | ("", "endpoints", "") | ("discovery.k8s.io", "endpointslices", "")
-        )
+        ) || group == GROUP && subresource.is_empty() && listeners::KINDS.contains(&plural)
     }
 
     fn uses_managed_fields(&self) -> bool {
@@ -48,12 +50,17 @@ impl Admitter for ServiceAddresses {
         let old = write.old.unwrap_or(&Value::Null);
         let refusal = match &*write.resource().plural {
             "services" => self.service_refusal(write, new, old).await?,
+            plural if listeners::KINDS.contains(&plural) => listeners::refusal(&write.server(), plural, new, old)?,
             _ => endpoints::refusal(write, new, old).await?,
         };
         match refusal {
             Some(message) => Err(write.forbidden(new, &message)),
             None => Ok(TxnExtras::default()),
         }
+    }
+
+    fn ports_in_use(&self, server: &Loopback) -> Result<Vec<u16>, Status> {
+        Ok(listeners::in_use(server)?.into_keys().collect())
     }
 }
 
@@ -73,20 +80,8 @@ impl ServiceAddresses {
             }
             Ok(exposure)
         };
-        // A node port wins over a Gateway's listener.
-        let options = server.options();
-        let usual = options.usual_node_ports();
-        let is_kept = |port: &u16| options.member_ports.contains(port) || !usual.contains(port);
-        let kept = node_ports(new).difference(&node_ports(old)).copied().find(is_kept);
-        if let Some(port) = kept
-            && is_tenant(write).await?
-        {
-            return Ok(Some(format!(
-                "only an administrator may give a Service the node port {port}, because members or Gateways may listen \
-                 there; leave the port out, or choose another from {} to {}",
-                usual.start(),
-                usual.end()
-            )));
+        if let Some(message) = node_port_refusal(write, new, old).await? {
+            return Ok(Some(message));
         }
         let added = Vec::from_iter(exposure(new)?.beyond(&exposure(old)?).take(FRONTENDS_MAX + 1));
         if added.is_empty() || !is_tenant(write).await? {
@@ -112,6 +107,32 @@ impl ServiceAddresses {
             ))
         }))
     }
+}
+
+/// Returns the reason to refuse a tenant's new node port. It would win over a Gateway's listener.
+async fn node_port_refusal(write: &Write<'_>, new: &Value, old: &Value) -> Result<Option<String>, Status> {
+    let added = &node_ports(new) - &node_ports(old);
+    if added.is_empty() || !is_tenant(write).await? {
+        return Ok(None);
+    }
+    let server = write.server();
+    let storage = server.storage();
+    storage.linearize().await.map_err(|error| storage.read_status(&error))?;
+    let listened = listeners::in_use(&server)?;
+    let options = server.options();
+    let usual = options.usual_node_ports();
+    let is_kept = |port: &u16| {
+        let mut listening = listened.get(port).into_iter().flatten();
+        options.member_ports.contains(port) || !usual.contains(port) || listening.any(|it| it != object::namespace(new))
+    };
+    Ok(added.into_iter().find(is_kept).map(|port| {
+        format!(
+            "only an administrator may give a Service the node port {port}, because members or Gateways may listen \
+             there; leave the port out, or choose another from {} to {}",
+            usual.start(),
+            usual.end()
+        )
+    }))
 }
 
 /// Returns the grants without which a tenant could not create the stored Services again. An import drops their
