@@ -41,6 +41,7 @@ pub use node_fit::{ResizeDenial, validate_resize};
 pub use node_restriction::is_restricted_node_label;
 pub use plugins::{Plugin, Plugins};
 pub use request::{FeatureGates, Operation, Request};
+pub use storage_class::default_storage_class;
 
 /// The result of admission.
 pub type Outcome<E> = Result<(), AdmissionError<E>>;

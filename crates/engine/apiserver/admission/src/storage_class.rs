@@ -14,6 +14,16 @@ const DEFAULT_ANNOTATIONS: [&str; 2] = [
     "storageclass.beta.kubernetes.io/is-default-class",
 ];
 
+/// Returns the class that new claims get: the newest of those that are marked as the default.
+pub fn default_storage_class(classes: Vec<Value>) -> Option<Value> {
+    let is_default = |class: &Value| {
+        DEFAULT_ANNOTATIONS
+            .iter()
+            .any(|key| annotation(class, key) == Some("true"))
+    };
+    newest(classes, is_default)
+}
+
 pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, claim: &mut Value, lookup: &L) -> Outcome<L::Error> {
     if !request.creates("", "persistentvolumeclaims")
         || annotation(claim, CLASS_ANNOTATION).is_some()
@@ -22,12 +32,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, claim: &mut Value, lookup
         return Ok(());
     }
     let classes = lookup.list("storage.k8s.io", "storageclasses", "")?;
-    let is_default = |class: &Value| {
-        DEFAULT_ANNOTATIONS
-            .iter()
-            .any(|key| annotation(class, key) == Some("true"))
-    };
-    if let Some(class) = newest(classes, is_default)
+    if let Some(class) = default_storage_class(classes)
         && let Some(spec) = ensure_object(claim, "spec")
     {
         set(spec, "storageClassName", name(&class));

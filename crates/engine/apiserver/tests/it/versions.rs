@@ -8,7 +8,7 @@ use http_body_util::BodyExt as _;
 use serde_json::json;
 
 use crate::it::custom::settle_definition;
-use crate::it::harness::{World, deps, merge_patch, request};
+use crate::it::harness::{World, create, deps, merge_patch, read, request};
 
 /// The versions, and whether each has the behaviour of 1.36.
 pub(crate) const VERSIONS: [(KubernetesVersion, bool); 2] =
@@ -219,4 +219,32 @@ async fn csi_node_from_before_the_upgrade_gets_a_status_without_alpha_fields() {
     let health = json!({"status": {"storageHealth": [{"name": "d"}]}});
     let (code, node) = merge_patch(&w, &format!("{nodes}/n/status"), health).await;
     assert_eq!((code, &node["status"]), (200, &json!({})), "{node}");
+}
+
+#[tokio::test]
+async fn only_the_effective_default_storage_class_is_marked_from_1_37() {
+    const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+    for (version, older) in [
+        (KubernetesVersion::V1_36, "b (default)"),
+        (KubernetesVersion::V1_37, "b"),
+    ] {
+        let w = World::at(version).await;
+        let first_cells = async |path: &str| {
+            let mut get = request("GET", path, "application/json", None);
+            let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
+            get.headers_mut().insert("accept", table.parse().unwrap());
+            let (_, table) = read(w.send(get).await).await;
+            let rows = table["rows"].as_array().unwrap().iter();
+            Vec::from_iter(rows.map(|row| row["cells"][0].clone()))
+        };
+        let class = |name: &str| {
+            let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
+            json!({"metadata": {"name": name, "annotations": annotations}, "provisioner": "example.com/p"})
+        };
+        create(&w, CLASSES, class("b")).await;
+        assert_eq!(first_cells(CLASSES).await, ["b (default)"]);
+        create(&w, CLASSES, class("a")).await;
+        assert_eq!(first_cells(CLASSES).await, ["a (default)", older]);
+        assert_eq!(first_cells(&format!("{CLASSES}/b")).await, [older]);
+    }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engenho_catalog::table::{Column, columns_for_version};
 use serde_json::Value;
 
-use super::{Include, Row, age, column, include, is_pod, pod};
+use super::{Include, Row, age, column, include, is_pod, pod, storage};
 use crate::base::projection::Projection;
 use crate::base::{object, times};
 use crate::cache::encodings::EncodedRow;
@@ -22,6 +22,7 @@ pub(crate) struct RowEncoder<'a> {
     include: Include,
     columns: Vec<Column>,
     pod_fields: Option<Projection>,
+    default_class: Option<String>,
     now_ms: u64,
 }
 
@@ -39,6 +40,7 @@ impl<'a> RowEncoder<'a> {
                 &resource.plural,
             ),
             pod_fields: is_pod(resource).then(|| Projection::of(pod::FIELDS)),
+            default_class: storage::effective_default(context)?,
             now_ms: context.server.deps.clock.unix_ms(),
         })
     }
@@ -50,11 +52,13 @@ impl<'a> RowEncoder<'a> {
 
     pub(crate) fn write(&self, item: &Item, body: &mut Segments) -> Result<(), Status> {
         let cache = &self.context.server.encodings.rows;
-        let row = match item.version.as_ref().and_then(|version| cache.get(version)) {
+        // Which StorageClass is the default depends on the others, so its row is not cached.
+        let version = item.version.as_ref().filter(|_| self.default_class.is_none());
+        let row = match version.and_then(|version| cache.get(version)) {
             Some(row) => row,
             None => {
                 let (row, is_lasting) = self.encode(&item.bytes)?;
-                if let Some(version) = item.version.as_ref().filter(|_| is_lasting) {
+                if let Some(version) = version.filter(|_| is_lasting) {
                     cache.insert(version, row.clone());
                 }
                 row
@@ -85,7 +89,8 @@ impl<'a> RowEncoder<'a> {
             Some(fields) => fields.decode(stored).map_err(undecodable)?,
             None => parse_stored(&object::without_managed_fields(stored))?,
         };
-        let row = Row::new(&object, self.now_ms, self.context.features().version());
+        let mut row = Row::new(&object, self.now_ms, self.context.features().version());
+        row.default_class = self.default_class.as_deref();
         let cells = row.cells(&self.context.resource, &self.columns);
         let created_ms = times::parse(object::creation_timestamp(&object)).filter(|_| row.has_age.get());
         let (mut json, mut age) = (br#"{"cells":["#.to_vec(), None);

@@ -35,6 +35,8 @@ pub(crate) struct Row<'a> {
     pub object: &'a Value,
     /// The served Kubernetes version.
     pub kubernetes: KubernetesVersion,
+    /// The result of [`storage::effective_default`].
+    default_class: Option<&'a str>,
     /// Current time in Unix milliseconds.
     now_ms: u64,
     /// Counts the cells that depend on the current time.
@@ -48,6 +50,7 @@ impl<'a> Row<'a> {
         Self {
             object,
             kubernetes,
+            default_class: None,
             now_ms,
             relative_times: Cell::new(0),
             has_age: Cell::new(false),
@@ -261,6 +264,7 @@ fn table(
         Some(_) => Vec::new(),
         None => columns_for_version(kubernetes, &resource.group, &resource.version, &resource.plural),
     };
+    let default_class = storage::effective_default(context)?;
     let mut rows = Vec::with_capacity(objects.len());
     for object in objects {
         let bookmark = object::name(object).is_empty();
@@ -268,7 +272,11 @@ fn table(
         if !bookmark {
             let cells = match custom {
                 Some(version) => engenho_crd::table::cells(&version.columns, object, &|time| age::read(time, now_ms)),
-                None => Row::new(object, now_ms, kubernetes).cells(resource, &columns),
+                None => {
+                    let mut row = Row::new(object, now_ms, kubernetes);
+                    row.default_class = default_class.as_deref();
+                    row.cells(resource, &columns)
+                }
             };
             out.insert("cells".into(), cells.into());
             if is_pod(resource)

@@ -1,16 +1,40 @@
 //! Table printers of `storage.k8s.io`.
 
 use engenho_apimachinery::json::count;
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
 use super::Row;
 use super::format::{column, or_none, or_unset, texts};
 use crate::base::object;
+use crate::context::Context;
+use crate::protocol::status::Status;
+use crate::storage::parse_stored;
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
+/// Returns the name of the only StorageClass to show as the default, if the request is for that kind. Before 1.37, each
+/// class with the annotation is shown so.
+pub(super) fn effective_default(context: &Context) -> Result<Option<String>, Status> {
+    let resource = &context.resource;
+    let is_class = &*resource.group == "storage.k8s.io" && &*resource.plural == "storageclasses";
+    if !is_class || context.features().version() < KubernetesVersion::V1_37 {
+        return Ok(None);
+    }
+    let storage = context.storage();
+    let mut classes = Vec::new();
+    for kv in storage.list(&resource.storage_prefix())?.kvs {
+        classes.extend(storage.open(&kv).and_then(|stored| parse_stored(&stored.bytes)).ok());
+    }
+    let class = engenho_admission::default_storage_class(classes);
+    Ok(class.map(|class| object::name(&class).to_owned()))
+}
+
 pub(super) fn storage_class(row: &Row<'_>) -> Vec<Value> {
-    let default = object::annotation(row.object, DEFAULT_CLASS) == Some("true");
+    let default = match row.default_class {
+        Some(name) => name == object::name(row.object),
+        None => object::annotation(row.object, DEFAULT_CLASS) == Some("true"),
+    };
     let shown = if default {
         format!("{} (default)", object::name(row.object)).into()
     } else {
