@@ -65,7 +65,7 @@ mod protocol;
 #[path = "../tests/it/main.rs"]
 mod it;
 
-pub use admission_config::manifests::{ManifestError, ManifestPlugin, Manifests, StaticAdmission};
+pub use admission_config::manifests::{ManifestError, ManifestPlugin, ManifestProblem, Manifests, StaticAdmission};
 pub use audit::{AuditLog, AuditLogError, Rotation};
 pub use authorizer::{
     Attributes, Authorizer, AuthorizerChain, ConfigurationFiles, Decision, Endpoint, Identity, StoreAuthorizer,

@@ -57,15 +57,49 @@ pub struct ManifestError {
     /// The object's name.
     pub name: String,
     /// The rule that it breaks.
-    pub reason: String,
+    pub reason: ManifestProblem,
+}
+
+/// A rule of static manifests that an object breaks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ManifestProblem {
+    /// Its plugin takes only these kinds.
+    #[error("must be a {} of {API_VERSION}", .0.join(" or "))]
+    OtherKind(&'static [&'static str]),
+    /// The catalog lacks its kind.
+    #[error("the kind is not served")]
+    NotServed,
+    /// It cannot be decoded. The text is upstream's.
+    #[error("{0}")]
+    Undecodable(String),
+    /// A field fails validation.
+    #[error("{field}: {message}")]
+    Invalid {
+        /// The field's path.
+        field: String,
+        /// Upstream's text.
+        message: String,
+    },
+    /// Its name lacks the suffix.
+    #[error("the name must end with {STATIC_SUFFIX}")]
+    NoSuffix,
+    /// Another object has its name.
+    #[error("the name occurs twice")]
+    Duplicate,
+    /// This field refers to an object of the API.
+    #[error("{0} is not supported for static manifests")]
+    Reference(&'static str),
+    /// It binds a policy that the manifests lack.
+    #[error("its policy is not among the manifests")]
+    NoPolicy,
 }
 
 impl ManifestError {
-    fn new(object: &Value, reason: impl Into<String>) -> Self {
+    fn new(object: &Value, reason: ManifestProblem) -> Self {
         Self {
             kind: text(&object["kind"]).to_owned(),
             name: object::name(object).to_owned(),
-            reason: reason.into(),
+            reason,
         }
     }
 }
@@ -90,11 +124,11 @@ impl Manifests {
             let kinds = plugin.kinds();
             let index = kinds.iter().position(|kind| sent["kind"] == *kind);
             let index = index.filter(|_| sent["apiVersion"] == API_VERSION);
-            let other = || ManifestError::new(&sent, format!("must be a {} of {API_VERSION}", kinds.join(" or ")));
+            let other = || ManifestError::new(&sent, ManifestProblem::OtherKind(kinds));
             let index = index.ok_or_else(other)?;
             let decoded = decode(&sent, kinds[index]).map_err(|reason| ManifestError::new(&sent, reason))?;
             if objects[index].insert(object::name(&sent).to_owned(), decoded).is_some() {
-                return Err(ManifestError::new(&sent, "the name occurs twice"));
+                return Err(ManifestError::new(&sent, ManifestProblem::Duplicate));
             }
         }
         let [objects, bindings] = objects;
@@ -130,10 +164,10 @@ fn listed(document: &Value) -> Vec<Value> {
 
 /// Decodes an object strictly, defaults it and validates it. A member reads the manifests before it knows the
 /// cluster's version, so the rules are those of the first one that has the feature by default.
-fn decode(sent: &Value, kind: &str) -> Result<Value, String> {
+fn decode(sent: &Value, kind: &str) -> Result<Value, ManifestProblem> {
     let features = Features::for_version(KubernetesVersion::V1_37);
     let catalog = Catalog::for_version(features.version());
-    let resource = catalog.kind(GROUP, "v1", kind).ok_or("the kind is not served")?;
+    let resource = catalog.kind(GROUP, "v1", kind).ok_or(ManifestProblem::NotServed)?;
     let json = bytes::Bytes::from(sent.to_string());
     let expected = Expected::of(resource);
     let decoded = codec::decode_object(
@@ -144,16 +178,19 @@ fn decode(sent: &Value, kind: &str) -> Result<Value, String> {
         FieldValidation::Strict,
         &mut Vec::new(),
     );
-    let mut object = decoded.map_err(|status| status.message)?;
+    let mut object = decoded.map_err(|status| ManifestProblem::Undecodable(status.message))?;
     let strategy = Strategy::new(resource, "", features);
     strategy.default_decoded(&mut object);
     if !object::name(&object).ends_with(STATIC_SUFFIX) {
-        return Err(format!("the name must end with {STATIC_SUFFIX}"));
+        return Err(ManifestProblem::NoSuffix);
     }
     let validator = Validator::new(features.with(Feature::ManifestBasedAdmissionControlConfig, false));
     let errors = validator.create(GROUP, "v1", &resource.plural, &strategy.for_validation(&object));
     if let Some(error) = errors.first() {
-        return Err(format!("{}: {}", error.field, error.message));
+        return Err(ManifestProblem::Invalid {
+            field: error.field.clone(),
+            message: error.message.clone(),
+        });
     }
     let has_service = |webhook: &Value| webhook["clientConfig"]["service"].is_object();
     let references = [
@@ -165,7 +202,7 @@ fn decode(sent: &Value, kind: &str) -> Result<Value, String> {
         ),
     ];
     match references.into_iter().find(|(_, is_set)| *is_set) {
-        Some((field, _)) => Err(format!("{field} is not supported for static manifests")),
+        Some((field, _)) => Err(ManifestProblem::Reference(field)),
         None => Ok(object),
     }
 }
@@ -186,7 +223,7 @@ fn bound(
     let mut by_policy: BTreeMap<&String, (&Value, Vec<Binding>)> = BTreeMap::new();
     for object in bindings.values() {
         let binding = Binding::new(object);
-        let missing = || ManifestError::new(object, "its policy is not among the manifests");
+        let missing = || ManifestError::new(object, ManifestProblem::NoPolicy);
         let (name, policy) = policies.get_key_value(&binding.policy).ok_or_else(missing)?;
         by_policy.entry(name).or_insert((policy, Vec::new())).1.push(binding);
     }

@@ -148,7 +148,8 @@ async fn static_webhook_sees_admission_configuration_but_no_reviews_in_1_37() {
     }
     configuration["webhooks"][0]["clientConfig"] = json!({"service": {"namespace": "a", "name": "b"}});
     let error = Manifests::default().set(plugin, &[configuration]).unwrap_err();
-    assert!(error.reason.starts_with("clientConfig.service"), "{error}");
+    let reference = engenho_apiserver::ManifestProblem::Reference("clientConfig.service");
+    assert_eq!(error.reason, reference);
 }
 
 #[tokio::test]

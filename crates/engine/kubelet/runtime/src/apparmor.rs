@@ -32,6 +32,19 @@ const RULES: &str = "
   deny /sys/{firmware,kernel/security,devices/virtual/powercap}/** rwkl,
 ";
 
+/// The reason that a container cannot get its profile.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProfileError {
+    #[error("container requests an AppArmor profile, but AppArmor is not enabled on this node")]
+    Disabled,
+    #[error("default AppArmor profile is not loaded: {0}")]
+    NoDefault(String),
+    #[error("AppArmor profile {0} is not loaded: run apparmor_parser on this node")]
+    NotLoaded(String),
+    #[error("failed to load AppArmor profile {DEFAULT} with apparmor_parser: {0}")]
+    Reload(#[source] io::Error),
+}
+
 /// State of AppArmor on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AppArmor {
@@ -70,7 +83,10 @@ impl AppArmor {
     }
 
     /// Returns the name of a container's profile, or an error if the requested one is unavailable.
-    pub(crate) fn profile<'a>(&self, security: &'a LinuxContainerSecurityContext) -> Result<Option<&'a str>, String> {
+    pub(crate) fn profile<'a>(
+        &self,
+        security: &'a LinuxContainerSecurityContext,
+    ) -> Result<Option<&'a str>, ProfileError> {
         if security.privileged {
             return Ok(None);
         }
@@ -79,37 +95,31 @@ impl AppArmor {
         };
         match (asked.profile_type(), self) {
             (ProfileType::Unconfined, _) => Ok(None),
-            (_, Self::Off) => {
-                Err("container requests an AppArmor profile, but AppArmor is not enabled on this node".to_owned())
-            }
+            (_, Self::Off) => Err(ProfileError::Disabled),
             (ProfileType::Localhost, _) => Ok(Some(&asked.localhost_ref)),
             (ProfileType::RuntimeDefault, Self::On) => Ok(Some(DEFAULT)),
-            (ProfileType::RuntimeDefault, Self::WithoutDefault(why)) => {
-                Err(format!("default AppArmor profile is not loaded: {why}"))
-            }
+            (ProfileType::RuntimeDefault, Self::WithoutDefault(why)) => Err(ProfileError::NoDefault(why.clone())),
         }
     }
 }
 
 /// Checks that a profile is loaded. The default one is loaded again if it has vanished: `aa-remove-unknown` and upgrades
 /// of the apparmor package unload profiles that have no file.
-pub(crate) fn ensure_loaded(name: &str) -> Result<(), String> {
+pub(crate) fn ensure_loaded(name: &str) -> Result<(), ProfileError> {
     let Ok(profiles) = std::fs::read_to_string("/sys/kernel/security/apparmor/profiles") else {
         return Ok(());
     };
     ensure_among(&profiles, name, || run_parser("--replace"))
 }
 
-fn ensure_among(profiles: &str, name: &str, load_default: impl FnOnce() -> io::Result<()>) -> Result<(), String> {
+fn ensure_among(profiles: &str, name: &str, load_default: impl FnOnce() -> io::Result<()>) -> Result<(), ProfileError> {
     if !lacks(profiles, name) {
         return Ok(());
     }
     if name != DEFAULT {
-        return Err(format!(
-            "AppArmor profile {name} is not loaded: run apparmor_parser on this node"
-        ));
+        return Err(ProfileError::NotLoaded(name.to_owned()));
     }
-    load_default().map_err(|error| format!("failed to load AppArmor profile {name} with apparmor_parser: {error}"))
+    load_default().map_err(ProfileError::Reload)
 }
 
 fn lacks(profiles: &str, name: &str) -> bool {
@@ -190,6 +200,7 @@ mod tests {
         assert_eq!(ensure("web (enforce)\n", DEFAULT), (true, true));
         assert_eq!(ensure("engenho-default (enforce)\n", DEFAULT), (true, false));
         assert_eq!(ensure("", "web"), (false, false));
-        assert!(ensure_among("", DEFAULT, || Err(io::ErrorKind::NotFound.into())).is_err());
+        let failed = ensure_among("", DEFAULT, || Err(io::ErrorKind::NotFound.into()));
+        assert!(matches!(failed, Err(ProfileError::Reload(_))));
     }
 }

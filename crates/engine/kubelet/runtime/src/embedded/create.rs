@@ -207,9 +207,10 @@ impl Embedded {
         let invalid = |error: spec::SpecError| RuntimeError::Invalid(error.to_string());
         let mut security = spec::security(config);
         spec::profiles::normalize(&mut security).map_err(invalid)?;
-        let apparmor_profile = self.0.host.apparmor.profile(&security).map_err(RuntimeError::Invalid)?;
+        let unavailable = |error: apparmor::ProfileError| RuntimeError::Invalid(error.to_string());
+        let apparmor_profile = self.0.host.apparmor.profile(&security).map_err(unavailable)?;
         if let Some(name) = apparmor_profile {
-            apparmor::ensure_loaded(name).map_err(RuntimeError::Invalid)?;
+            apparmor::ensure_loaded(name).map_err(unavailable)?;
         }
         let mut record = ContainerRecord {
             sandbox: sandbox.id.clone(),
