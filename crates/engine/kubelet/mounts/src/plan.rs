@@ -185,7 +185,8 @@ fn of_pod(pod: &Pod, volume: &Volume, allocatable: &Amounts) -> Result<VolumePla
         Kind::Nfs(export(nfs, is_read_only, Vec::new()))
     } else if let Some(iscsi) = &volume.iscsi {
         is_read_only = iscsi.read_only == Some(true);
-        Kind::Iscsi(Box::new(IscsiVolume::inline(iscsi, pods::namespace(pod))?))
+        let volume = IscsiVolume::inline(iscsi, pods::namespace(pod));
+        Kind::Iscsi(Box::new(volume.map_err(|error| error.to_string())?))
     } else if let Some(csi) = &volume.csi {
         is_read_only = csi.read_only == Some(true);
         let secret = csi.node_publish_secret_ref.as_ref();
@@ -312,7 +313,7 @@ fn kind_of(
         return Some(kind.map(|kind| (kind, is_read_only)));
     }
     if let Some(iscsi) = &spec.iscsi {
-        let volume = IscsiVolume::new(iscsi, pods::namespace(pod));
+        let volume = IscsiVolume::new(iscsi, pods::namespace(pod)).map_err(|error| error.to_string());
         let kind = volume.map(|volume| {
             Kind::Iscsi(Box::new(IscsiVolume {
                 options,

@@ -52,12 +52,10 @@ pub use directories::Directories;
 pub use disk::{MissingDisk, missing_disk};
 pub use engenho_datapath as datapath;
 pub use engenho_volume_api::DRIVER;
+pub use engenho_volume_api::REPLICATION_PORT as PORT;
 pub use filesystem::{missing_programs, mkfs};
 pub use offer::Space;
 pub use release::{Reset, release_at_exit, shutdown_main};
 pub use room::KubeletShare;
 pub use shutdown_unit::{SHUTDOWN_COMMAND, is_host_shutting_down, systemd_service};
 pub use tether::{TETHER_COMMAND, tether_main};
-
-/// Preferred TCP port of volume replication.
-pub const PORT: u16 = 10_271;

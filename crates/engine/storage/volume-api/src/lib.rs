@@ -15,6 +15,7 @@ pub mod backups;
 mod class;
 mod copies;
 mod deleted;
+pub mod iscsi;
 pub mod local_path;
 mod node;
 mod object;
@@ -40,6 +41,8 @@ pub use volume::{ClaimRef, NodeStatus, Source, Volume, VolumeSpec, VolumeStatus}
 pub const PROVISIONER: &str = "engenho.io/volume";
 /// The CSI driver name in PersistentVolumes.
 pub const DRIVER: &str = "volume.engenho.io";
+/// Preferred TCP port of volume replication.
+pub const REPLICATION_PORT: u16 = 10_271;
 /// API group of [`Volume`].
 pub const GROUP: &str = "storage.engenho.io";
 /// API path of the collection of Volumes.

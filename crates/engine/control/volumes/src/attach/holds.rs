@@ -1,7 +1,7 @@
 //! The stored holder of an exclusive iSCSI volume.
 //!
 //! `volumesAttached` goes with its Node, whose machine may still write. An annotation of the PersistentVolume tells every
-//! later leader of that.
+//! later leader of that, and a finalizer keeps the PersistentVolume for as long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,14 +12,26 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use super::plan::{Plan, UNMOUNT_MAX_MS, View, Wanted, reported};
 use super::{is_shared, iscsi};
 use crate::index::Index;
-use crate::storage::{annotate, annotation, name, uid};
+use crate::storage::{annotate, annotation, is_terminating, name, uid};
 
 /// Annotation of a PersistentVolume with the Node that may write to it, as `NAME/UID`.
 const HOLDER: &str = "engenho.io/attached-to";
+/// Finalizer of a held PersistentVolume.
+const FINALIZER: &str = "engenho.io/attached";
 
 /// Returns the name and UID of the Node that holds a volume.
 pub(super) fn holder(volume: &PersistentVolume) -> Option<(&str, &str)> {
     annotation(&volume.metadata, HOLDER)?.split_once('/')
+}
+
+fn has_finalizer(volume: &PersistentVolume) -> bool {
+    volume.metadata.finalizers.iter().flatten().any(|it| it == FINALIZER)
+}
+
+/// Returns the name of the node whose plan releases a volume. It is empty if an edit has left only the finalizer.
+pub(super) fn releaser(volume: &PersistentVolume) -> Option<&str> {
+    let node = holder(volume).map(|(node, _)| node);
+    node.or_else(|| has_finalizer(volume).then_some(""))
 }
 
 /// The held PersistentVolumes, by the name of their Node and by their unique name.
@@ -36,7 +48,7 @@ impl Holds {
         cache.subscribe::<PersistentVolume>(move |change, _| {
             let before = change.before.as_deref();
             let after = change.after.as_deref();
-            let node = |volume: Option<&PersistentVolume>| volume.and_then(holder).map(|(node, _)| node.to_owned());
+            let node = |volume: Option<&PersistentVolume>| volume.and_then(releaser).map(str::to_owned);
             index.by_node.change(&change.key, node(before), node(after));
             let lun =
                 |volume: Option<&PersistentVolume>| volume.filter(|it| holder(it).is_some()).and_then(iscsi::unique);
@@ -79,6 +91,11 @@ impl Holds {
             if !is_shared(&volume) && holder(&volume).is_none_or(|other| is_new && other != (node, id)) {
                 let mut volume = (*volume).clone();
                 annotate(&mut volume.metadata, HOLDER, &format!("{node}/{id}"));
+                // The API server refuses new finalizers during a deletion.
+                if !has_finalizer(&volume) && !is_terminating(&volume.metadata) {
+                    let finalizers = volume.metadata.finalizers.get_or_insert_default();
+                    finalizers.push(FINALIZER.to_owned());
+                }
                 plan.hold.push(volume);
             }
         }
@@ -96,6 +113,8 @@ impl Holds {
             if !is_held {
                 let mut volume = (*volume).clone();
                 volume.metadata.annotations.get_or_insert_default().remove(HOLDER);
+                let finalizers = volume.metadata.finalizers.get_or_insert_default();
+                finalizers.retain(|it| it != FINALIZER);
                 plan.release.push(volume);
             }
         }

@@ -3,21 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_volume_api::iscsi::{PLUGIN, unique_name};
 use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume};
 
 use super::plan::{Plan, View, Wanted, attached_events, multi_attach_event, reported};
 
-const PLUGIN: &str = "kubernetes.io/iscsi/";
 /// Interval at which a node checks whether another has released a volume.
 pub(super) const WAIT_MS: u64 = 2000;
 
 /// Returns the name of an iSCSI volume in `volumesInUse` and `volumesAttached`.
 pub(super) fn unique(volume: &PersistentVolume) -> Option<String> {
     let source = volume.spec.as_ref()?.iscsi.as_ref()?;
-    Some(format!(
-        "{PLUGIN}{}:{}:{}",
-        source.target_portal, source.iqn, source.lun
-    ))
+    Some(unique_name(&source.target_portal, &source.iqn, source.lun))
 }
 
 /// Returns the iSCSI volumes in a Node's `volumesAttached`.

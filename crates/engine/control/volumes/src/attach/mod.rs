@@ -21,7 +21,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use self::holds::{Holds, holder};
+use self::holds::{Holds, holder, releaser};
 use self::plan::{Detach, Plan, UNMOUNT_MAX_MS, View, Wanted, in_use, is_out_of_service, runs_pods};
 use crate::binder::Binder;
 use crate::ephemeral;
@@ -51,7 +51,7 @@ pub(crate) struct AttachDetach {
     /// on the safe side.
     unwanted_since: Mutex<BTreeMap<Arc<str>, BTreeMap<String, u64>>>,
     /// The iSCSI volumes of deleted Nodes, each with the time until which it counts as mounted there. This
-    /// outlasts a PersistentVolume that is deleted with its hold.
+    /// covers those that have no hold, such as shared ones.
     abandoned: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -367,12 +367,14 @@ impl Reconciler for AttachDetach {
         let users = self.users.clone();
         on.watches::<PersistentVolume>(move |change, cache| {
             let claim = |volume: &Option<Arc<PersistentVolume>>| volume.as_deref().and_then(claim_ref).cloned();
-            let held = [&change.before, &change.after].map(|volume| volume.as_deref().and_then(holder));
-            if claim(&change.before) == claim(&change.after) && held[0] == held[1] {
+            let states = [change.before.as_deref(), change.after.as_deref()];
+            let held = states.map(|volume| volume.and_then(holder));
+            let releasers = states.map(|volume| volume.and_then(releaser));
+            if claim(&change.before) == claim(&change.after) && held[0] == held[1] && releasers[0] == releasers[1] {
                 return Vec::new();
             }
             let claims = change.states().filter_map(|volume| claim_ref(volume)).map(referred);
-            let holders = held.into_iter().flatten().map(|(node, _)| Key::new("", node));
+            let holders = releasers.into_iter().flatten().map(|node| Key::new("", node));
             claims
                 .flat_map(|claim| nodes_using(&users, &claim, cache))
                 .chain(holders)

@@ -128,3 +128,52 @@ async fn an_iscsi_volume_is_attached_to_one_node_at_a_time() {
         .await;
     running.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn hold_on_a_lun_outlasts_its_node_its_volume_and_the_leader() {
+    let (world, running) = cluster().await;
+    let has_lun = |node: &Value| node["status"]["volumesAttached"][0].is_object();
+    let use_lun = async |name: &str| {
+        world.create("/api/v1/nodes", node(name)).await;
+        let volume = json!({"metadata": {"name": name}, "spec": {
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "storageClassName": name,
+            "iscsi": {"targetPortal": "192.0.2.1", "iqn": "iqn.2020-01.com.example:a", "lun": 1}}});
+        world.create(VOLUMES, volume).await;
+        world.create(CLAIMS, claim(name, Some(name))).await;
+        let source = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
+        world.create(PODS, pod(name, Some(name), &source)).await;
+    };
+    use_lun("old").await;
+    world.wait_for("/api/v1/nodes/old", "the first node", has_lun).await;
+    for collection in ["/api/v1/nodes", PODS, CLAIMS, VOLUMES] {
+        delete(&world, &format!("{collection}/old")).await;
+    }
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    running.stop().await;
+    // The protection controller does not run here.
+    let old = format!("{VOLUMES}/old");
+    let mut finalizers = world.get(&old).await.expect("the volume")["metadata"]["finalizers"].take();
+    let listed = finalizers.as_array_mut().expect("finalizers");
+    listed.retain(|finalizer| finalizer != "kubernetes.io/pv-protection");
+    world.patch(&old, json!({"metadata": {"finalizers": finalizers}})).await;
+
+    world.consensus.set_term(2);
+    let running = world.run(2, engenho_volumes::add);
+    use_lun("new").await;
+    event(&world, "FailedAttachVolume", "new").await;
+    assert!(!has_lun(&world.get("/api/v1/nodes/new").await.expect("the node")));
+    world.clock.0.fetch_add(360_000, Ordering::SeqCst);
+    world.wait_for("/api/v1/nodes/new", "the second node", has_lun).await;
+    assert!(world.get(&old).await.is_none());
+
+    // Without its annotation, the finalizer would otherwise stay for ever.
+    let mut stray = world.get(&format!("{VOLUMES}/new")).await.expect("the volume");
+    stray["metadata"] = json!({"name": "stray", "finalizers": ["engenho.io/attached"]});
+    stray["spec"]["claimRef"] = Value::Null;
+    world.create(VOLUMES, stray).await;
+    let is_free = |volume: &Value| !volume["metadata"]["finalizers"].to_string().contains("attached");
+    world
+        .wait_for(&format!("{VOLUMES}/stray"), "the release", is_free)
+        .await;
+    running.stop().await;
+}

@@ -37,7 +37,8 @@ pub(super) async fn mount(
     volume: &IscsiVolume,
     is_read_only: bool,
 ) -> Result<Staged, VolumeError> {
-    let (path, point) = (device.to_owned(), target.to_owned());
+    let path = device.to_owned();
+    let point = target.to_owned();
     let inspected = blocking(move || match ensure_mount_point(&point)? {
         true => Ok(None),
         false => is_blank(&path).map(Some),
@@ -66,7 +67,8 @@ pub(super) async fn mount(
         (false, true) => {}
         (false, false) => drop(program::run("fsck", &["-a", &source], &FSCK_TOLERATED, PROGRAM_MAX).await?),
     }
-    let (target, options) = (target.to_owned(), rest.join(","));
+    let target = target.to_owned();
+    let options = rest.join(",");
     blocking(move || {
         mount_new(&source, &target, &fs_type, flags, &options).map_err(|error| {
             VolumeError::Invalid(format!(

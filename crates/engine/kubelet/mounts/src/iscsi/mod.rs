@@ -74,7 +74,9 @@ pub(crate) async fn set_up(
         let mark = dir.iscsi_marks().join(volume.lun.key());
         let attaching = async {
             let settings = session::interface_settings(&volume.lun).await?;
-            let (layout, own_mark, lun) = (inner.layout.clone(), mark.clone(), volume.lun.clone());
+            let layout = inner.layout.clone();
+            let own_mark = mark.clone();
+            let lun = volume.lun.clone();
             let recorded = blocking(move || {
                 // A pod that is refused gets no mark, which would keep the record that it waits to see go.
                 let record = Record::ensure(&layout, lun)?;
@@ -109,7 +111,8 @@ pub(crate) async fn set_up(
                 volume.lun.unique_name()
             ))));
         }
-        let (target, is_read_only) = (target.clone(), planned.is_read_only);
+        let target = target.clone();
+        let is_read_only = planned.is_read_only;
         let bound = blocking(move || ensure_mount_point(&target).and_then(|_| bind(&staging, &target, is_read_only)));
         bound.await.map_err(failed(SET_UP))?;
     }
@@ -168,7 +171,8 @@ async fn detach_if_unused(inner: &Inner, listed: &Record) -> Result<(), VolumeEr
         return Ok(());
     }
     let _locked = inner.iscsi_targets.lock(listed.lun.iqn.clone()).await;
-    let (layout, key) = (inner.layout.clone(), listed.lun.key());
+    let layout = inner.layout.clone();
+    let key = listed.lun.key();
     let unmounted = blocking(move || {
         let mut others = record::all(&layout);
         let position = others.iter().position(|other| other.lun.key() == key);

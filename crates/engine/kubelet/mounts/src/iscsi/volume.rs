@@ -9,6 +9,15 @@ const PORT: u16 = 3260;
 /// Maximum number of portals of a volume. Each login can take minutes.
 const PORTALS_MAX: usize = 16;
 
+/// An invalid iSCSI source.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SourceError {
+    #[error("fsType {0:?} is not the name of a file system")]
+    FsType(String),
+    #[error("an iscsi volume may have at most {PORTALS_MAX} portals")]
+    TooManyPortals,
+}
+
 /// The address of a LUN, and the initiator that reaches it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -27,10 +36,7 @@ pub(crate) struct Lun {
 impl Lun {
     /// Returns the name in a Node's `volumesInUse` and `volumesAttached`.
     pub(super) fn unique_name(&self) -> String {
-        format!(
-            "kubernetes.io/iscsi/{}:{}:{}",
-            self.target_portal, self.iqn, self.number
-        )
+        engenho_volume_api::iscsi::unique_name(&self.target_portal, &self.iqn, self.number)
     }
 
     /// Returns the name of its directory. The user's strings never become part of a path.
@@ -69,12 +75,12 @@ pub(crate) struct IscsiVolume {
 
 impl IscsiVolume {
     /// Resolves a PersistentVolume's source for a pod in `namespace`.
-    pub(crate) fn new(source: &ISCSIPersistentVolumeSource, namespace: &str) -> Result<Self, String> {
+    pub(crate) fn new(source: &ISCSIPersistentVolumeSource, namespace: &str) -> Result<Self, SourceError> {
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let fs_type = given(&source.fs_type).unwrap_or_else(|| "ext4".to_owned());
         // It becomes part of a program's name.
         if !fs_type.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            return Err(format!("fsType {fs_type:?} is not the name of a file system"));
+            return Err(SourceError::FsType(fs_type));
         }
         let mut portals = Vec::new();
         for portal in [&source.target_portal]
@@ -92,7 +98,7 @@ impl IscsiVolume {
             }
         }
         if portals.len() > PORTALS_MAX {
-            return Err(format!("an iscsi volume may have at most {PORTALS_MAX} portals"));
+            return Err(SourceError::TooManyPortals);
         }
         let has_discovery_chap = source.chap_auth_discovery == Some(true);
         let has_session_chap = source.chap_auth_session == Some(true);
@@ -122,7 +128,7 @@ impl IscsiVolume {
     }
 
     /// Resolves a pod's own source.
-    pub(crate) fn inline(source: &ISCSIVolumeSource, namespace: &str) -> Result<Self, String> {
+    pub(crate) fn inline(source: &ISCSIVolumeSource, namespace: &str) -> Result<Self, SourceError> {
         let source = source.clone();
         let persistent = ISCSIPersistentVolumeSource {
             chap_auth_discovery: source.chap_auth_discovery,
@@ -162,6 +168,6 @@ mod tests {
         let portals = IscsiVolume::new(&source, "ns").unwrap().lun.portals;
         assert_eq!(portals, ["192.0.2.1:3260", "[2001:db8::1]:3260", "[2001:db8::2]:1"]);
         source.fs_type = Some("d/../../bin/sh".into());
-        assert!(IscsiVolume::new(&source, "ns").is_err());
+        assert!(matches!(IscsiVolume::new(&source, "ns"), Err(SourceError::FsType(_))));
     }
 }

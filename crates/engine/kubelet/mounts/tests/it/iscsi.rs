@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use foundation::Wait;
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use serde_json::{Value, json};
@@ -249,19 +250,16 @@ fn dead_target_does_not_hold_up_the_teardown_of_another() {
         let mut dead = source();
         dead["iqn"] = json!("iqn.2020-01.com.example:dead");
         let stuck = inline("u2", dead);
-        let tearing_down = tokio::time::timeout(Duration::from_secs(20), async {
-            while calls("--login") < 2 {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            world.volumes.tear_down("u1").await.unwrap();
-        });
         let releasing = async {
-            let torn_down = tearing_down.await;
+            let limit = Duration::from_secs(20);
+            let logging_in = Wait::new("the second login", limit).until_true(|| calls("--login") >= 2);
+            logging_in.await.unwrap();
+            let torn_down = tokio::time::timeout(limit, world.volumes.tear_down("u1")).await;
             fs::write(Path::new(MOCKS).join("released"), "").unwrap();
             torn_down
         };
         let (set_up, torn_down) = tokio::join!(world.volumes.set_up(&stuck), releasing);
-        assert!(set_up.is_err() && torn_down.is_ok());
+        assert!(set_up.is_err() && matches!(torn_down, Ok(Ok(_))));
         assert_eq!(calls("--logout"), 1);
         world.volumes.tear_down("u2").await.unwrap();
         world.end().await;
