@@ -7,13 +7,11 @@ use engenho_catalog::discovery::ServerAddress;
 use engenho_control::Component;
 use engenho_features::Features;
 use engenho_store::StoreClient;
+use engenho_volume_api::REPLICATION_PORT;
 use revoada_core::MemberId;
 use revoada_core::env::{Clock, Entropy};
 
 use super::ApiServerConfig;
-
-/// The preferred port of volume replication, `engenho_volume_agent::PORT`. This crate does not depend on that one.
-const REPLICATION_PORT: u16 = 10_271;
 
 /// Returns the ports on which members listen by default, or once objects ask for it.
 fn member_ports(api_port: u16) -> Vec<u16> {
