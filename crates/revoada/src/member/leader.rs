@@ -28,6 +28,9 @@ const STEP_DEADLINE: Duration = Duration::from_secs(8);
 /// Timeout of the proposals that start, advance or abort a transition.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 
+/// Interval at which a leadership transfer checks that its target is still connected.
+const TARGET_CHECK: Duration = Duration::from_millis(20);
+
 /// Runs the leader loop whenever this member is the leader, until the replica closes.
 pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
     let mut server_state = replica.watch_server_state();
@@ -349,6 +352,11 @@ async fn propose(shared: &Shared, command: MeshCommand) -> Result<(), String> {
     }
 }
 
+/// Returns whether the mesh has lost a peer. A peer that stops closes its connections long before gossip suspects it.
+fn is_disconnected(shared: &Shared, id: MemberId) -> bool {
+    shared.mesh.peers().iter().any(|peer| peer.id == id && !peer.connected)
+}
+
 /// Returns the other live voters that may lead, most caught-up first.
 fn transfer_candidates(shared: &Shared, replica: &Replica) -> Vec<MemberId> {
     let view = replica.config();
@@ -360,6 +368,7 @@ fn transfer_candidates(shared: &Shared, replica: &Replica) -> Vec<MemberId> {
     for id in view.voters {
         if id != shared.me
             && membership.state().is_trusted(&id)
+            && !is_disconnected(shared, id)
             && peer_states
                 .get(&id)
                 .is_some_and(|peer_state| peer_state.liveness.is_alive() && !peer_state.heartbeat.rebuilding)
@@ -397,13 +406,18 @@ impl super::Member {
         let mut server_state = replica.watch_server_state();
         let handed = async {
             while server_state.leader().is_none_or(|leader| leader == shared.me) {
-                if server_state.changed().await.is_err() {
-                    return;
+                if is_disconnected(shared, candidate) {
+                    return Err(format!("lost the connection to {}", candidate.short()));
+                }
+                tokio::select! {
+                    changed = server_state.changed() => if changed.is_err() { break },
+                    () = shared.tick(TARGET_CHECK) => {}
                 }
             }
+            Ok(())
         };
         tokio::time::timeout(deadline, handed)
             .await
-            .map_err(|_| format!("no new leader within {} ms", deadline.as_millis()))
+            .map_err(|_| format!("no new leader within {} ms", deadline.as_millis()))?
     }
 }

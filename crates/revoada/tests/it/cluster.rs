@@ -309,3 +309,26 @@ async fn slow_write_is_appended_once() {
     assert_eq!(propose("next").await, slow + 1);
     node.kill().await;
 }
+
+#[test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_does_not_wait_for_a_successor_that_has_stopped() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let first = Node::found(root.path(), 1).await;
+    let ticket = first.ticket().await;
+    let second = Node::join(root.path(), 2, &ticket).await.unwrap();
+    let third = Node::join(root.path(), 3, &ticket).await.unwrap();
+    let is_settled = |status: &revoada::Status| voters(status) == 3 && status.transitions.is_empty();
+    let leader = wait(&first, "three voters", is_settled).await.leader;
+    let mut nodes = [first, second, third];
+    nodes.sort_by_key(|node| Some(node.member.id()) != leader);
+    let [leader, second, third] = nodes;
+    tokio::join!(second.kill(), third.kill());
+    // Gossip still shows both as alive.
+    let handed = leader
+        .member
+        .hand_over_leadership(std::time::Duration::from_secs(20))
+        .await;
+    assert!(!format!("{handed:?}").contains("no new leader within"), "{handed:?}");
+    leader.kill().await;
+}
