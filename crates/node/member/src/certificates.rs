@@ -12,6 +12,7 @@ use engenho_pki::{
     CaError, CertificateRequest, ClientSubject, ClusterCa, IssuedCertificate, Kubeconfig, RequestPolicy,
     ServingCertificate, ServingNames, TrustBundle, Usage, first_service_address, renewal_due_at_ms, write_private,
 };
+use foundation::Backoff;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::calls::{CallTable, Callers, Json, Raw};
@@ -32,8 +33,8 @@ const LIFETIME_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
 /// Timeout of one RPC.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Delay between attempts.
-const PAUSE: Duration = Duration::from_millis(300);
+/// Delays between attempts at the first certificate. Members that start together are only moments apart.
+const FIRST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(300));
 
 /// Interval between renewal checks, which read only the wall clock. It can jump past a certificate's expiry.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -212,7 +213,7 @@ impl Certificates {
                     }
                 }
                 tokio::select! {
-                    () = tokio::time::sleep(PAUSE) => {}
+                    () = tokio::time::sleep(FIRST_BACKOFF.delay(attempts)) => {}
                     () = stop.cancelled() => return None,
                 }
             }

@@ -21,6 +21,9 @@ use crate::raft::replica::{Replica, ReplicaError};
 /// Time that the sole voter may take to elect itself and commit the recovery.
 const DEADLINE: Duration = Duration::from_secs(30);
 
+/// Interval at which the sole voter checks whether it leads. Its election takes one fsync.
+const ELECTION_POLL: Duration = Duration::from_millis(10);
+
 /// Error starting or completing a recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
@@ -293,7 +296,7 @@ async fn begin_epoch(
                 .await
                 .is_ok();
         let Some(membership) = membership.filter(|_| leads) else {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(ELECTION_POLL).await;
             continue;
         };
         let Event::Recover {

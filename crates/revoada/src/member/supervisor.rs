@@ -234,6 +234,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
         shared.advertised.announcement.subscribe(),
         shared.lifecycle.watch_phase(),
     );
+    let mut api_ready = shared.advertised.api_ready.subscribe();
     let mut links = super::links::LinkReporter::default();
     let (mut peer_states, mut addresses_at) = (shared.gossip.peer_states(), Instant::now());
     loop {
@@ -241,6 +242,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
             () = shared.tick(pause) => {}
             Ok(()) = phase.changed() => {}
             Ok(()) = announcement.changed() => {}
+            Ok(()) = api_ready.changed() => {}
             () = shared.stop.cancelled() => break,
         }
         links.measure(&shared);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::Backoff;
 use revoada_core::MemberId;
 use revoada_mesh::Refusal;
 use tokio::time::Instant;
@@ -30,6 +31,9 @@ const WARN_AGAIN: Duration = Duration::from_secs(60);
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// Delays before the first attempts. A member that starts with its peers finds them moments later.
+const FIRST_PAUSES: Backoff = Backoff::new(Duration::from_millis(25), PAUSE);
+
 /// Maximum time to stream from one peer before choosing again.
 const STREAM_TIME: Duration = Duration::from_secs(60);
 
@@ -54,11 +58,12 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut clock_refused_by: BTreeSet<MemberId> = BTreeSet::new();
     let mut refused_since: Option<Instant> = None;
     let mut warned: Option<Instant> = None;
+    let mut pauses = FIRST_PAUSES;
     loop {
         // Sleep until the last leader contact expires.
         let silent = shared.contact.silence().unwrap_or_default();
         let pause = match needs_peer(&shared) {
-            true => PAUSE,
+            true => pauses.next_delay(),
             false => LEADERLESS.checked_sub(silent).unwrap_or(LEADERLESS).max(PAUSE),
         };
         tokio::select! {

@@ -335,6 +335,7 @@ impl KeyStore {
     pub fn fetch_info<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Option<Arc<ClusterInfo>>> {
         Box::pin(async move {
             let stop = member.stop_token();
+            let mut known = self.info();
             loop {
                 if let Some(info) = self.info.borrow().clone() {
                     return Some(info);
@@ -356,6 +357,7 @@ impl KeyStore {
                 }
                 tokio::select! {
                     () = tokio::time::sleep(PAUSE) => {}
+                    _ = known.wait_for(Option::is_some) => {}
                     () = stop.cancelled() => return None,
                 }
             }

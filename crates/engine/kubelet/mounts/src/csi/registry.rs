@@ -28,6 +28,8 @@ const CSI: &str = "CSIPlugin";
 const CALL_MAX: Duration = Duration::from_secs(10);
 /// Delays between attempts.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
+/// Delay before the second attempt at a socket that did not answer. Its plugin was probably about to listen.
+const STARTING_DELAY: Duration = Duration::from_millis(20);
 /// Maximum interval between directory rescans.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 const SOCKETS_MAX: usize = 256;
@@ -171,6 +173,13 @@ fn is_starting(has_answered: bool, failures: u32) -> bool {
     !has_answered && failures == 1
 }
 
+fn registration_pause(has_answered: bool, failures: u32) -> Duration {
+    match is_starting(has_answered, failures) {
+        true => STARTING_DELAY,
+        false => pause(failures - u32::from(!has_answered)),
+    }
+}
+
 /// Syncs `known` with the directory, and returns the drivers whose sockets were removed or replaced.
 fn rescan(dir: &Path, known: &mut HashMap<PathBuf, PluginState>, handlers: &[&dyn PluginHandler]) -> Vec<String> {
     let mut found = HashMap::new();
@@ -227,7 +236,7 @@ async fn advance(
             Ok(stage) => known.stage = stage,
             Err(error) => {
                 known.failures += 1;
-                known.next = Some(Instant::now() + pause(known.failures));
+                known.next = Some(Instant::now() + registration_pause(has_answered, known.failures));
                 if is_starting(has_answered, known.failures) {
                     tracing::debug!(socket = %socket.display(), %error, "kubelet plugin does not answer yet; will retry");
                 } else {
@@ -347,5 +356,12 @@ mod tests {
         assert!(is_starting(false, 1));
         assert!(!is_starting(false, 2));
         assert!(!is_starting(true, 1));
+    }
+
+    #[test]
+    fn socket_that_does_not_listen_yet_is_tried_again_at_once() {
+        let pauses_ms = |has_answered| [1, 2, 3].map(|failures| registration_pause(has_answered, failures).as_millis());
+        assert_eq!(pauses_ms(false), [20, 1_000, 2_000]);
+        assert_eq!(pauses_ms(true), [1_000, 2_000, 4_000]);
     }
 }
