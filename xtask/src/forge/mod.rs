@@ -170,13 +170,13 @@ impl Output {
             Mode::Write | Mode::Check => first_difference(&current, &table),
         };
         let size_kib = table.len().div_ceil(1024);
-        if difference.is_none() && is_of_version(&current, kubernetes) {
+        if difference.is_none() && current.lines().next() == table.lines().next() {
             println!("forge: {kubernetes}/{file} is current ({size_kib} KiB)");
         } else if self.mode == Mode::Write {
             fs::write(&path, &table).with_context(|| format!("failed to write {}", path.display()))?;
             println!("forge: wrote {kubernetes}/{file} ({size_kib} KiB)");
         } else {
-            let difference = difference.as_deref().unwrap_or("it names another version");
+            let difference = difference.as_deref().unwrap_or("its header differs");
             println!("forge: {kubernetes}/{file} differs: {difference}");
             self.stale.push(file);
         }
