@@ -31,10 +31,6 @@ use crate::spec::{FILE_SIZE_LIMIT, Launch, ProcessUser};
 /// Maximum ExecSync output kept per stream, in bytes. The rest is read and discarded.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 
-/// Capacity added to the pipes of exec and attach, so that a bulk copy wakes the process less often. The kernel allocates
-/// pages only for data that is in the pipe.
-const PIPE_EXTRA_BYTES: usize = 192 * 1024;
-
 /// Timeout for a port-forward connection into a pod.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -421,19 +417,12 @@ fn null() -> io::Result<OwnedFd> {
     Ok(fs::OpenOptions::new().read(true).write(true).open("/dev/null")?.into())
 }
 
-fn stream_pipe() -> io::Result<(io::PipeReader, io::PipeWriter)> {
-    let (reader, writer) = io::pipe()?;
-    // The host may limit the size of pipes.
-    let _ = os::grow_pipe(reader.as_fd(), PIPE_EXTRA_BYTES);
-    Ok((reader, writer))
-}
-
 /// Returns our end and the process's end of a stdin pipe. If stdin is not wanted, the process gets `/dev/null`.
 fn open_input(wanted: bool) -> io::Result<(Option<Input>, OwnedFd)> {
     if !wanted {
         return Ok((None, null()?));
     }
-    let (theirs, ours) = stream_pipe()?;
+    let (theirs, ours) = io::pipe()?;
     let ours = pipe::Sender::from_owned_fd(ours.into())?;
     Ok((Some(Input(Some(ours))), theirs.into()))
 }
@@ -473,7 +462,7 @@ fn open_output(wanted: bool) -> io::Result<(Option<pipe::Receiver>, OwnedFd)> {
     if !wanted {
         return Ok((None, null()?));
     }
-    let (ours, theirs) = stream_pipe()?;
+    let (ours, theirs) = io::pipe()?;
     Ok((Some(pipe::Receiver::from_owned_fd(ours.into())?), theirs.into()))
 }
 
