@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::launcher::{Launcher, failed};
-use super::worker::Streams;
+use super::worker::{Streams, with_causes};
 use crate::cgroup::Hierarchies;
 use crate::os;
 use crate::protocol::{Failure, Start};
@@ -153,8 +153,8 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
 
 /// Gives the child the state in which libcontainer hands a container's init process to the launcher.
 fn prepare(process: &Process, streams: Streams) -> Result<(), Failure> {
-    fn step<T>(what: &str, result: Result<T, impl std::fmt::Display>) -> Result<(), Failure> {
-        let failure = |error| Failure::other(format!("failed to {what}: {error}"));
+    fn step<T>(what: &str, result: Result<T, impl std::error::Error>) -> Result<(), Failure> {
+        let failure = |error| Failure::other(format!("failed to {what}: {}", with_causes(&error)));
         result.map(drop).map_err(failure)
     }
     let system = create_syscall();

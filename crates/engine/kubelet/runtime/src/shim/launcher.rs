@@ -29,7 +29,8 @@ use crate::protocol::Failure;
 use crate::seccomp;
 use crate::spec::{Launch, ProcessUser, Propagation};
 
-/// libcontainer executor. Runs in the new process, with the runtime's privileges until it drops them.
+/// The last steps before `execve`, and libcontainer's executor. Runs in the new process, with the runtime's privileges
+/// until it drops them.
 #[derive(Clone)]
 pub(super) struct Launcher {
     launch: Rc<Launch>,

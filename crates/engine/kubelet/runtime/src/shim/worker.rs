@@ -348,17 +348,22 @@ impl ErrorLog {
         if let Some(cause) = root_cause(&error_log) {
             return Failure::other(plain(&cause));
         }
-        let mut message = error.to_string();
-        let mut source = error.source();
-        while let Some(cause) = source {
-            let cause_text = cause.to_string();
-            if !message.ends_with(&cause_text) {
-                message = format!("{message}: {cause_text}");
-            }
-            source = cause.source();
-        }
-        Failure::other(plain(&message))
+        Failure::other(plain(&with_causes(error)))
     }
+}
+
+/// Returns an error's text, followed by those of its causes that it does not already end with.
+pub(super) fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut message = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !message.ends_with(&cause_text) {
+            message = format!("{message}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    message
 }
 
 /// Returns the first logged error. If that names only the kind of a mount error, the details come from a later line.

@@ -165,7 +165,7 @@ pub(crate) struct PodUserNamespace {
     pub(crate) root_uid: u32,
     #[prost(uint32, tag = "3")]
     pub(crate) root_gid: u32,
-    /// Set for an exec process: libcontainer leaves it in the host's user namespace, and the launcher switches it to
+    /// Set for an exec process: it starts in the host's user namespace, and the launcher switches it to
     /// this user in the pod's.
     #[prost(message, optional, tag = "4")]
     pub(crate) user: Option<ProcessUser>,
