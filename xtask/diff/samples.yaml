@@ -500,6 +500,7 @@ samples:
 - apiVersion: resource.k8s.io/v1
   kind: DeviceClass
   spec: {selectors: [{cel: {expression: "true"}}], config: [{opaque: {driver: gpu.example.com, parameters: {a: 1}}}]}
+- {apiVersion: resource.k8s.io/v1, kind: DeviceTaintRule, spec: {deviceSelector: {driver: dra.example.com}, taint: {key: example.com/broken, effect: NoSchedule, timeAdded: *time}}}
 - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, spec: {devices: *devices}}
 - apiVersion: resource.k8s.io/v1
   kind: ResourceClaim
@@ -539,8 +540,21 @@ samples:
     usages: [client auth]
     request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlITU1ITUNBUUF3RVRFUE1BMEdBMVVFQXd3R2MyRnRjR3hsTUZrd0V3WUhLb1pJemowQ0FRWUlLb1pJemowRApBUWNEUWdBRStzdEdxdWh3Y3JCTWt0Y2ZZWlBOR0IxZThuQ0xKa0U3OCtDTkQzaEkzUk0vU2RkUm9iQXFOS3grCldpa0QvNVhyNnMxTkwxTk5va2dPcFdNdmNGNHBHNkFBTUFvR0NDcUdTTTQ5QkFNQ0Ewa0FNRVlDSVFEdVRId1gKOFp4MlZBMjNDUFdTcXF1QkJmRDdrN3piaGdxU3NRRWhpY2dKU2dJaEFNRVM5Y0I4YjV1ejh2ZzJzckMyMTg0QwpyekZHL3Irb3FCQm54Yzc2N2tQSAotLS0tLUVORCBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0K
 - {<<: *csr, status: {conditions: [{type: Failed, status: "True", reason: Broken}]}}
+- {apiVersion: certificates.k8s.io/v1, kind: ClusterTrustBundle, spec: {trustBundle: "-----BEGIN CERTIFICATE-----\nMIIBeDCCAR+gAwIBAgIUHE1pxhEC59pwukW/ENp0G2l4uZIwCgYIKoZIzj0EAwIw\nETEPMA0GA1UEAwwGc2FtcGxlMCAXDTI3MDExMDAwMTcyNloYDzIxMjYxMjE3MDAx\nNzI2WjARMQ8wDQYDVQQDDAZzYW1wbGUwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNC\nAAS//YO49bLUuMmGJ7ln5OiTkbV9fGwLy9mMiL6XRD8uUuoGafOwHoUnaxx8bGZj\nhseFk152MjtmB94Cz98YjXOxo1MwUTAdBgNVHQ4EFgQU/y3eNKTZo/O5A/K0mCTa\n708K/yUwHwYDVR0jBBgwFoAU/y3eNKTZo/O5A/K0mCTa708K/yUwDwYDVR0TAQH/\nBAUwAwEB/zAKBggqhkjOPQQDAgNHADBEAiAIJVa98igxoIWZdUS2rLG0fO3yunvM\ngJ6hxsvJKOmqpQIgBslrpmY6y1yM4QB6X3IGc/68FbEs/ybxcMpLOsy7i+k=\n-----END CERTIFICATE-----\n"}}
+- apiVersion: certificates.k8s.io/v1
+  kind: PodCertificateRequest
+  spec:
+    signerName: example.com/signer
+    podName: web
+    podUID: "1"
+    serviceAccountName: default
+    serviceAccountUID: "2"
+    nodeName: absent
+    nodeUID: "3"
+    stubPKCS10Request: MIG7MGICAQAwADBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABL/9g7j1stS4yYYnuWfk6JORtX18bAvL2YyIvpdEPy5S6gZp87AehSdrHHxsZmOGx4WTXnYyO2YH3gLP3xiNc7GgADAKBggqhkjOPQQDAgNJADBGAiEAqt0bmxjBTDPeSzRC0cyX3H7VrHCU1halpy5HOC3W/vkCIQCjXRVIRW+QASagDPuUo5DGSYFQFppNi1+gXfSYlDYFmw==
 
 # Extension and control of the API
+- {apiVersion: storagemigration.k8s.io/v1, kind: StorageVersionMigration, spec: {resource: {group: apps, resource: deployments}}}
 - {apiVersion: admissionregistration.k8s.io/v1, kind: MutatingWebhookConfiguration, webhooks: [*webhook]}
 - {apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, webhooks: [*webhook]}
 - apiVersion: admissionregistration.k8s.io/v1

@@ -78,7 +78,7 @@ impl Object {
 fn every_kubectl_verb_works_on_every_kind() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
-        cluster.add(&["--kubernetes-version=1.36"]).await?;
+        cluster.add(&["--kubernetes-version=1.37"]).await?;
         let cache = cluster.root().join("kubectl-cache");
         let Some(kubectl) = Kubectl::all(&cache).into_iter().next() else {
             eprintln!(
