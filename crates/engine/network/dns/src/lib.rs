@@ -11,6 +11,8 @@ mod answer;
 mod connector;
 mod corefile;
 mod custom;
+mod host_servers;
+mod packet_cache;
 mod reply;
 mod resolve;
 mod resolvers;
@@ -20,6 +22,7 @@ mod snapshot;
 mod stand_in;
 mod stats;
 mod tcp;
+mod udp;
 mod upstream;
 mod watch;
 pub mod zone;
@@ -30,20 +33,21 @@ mod it;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use engenho_client::Client;
 use foundation::finding::Findings;
 use foundation::task;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
-use hickory_server::Server;
+use hickory_server::net::xfer::Protocol;
 use hickory_server::proto::rr::Name;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::RwLock;
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::sync::watch::Receiver;
 use tokio::task::JoinHandle;
@@ -54,6 +58,7 @@ pub use corefile::review_coredns;
 pub use stand_in::StandIn;
 pub use stats::{Counters, DnsStats};
 
+use host_servers::HostServers;
 use server::Handler;
 use upstream::Upstream;
 use zone::Zone;
@@ -142,6 +147,8 @@ struct Shared {
     changed: Notify,
     /// The host records of the Nodes.
     nodes: RwLock<corefile::HostTable>,
+    /// Incremented after each change of `nodes` or of the settings in `upstream`.
+    settings_revision: AtomicU64,
     upstream: Upstream,
     findings: Arc<Findings>,
     counters: Arc<Counters>,
@@ -195,24 +202,31 @@ impl Dns {
                 // The settings may keep names from the host's resolvers, and a reboot clears their file.
                 corefile.close();
             }
+            let host = HostServers::new(
+                options.upstreams.clone(),
+                options.resolv_conf.clone(),
+                addresses.clone(),
+            );
             let shared = Arc::new(Shared {
                 zone: RwLock::new(zone),
                 changed: Notify::new(),
                 nodes: RwLock::default(),
-                upstream: Upstream::new(counters.clone(), &addresses, corefile),
+                settings_revision: AtomicU64::new(0),
+                upstream: Upstream::new(counters.clone(), &addresses, host, corefile),
                 findings: Arc::clone(&options.findings),
                 counters,
             });
             if let Some(settings) = options.memory.as_deref().and_then(snapshot::load_settings) {
                 settings.apply(&shared, None);
             }
-            let mut server = Server::new(Handler::new(shared.clone()));
+            let mut threads = Vec::new();
             let mut listeners = Vec::new();
-            for (_, udp, tcp) in sockets {
-                server.register_socket(udp);
+            for (address, udp, tcp) in sockets {
+                let started = udp::Listener::start(udp, Handler::new(shared.clone(), Protocol::Udp));
+                threads.push(started.map_err(|source| DnsError::Listen { address, source })?);
                 listeners.push(tcp);
             }
-            let serving = run(options, addresses.clone(), shared.clone(), server, listeners);
+            let serving = run(options, shared.clone(), threads, listeners);
             let task = task::critical("DNS server", serving).spawn();
             Ok(Self {
                 shared,
@@ -237,7 +251,7 @@ impl Dns {
         &self.addresses
     }
 
-    /// Waits until the server has shut down, after a stop or a socket failure.
+    /// Waits until the server has shut down after a stop.
     pub async fn stopped(self) {
         let _ = self.task.await;
     }
@@ -246,21 +260,13 @@ impl Dns {
 async fn listen(address: SocketAddr) -> io::Result<(SocketAddr, UdpSocket, TcpListener)> {
     let tcp = TcpListener::bind(address).await?;
     let address = tcp.local_addr()?;
-    Ok((address, UdpSocket::bind(address).await?, tcp))
+    Ok((address, UdpSocket::bind(address)?, tcp))
 }
 
-async fn run(
-    options: DnsSetup,
-    addresses: Vec<SocketAddr>,
-    shared: Arc<Shared>,
-    mut server: Server<Handler>,
-    listeners: Vec<TcpListener>,
-) {
+async fn run(options: DnsSetup, shared: Arc<Shared>, threads: Vec<udp::Listener>, listeners: Vec<TcpListener>) {
     let DnsSetup {
         client,
         memory,
-        upstreams,
-        resolv_conf,
         slice_amendment,
         events,
         stop,
@@ -268,7 +274,7 @@ async fn run(
     } = options;
     let conversations = listeners
         .into_iter()
-        .map(|tcp| tcp::serve(tcp, Handler::new(shared.clone())));
+        .map(|tcp| tcp::serve(tcp, Handler::new(shared.clone(), Protocol::Tcp)));
     let _informers = client.map(|client| {
         let shared = shared.clone();
         let start = move || {
@@ -280,21 +286,13 @@ async fn run(
     let following = async {
         tokio::join!(
             join_all(conversations),
-            upstream::follow(&shared.upstream, upstreams, &resolv_conf, &addresses),
+            // Logs the host's servers at startup.
+            shared.upstream.host_resolver(),
             Box::pin(shared.upstream.report_faults(&shared.findings)),
         )
     };
-    tokio::select! {
-        () = stop.cancelled() => {}
-        _ = following => {}
-        ended = server.block_until_done() => {
-            let error = ended.as_ref().err().map(ToString::to_string);
-            tracing::error!(error, "DNS server stopped unexpectedly");
-            // Fails this critical task, because the node would otherwise stay Ready without DNS.
-            assert!(ended.is_ok() || stop.is_cancelled(), "a DNS socket failed");
-        }
-    }
-    let _ = server.shutdown_gracefully().await;
+    stop.run_until_cancelled(following).await;
+    join_all(threads.into_iter().map(udp::Listener::close)).await;
 }
 
 /// Keeps the zone and its snapshot up to date. Never returns.

@@ -3,8 +3,21 @@
 use hickory_server::proto::op::ResponseCode;
 use hickory_server::proto::rr::Record;
 
+/// The origin of a reply's last records, which determines how long it may be repeated.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// The zone or the settings.
+    #[default]
+    Local,
+    /// A forwarder's cache.
+    Cache,
+    /// An upstream server, or its failure.
+    Upstream,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Reply {
+    pub source: Source,
     pub code: ResponseCode,
     pub authoritative: bool,
     pub answers: Vec<Record>,
@@ -27,6 +40,10 @@ impl Reply {
             answers,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.answers.iter().chain(&self.authorities).chain(&self.additionals)
     }
 
     pub(crate) fn records_mut(&mut self) -> impl Iterator<Item = &mut Record> {

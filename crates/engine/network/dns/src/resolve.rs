@@ -112,6 +112,7 @@ impl Resolution<'_> {
         }
         reply.answers.extend(rest.answers);
         Reply {
+            source: rest.source,
             code: rest.code,
             authorities: rest.authorities,
             ..reply

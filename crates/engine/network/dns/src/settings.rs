@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_client::{Client, Key, Kind, Selector, Subscription, Watch, WatchEvent, skip_on_panic};
@@ -83,6 +84,7 @@ impl Settings {
             let custom = Custom::parse(&self.kube_dns).0;
             shared.upstream.configure(self.corefile(shared).0, custom);
         }
+        shared.settings_revision.fetch_add(1, Ordering::Release);
     }
 }
 

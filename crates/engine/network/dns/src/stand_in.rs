@@ -62,7 +62,7 @@ impl StandIn {
         let mut watchdog = Watchdog::new(Self::HELPER, &self.socket).through_pipe(self.pipe.try_clone()?);
         let probing = async {
             loop {
-                tokio::time::sleep(PROBE_INTERVAL).await;
+                foundation::tick::next(PROBE_INTERVAL).await;
                 match watchdog.kill_if_hung().await {
                     Ok(Verdict::Killed) => break,
                     Ok(Verdict::NotHung) => {}

@@ -9,17 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use foundation::task;
-use hickory_server::net::NetError;
-use hickory_server::net::xfer::Protocol;
-use hickory_server::proto::op::MessageType;
-use hickory_server::proto::rr::Record;
-use hickory_server::proto::serialize::binary::BinEncoder;
-use hickory_server::server::{Request, ResponseHandler, ResponseInfo};
-use hickory_server::zone_handler::MessageResponse;
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -31,6 +23,10 @@ const CONNECTIONS_MAX: usize = 1024;
 pub(crate) const CONNECTIONS_PER_CLIENT_MAX: usize = 64;
 /// Idle timeout of a connection, and write timeout of a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size of a connection's read buffer, which fits several usual queries.
+const READ_BYTES: usize = 1024;
+/// Size of the length that precedes each message.
+const LENGTH_BYTES: usize = 2;
 /// Delay after a failed `accept`, such as when file descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -104,54 +100,30 @@ pub(crate) async fn serve(listener: TcpListener, handler: Handler) {
 }
 
 /// Serves the queries of one connection sequentially, until it closes or times out.
-async fn serve_connection(mut stream: TcpStream, client: SocketAddr, handler: &Handler) -> io::Result<()> {
+async fn serve_connection(stream: TcpStream, client: SocketAddr, handler: &Handler) -> io::Result<()> {
+    // Otherwise the second of two pipelined responses waits for a delayed ACK.
+    stream.set_nodelay(true)?;
+    let mut stream = BufReader::with_capacity(READ_BYTES, stream);
     loop {
-        let question = tokio::time::timeout(IDLE_TIMEOUT, read(&mut stream)).await??;
-        let request = Request::from_bytes(question, client, Protocol::Tcp).map_err(io::Error::other)?;
-        if request.metadata.message_type != MessageType::Query {
-            return Err(io::Error::other("the client sent a response instead of a query"));
+        let query = tokio::time::timeout(IDLE_TIMEOUT, read(&mut stream)).await??;
+        let mut answer = vec![0; LENGTH_BYTES];
+        if let Err(miss) = handler.respond_from_cache(&query, &mut answer) {
+            let response = handler.respond(query, client, miss).await;
+            answer.extend(response.ok_or_else(|| io::Error::other("the message is not a query"))?);
         }
-        let buffer = ResponseBuffer::default();
-        handler.respond(&request, buffer.clone()).await;
-        let answer = std::mem::take(&mut *buffer.0.lock());
+        // The encoder stops at 64 KiB.
+        let length = u16::try_from(answer.len() - LENGTH_BYTES).map_err(io::Error::other)?;
+        answer[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
         tokio::time::timeout(IDLE_TIMEOUT, stream.write_all(&answer)).await??;
     }
 }
 
 /// Reads one length-prefixed message.
-async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut message = vec![0; usize::from(length)];
     stream.read_exact(&mut message).await?;
     Ok(message)
-}
-
-/// Buffer for a length-prefixed response.
-#[derive(Clone, Default)]
-struct ResponseBuffer(Arc<Mutex<Vec<u8>>>);
-
-#[async_trait]
-impl ResponseHandler for ResponseBuffer {
-    async fn send_response<'a>(
-        &mut self,
-        response: MessageResponse<
-            '_,
-            'a,
-            impl Iterator<Item = &'a Record> + Send + 'a,
-            impl Iterator<Item = &'a Record> + Send + 'a,
-            impl Iterator<Item = &'a Record> + Send + 'a,
-            impl Iterator<Item = &'a Record> + Send + 'a,
-        >,
-    ) -> Result<ResponseInfo, NetError> {
-        let mut message = Vec::with_capacity(512);
-        let info = response.destructive_emit(&mut BinEncoder::new(&mut message))?;
-        // The encoder stops at 64 KiB.
-        let length = u16::try_from(message.len()).map_err(|_| NetError::Message("the response is too large"))?;
-        let mut buffer = self.0.lock();
-        buffer.extend_from_slice(&length.to_be_bytes());
-        buffer.extend_from_slice(&message);
-        Ok(info)
-    }
 }
 
 #[cfg(test)]

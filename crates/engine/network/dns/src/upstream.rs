@@ -1,7 +1,6 @@
 //! Caching DNS forwarder for names outside the cluster domain.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -17,13 +16,13 @@ use hickory_server::resolver::config::{
 };
 use hickory_server::resolver::{Resolver, ResponseCache, TtlConfig};
 use parking_lot::RwLock;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Mutex, Notify, Semaphore};
 
 use crate::connector::Connector;
 use crate::corefile::{Corefile, Forward, Target};
 use crate::custom::Custom;
-use crate::reply::Reply;
-use crate::resolvers::{RESOLVED_CONF, resolvers};
+use crate::host_servers::HostServers;
+use crate::reply::{Reply, Source};
 use crate::stats::{Counters, count};
 use crate::zone::dashed;
 
@@ -40,14 +39,10 @@ const IN_FLIGHT_MIN: u64 = 128;
 /// Timeouts that fit two attempts into the 5 seconds after which clients retry.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
-/// Interval between reloads of `resolv.conf`.
-const REREAD: Duration = Duration::from_secs(5);
-/// Maximum size of `resolv.conf`, in bytes. A larger file is ignored.
-const RESOLV_CONF_BYTES_MAX: u64 = 64 * 1024;
 
 pub(crate) struct Upstream {
-    /// The resolver of the host's servers.
-    resolver: RwLock<Option<Resolver<Connector>>>,
+    /// The host's servers, and their resolver.
+    host: Mutex<(HostServers, Option<Resolver<Connector>>)>,
     routing: RwLock<Arc<Routing>>,
     /// This server's own addresses, which it never forwards to.
     own: Vec<IpAddr>,
@@ -122,11 +117,10 @@ impl Routing {
 }
 
 impl Upstream {
-    /// Creates a forwarder without the host's servers. [`follow`] sets them.
-    pub(crate) fn new(counters: Arc<Counters>, own: &[SocketAddr], corefile: Corefile) -> Self {
+    pub(crate) fn new(counters: Arc<Counters>, own: &[SocketAddr], host: HostServers, corefile: Corefile) -> Self {
         let own = Vec::from_iter(own.iter().map(SocketAddr::ip));
         Self {
-            resolver: RwLock::new(None),
+            host: Mutex::new((host, None)),
             routing: RwLock::new(Arc::new(Routing::new(corefile, Custom::default(), &own))),
             loop_label: format!("engenho-loop-{}", own.first().copied().map(dashed).unwrap_or_default()),
             own,
@@ -139,10 +133,25 @@ impl Upstream {
         Arc::clone(&self.routing.read())
     }
 
-    fn resolvers(&self, routing: &Routing, index: usize) -> Vec<Resolver<Connector>> {
+    /// Returns the resolver of the host's current servers. The caches outlast a change of them.
+    pub(crate) async fn host_resolver(&self) -> Option<Resolver<Connector>> {
+        let (servers, current) = &mut *self.host.lock().await;
+        if let Some(servers) = servers.changed().await {
+            *current = resolver(servers, false, Connector::default());
+        }
+        current.clone()
+    }
+
+    async fn lookup(
+        &self,
+        routing: &Routing,
+        index: usize,
+        name: &Name,
+        kind: RecordType,
+    ) -> Result<Message, NetError> {
         match routing.corefile.forwards[index].target {
-            Target::Host => Vec::from_iter(self.resolver.read().clone()),
-            _ => routing.forwarders[index].resolvers.clone(),
+            Target::Host => lookup(self.host_resolver().await.as_slice(), name, kind).await,
+            _ => lookup(&routing.forwarders[index].resolvers, name, kind).await,
         }
     }
 
@@ -151,11 +160,12 @@ impl Upstream {
         let (forwarder, query) = (&routing.forwarders[index], Query::query(name.clone(), kind));
         if let Some(known) = forwarder.cache.get(&query, Instant::now()) {
             count(&self.counters.cache_hits);
-            return forwarded(known);
+            return forwarded(known, Source::Cache);
         }
         count(&self.counters.forwarded);
         let answer = match forwarder.in_flight.try_acquire() {
-            Ok(_permit) => lookup(&self.resolvers(routing, index), name, kind).await,
+            // Boxed, because most queries never get here.
+            Ok(_permit) => Box::pin(self.lookup(routing, index, name, kind)).await,
             Err(_) => Err(NetError::Busy),
         };
         forwarder.cache.insert(query, answer.clone(), Instant::now());
@@ -167,12 +177,7 @@ impl Upstream {
             self.failed.notify_one();
             tracing::debug!(%name, %kind, %error, "failed to forward a DNS query");
         }
-        forwarded(answer)
-    }
-
-    /// Replaces the host's servers. The caches are kept.
-    fn set(&self, servers: &[SocketAddr]) {
-        *self.resolver.write() = resolver(servers, false, Connector::default());
+        forwarded(answer, Source::Upstream)
     }
 
     /// Applies the ConfigMaps, and empties the caches.
@@ -229,7 +234,7 @@ impl Upstream {
         // A second label, because LAN resolvers keep plain names to themselves.
         let name = Name::from_ascii(format!("{}.check", self.loop_label));
         let name = name.and_then(|name| name.append_domain(&forward.zone)).ok()?;
-        match lookup(&self.resolvers(routing, index), &name, RecordType::TXT).await {
+        match self.lookup(routing, index, &name, RecordType::TXT).await {
             Ok(message) => {
                 let mark = self.loop_mark()?;
                 let is_loop = message.answers.iter().any(|record| record.data == mark);
@@ -307,8 +312,8 @@ fn options() -> ResolverOpts {
     options
 }
 
-fn forwarded(answer: Result<Message, NetError>) -> Reply {
-    match answer {
+fn forwarded(answer: Result<Message, NetError>, source: Source) -> Reply {
+    let reply = match answer {
         Ok(message) => Reply {
             code: message.metadata.response_code,
             answers: message.answers,
@@ -323,45 +328,8 @@ fn forwarded(answer: Result<Message, NetError>) -> Reply {
             }
         }
         Err(_) => Reply::code(ResponseCode::ServFail),
-    }
-}
-
-/// Uses the `fixed` servers, or else tracks those in `resolv_conf`. Never returns.
-pub(crate) async fn follow(upstream: &Upstream, fixed: Vec<SocketAddr>, resolv_conf: &Path, own: &[SocketAddr]) {
-    if !fixed.is_empty() {
-        upstream.set(&fixed);
-        return std::future::pending().await;
-    }
-    let mut current = None;
-    let mut ticks = tokio::time::interval(REREAD);
-    loop {
-        ticks.tick().await;
-        // Keep the old servers while the file is being rewritten.
-        let Some(text) = read(resolv_conf).await else { continue };
-        let resolved = read(Path::new(RESOLVED_CONF)).await;
-        let servers = resolvers(&text, resolved.as_deref(), own);
-        if current.as_ref() == Some(&servers) {
-            continue;
-        }
-        match servers.is_empty() {
-            true => tracing::warn!(
-                file = %resolv_conf.display(),
-                "no upstream DNS server is configured; only cluster names will resolve"
-            ),
-            false => {
-                let servers = Vec::from_iter(servers.iter().map(ToString::to_string)).join(",");
-                tracing::info!(%servers, "forwarding external DNS queries to upstream servers");
-            }
-        }
-        upstream.set(&servers);
-        current = Some(servers);
-    }
-}
-
-async fn read(path: &Path) -> Option<String> {
-    let path = path.to_owned();
-    let read = move || foundation::input::read_to_string(path, RESOLV_CONF_BYTES_MAX);
-    tokio::task::spawn_blocking(read).await.ok()?.ok()
+    };
+    Reply { source, ..reply }
 }
 
 #[cfg(test)]

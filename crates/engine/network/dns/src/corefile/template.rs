@@ -7,7 +7,7 @@ use regex::bytes::{Captures, Regex};
 
 use super::syntax::Directive;
 use super::words::{Zones, name, normalised, regex, unsupported};
-use crate::reply::Reply;
+use crate::reply::{Reply, Source};
 
 #[derive(Debug, Clone)]
 enum Piece {
@@ -188,6 +188,7 @@ impl Template {
             records.iter().map(|record| record.render(fields)).collect()
         };
         Some(Reply {
+            source: Source::Local,
             code: self.code,
             authoritative: true,
             answers: all(&self.answers)?,

@@ -1,11 +1,12 @@
 //! Resolution of names in the cluster domain.
 
 use engenho_client::fake::FakeApi;
+use hickory_server::proto::op::{Message, MessageType, ResponseCode};
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UdpSocket};
 
 use crate::it::api::fake_api;
-use crate::it::client::{Server, ask_udp, asked, talk, text, wait, with_room};
+use crate::it::client::{DEADLINE, Server, ask_udp, asked, talk, text, wait, with_room};
 
 fn service(name: &str, address: &str) -> Value {
     let ports = json!([{"name": "http", "protocol": "TCP", "port": 80}]);
@@ -51,6 +52,80 @@ async fn records_track_api_objects() {
     assert_eq!(text(&server.ask("cluster.local. AXFR").await), "Refused");
     server.stop.cancel();
     server.dns.stopped().await;
+    std::net::UdpSocket::bind(server.address).expect("the address is free");
+}
+
+#[tokio::test]
+async fn repeated_queries_keep_their_case_flags_and_edns() {
+    let api = fake_api();
+    api.put("services", service("web", "10.96.0.7"));
+    let server = start(&api).await;
+    server.until("none.default.svc.cluster.local. A", "no such name").await;
+    let before = server.dns.counters().read().no_error;
+    for _ in 0..3 {
+        for name in ["web.default.svc.cluster.local.", "wEb.DEfault.svc.cluster.LOcal."] {
+            let plain = asked(&format!("{name} A"));
+            let mut iterative = plain.clone();
+            iterative.metadata.recursion_desired = false;
+            for query in [with_room(plain.clone(), 1232), plain, iterative] {
+                let answer = ask_udp(server.address, &query).await;
+                assert_eq!(answer.queries[0].name().to_ascii(), name);
+                assert_eq!(answer.answers[0].name.to_ascii(), name);
+                assert_eq!(answer.edns.is_some(), query.edns.is_some());
+                assert_eq!(answer.metadata.recursion_desired, query.metadata.recursion_desired);
+            }
+        }
+    }
+    assert_eq!(server.dns.counters().read().no_error - before, 18);
+}
+
+/// A resolver asks for both families in turn, which must not keep one address in front.
+#[tokio::test]
+async fn addresses_rotate_and_follow_their_endpoints() {
+    let api = fake_api();
+    let addresses = |count: u8| (1..=count).map(|number| format!("10.244.1.{number}"));
+    api.put("services", service("db", "None"));
+    api.put("endpointslices", slice("db", addresses(2)));
+    let server = start(&api).await;
+    let question = "db.default.svc.cluster.local. A";
+    server.until("none.default.svc.cluster.local. A", "no such name").await;
+    server.until(question, "10.244.1.1 10.244.1.2").await;
+    for expected in ["10.244.1.2 10.244.1.1", "10.244.1.1 10.244.1.2"].repeat(3) {
+        server.ask("db.default.svc.cluster.local. AAAA").await;
+        assert_eq!(text(&server.ask(question).await), expected);
+    }
+    api.put("endpointslices", slice("db", addresses(1)));
+    server.until(question, "10.244.1.1").await;
+    assert_eq!(text(&server.ask(question).await), "10.244.1.1");
+}
+
+#[tokio::test]
+async fn malformed_query_gets_formerr_and_other_messages_get_nothing() {
+    let server = start(&fake_api()).await;
+    let query = asked("web.default.svc.cluster.local. A");
+    let mut response = query.clone();
+    response.metadata.message_type = MessageType::Response;
+    response.metadata.id = query.metadata.id.wrapping_add(1);
+    let response = response.to_vec().unwrap();
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    for message in [
+        &[][..],
+        &[1],
+        &response,
+        &response[..20],
+        &query.to_vec().unwrap()[..20],
+    ] {
+        socket.send_to(message, server.address).await.unwrap();
+    }
+    let mut buffer = [0; 512];
+    let received = tokio::time::timeout(DEADLINE, socket.recv(&mut buffer)).await;
+    let first = Message::from_vec(&buffer[..received.unwrap().unwrap()])
+        .unwrap()
+        .metadata;
+    assert_eq!(
+        (first.id, first.response_code),
+        (query.metadata.id, ResponseCode::FormErr)
+    );
 }
 
 #[tokio::test]
@@ -63,7 +138,7 @@ async fn large_responses_are_truncated_over_udp_and_complete_over_tcp() {
     );
     let server = start(&api).await;
     let question = "many.default.svc.cluster.local. A";
-    let whole = |message: &hickory_server::proto::op::Message| message.answers.len() == 100;
+    let whole = |message: &Message| message.answers.len() == 100;
     let is_whole = || async { whole(&server.ask_tcp(question).await).then_some(()) };
     wait("all 100 records").until_some(is_whole).await.unwrap();
     for (room, least) in [(512, 20), (1200, 60), (9000, 60)] {
