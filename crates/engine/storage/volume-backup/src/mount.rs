@@ -79,3 +79,25 @@ impl MountedImage {
         self.image.sync_all()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn block_device_is_mounted_without_a_second_one() {
+        if File::options().write(true).open("/dev/loop-control").is_err() {
+            return println!("skipped: needs root and loop devices");
+        }
+        let image = tempfile::NamedTempFile::new().unwrap();
+        image.as_file().set_len(16 << 20).unwrap();
+        engenho_volume_agent::mkfs("ext4", image.path()).unwrap();
+        let device = LoopFile::attach(image.as_file()).unwrap();
+        let mounted = MountedImage::new(device.path(), "ext4", &["ro"]).unwrap();
+        let folder = fs::metadata(mounted.root().join("lost+found")).unwrap();
+        assert_eq!(folder.dev(), fs::metadata(device.path()).unwrap().rdev());
+    }
+}
