@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engenho_client::{Client, Watch, WatchEvent};
-use foundation::Backoff;
-use futures_util::future::BoxFuture;
+use engenho_nft::Monitor;
+use foundation::{Backoff, tick};
+use futures_util::future::{BoxFuture, OptionFuture};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
@@ -43,8 +44,10 @@ const FIRST_DEBOUNCE: Duration = Duration::from_millis(10);
 const RESYNC: Duration = Duration::from_secs(60);
 /// Interval between checks of the external CNI configuration.
 const CNI_CONFIG_POLL: Duration = Duration::from_secs(5);
-/// Interval between checks of the host's firewall and of WireGuard's peers.
-const FIREWALL_CHECK: Duration = Duration::from_secs(2);
+/// Interval between checks while there are WireGuard peers, or no Nodes.
+const BUSY_CHECK: Duration = Duration::from_secs(2);
+/// The same otherwise. It only finds changes of `br_netfilter`'s sysctls, of which the kernel does not notify.
+const IDLE_CHECK: Duration = Duration::from_secs(10);
 /// Time after which a host that has no Nodes yet uses the settings from before its boot, even if no request has failed.
 const RECALL_AFTER: Duration = Duration::from_secs(10);
 /// Backoff after a failed sync.
@@ -482,9 +485,12 @@ impl Network {
         let (mut keyring, mut tunnels) = (self.inner.keyring.subscribe(), self.inner.tunnels.subscribe());
         let mut chosen = self.inner.probes.chosen.subscribe();
         let (mut next, mut backoff) = (Instant::now() + RESYNC, SYNC_BACKOFF);
-        let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
+        let mut ruleset = Monitor::open()
+            .inspect_err(|error| tracing::warn!(%error, "failed to subscribe to nftables changes; relying on resyncs"))
+            .ok();
+        let mut check_at = Instant::now();
+        let mut was_filtered = None;
         let mut recall_at = Instant::now() + RECALL_AFTER;
-        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 event = watch.next() => match event {
@@ -502,16 +508,18 @@ impl Network {
                         }
                     }
                 },
-                _ = checks.tick() => {
+                () = tokio::time::sleep_until(check_at) => {
                     if nodes.all().is_none() && recall_at <= Instant::now() && let Err(error) = self.recall().await {
                         self.fail(&error);
                     }
-                    let now = Some((firewall::generation().await, sysctl::are_bridges_filtered()));
+                    let is_filtered = Some(sysctl::are_bridges_filtered());
                     let has_news = self.check_wireguard().await;
-                    if std::mem::replace(&mut firewall_state, now) != now || has_news {
+                    if std::mem::replace(&mut was_filtered, is_filtered) != is_filtered || has_news {
                         next = next.min(Instant::now() + DEBOUNCE);
                     }
+                    check_at = self.next_check(&nodes).await;
                 }
+                Some(()) = OptionFuture::from(ruleset.as_mut().map(Monitor::changed)) => next = Instant::now(),
                 _ = chosen.changed() => {
                     if self.check_wireguard().await {
                         next = next.min(Instant::now() + DEBOUNCE);
@@ -533,6 +541,7 @@ impl Network {
                         }
                     };
                     next = Instant::now() + pause;
+                    check_at = check_at.min(self.next_check(&nodes).await);
                 }
             }
         }
@@ -561,6 +570,15 @@ impl Network {
             problems,
         });
         Ok(())
+    }
+
+    async fn next_check(&self, nodes: &NodeCache) -> Instant {
+        let is_encrypting = match &self.inner.wireguard {
+            Some(wireguard) => wireguard.lock().await.is_active(),
+            None => false,
+        };
+        let is_busy = is_encrypting || nodes.all().is_none();
+        tick::next_at(if is_busy { BUSY_CHECK } else { IDLE_CHECK })
     }
 
     /// Returns whether WireGuard's problems have changed.

@@ -7,8 +7,8 @@
 //! [`hostports`] builds on this to implement the `hostPort` of pods, and [`reserved`] to protect the members' own
 //! ports.
 //!
-//! All calls block, but only while the kernel processes them. From async code, use `spawn_blocking`. Requires Linux
-//! 5.13 or later.
+//! A [`Monitor`] waits for the changes of other programs. All other calls block, but only while the kernel processes
+//! them. From async code, use `spawn_blocking`. Requires Linux 5.13 or later.
 
 mod address;
 mod batch;
@@ -19,6 +19,7 @@ mod error;
 mod expression;
 pub mod hostports;
 mod list;
+mod monitor;
 mod netlink;
 mod object;
 pub mod pause;
@@ -42,6 +43,7 @@ pub use expression::{
     CompareOp, ConntrackKey, DynsetOp, Expression, Header, Meta, Name, Register, RejectWith, Side, Verdict,
 };
 pub use list::{ListedChain, ListedSet};
+pub use monitor::Monitor;
 pub use netlink::{Netlink, remove};
 pub use object::{
     Base, Chain, ChainType, DynamicSet, Element, Extent, Family, Hook, MapsTo, Rule, Set, Table, Target, priority,

@@ -54,9 +54,19 @@ pub(crate) struct Outcome {
 impl Netlink {
     /// Opens a socket. Changes require `CAP_NET_ADMIN` in the network namespace.
     pub fn open() -> Result<Self, Error> {
+        Self::open_with(crate::monitor::bind_as_own)
+    }
+
+    /// Opens a socket whose changes a [`Monitor`](crate::Monitor) of this process reports.
+    #[cfg(feature = "testing")]
+    pub fn open_as_other_process() -> Result<Self, Error> {
+        Self::open_with(|socket| socket.bind_auto().map(drop))
+    }
+
+    fn open_with(bind: fn(&mut Socket) -> io::Result<()>) -> Result<Self, Error> {
         let open = || {
             let mut socket = Socket::new(NETLINK_NETFILTER)?;
-            socket.bind_auto()?;
+            bind(&mut socket)?;
             // Without these options the kernel echoes each rejected message, and gives no error details.
             socket.set_cap_ack(true)?;
             socket.set_ext_ack(true)?;

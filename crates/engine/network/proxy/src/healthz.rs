@@ -21,7 +21,7 @@ const STATUS_PORT: u16 = 10_249;
 /// The proxy is unhealthy when rules have been out of sync for this long: twice kube-proxy's sync period.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before binding a port that was in use is retried.
-const BIND_RETRY: Duration = Duration::from_secs(5);
+pub(crate) const BIND_RETRY: Duration = Duration::from_secs(5);
 
 /// Health of the Service rules. Cheap to clone.
 #[derive(Clone)]

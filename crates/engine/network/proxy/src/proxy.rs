@@ -24,7 +24,7 @@ use crate::services::layout::Layout;
 use crate::services::{self, LocalNode, Services};
 use crate::stats::SharedStats;
 use crate::syncer::TableSyncer;
-use crate::ticker::QUEUE_CAPACITY;
+use crate::ticker::{QUEUE_CAPACITY, ResyncTicker};
 use crate::watch::Source;
 use crate::{Avoided, ProxyError, ProxyStats};
 
@@ -120,7 +120,7 @@ impl Proxy {
     pub fn start(mut options: ProxySetup) -> Result<Self, ProxyError> {
         let open = |table: &str, is_disabled: bool| match is_disabled {
             true => engenho_nft::remove(&Table::inet(table)).map(|()| None),
-            false => TableSyncer::open(table).map(Some),
+            false => Ok(Some((TableSyncer::open(table)?, ResyncTicker::open()?))),
         };
         let services = open(services::TABLE, options.without_services)?;
         let policies = open(policies::TABLE, options.without_policies)?;
@@ -145,17 +145,17 @@ impl Proxy {
             node: options.node_name.clone(),
             stop: options.stop.clone(),
         };
-        if let Some(policies) = policies {
-            proxy.spawn_policies(&source, policies, receiver);
+        if let Some((syncer, ticker)) = policies {
+            proxy.spawn_policies(&source, syncer, ticker, receiver);
         }
-        if let Some(services) = services {
-            proxy.spawn_services(options, &source, services);
+        if let Some((syncer, ticker)) = services {
+            proxy.spawn_services(options, &source, syncer, ticker);
         }
         proxy.tasks.close();
         Ok(proxy)
     }
 
-    fn spawn_services(&self, options: ProxySetup, source: &Source, syncer: TableSyncer) {
+    fn spawn_services(&self, options: ProxySetup, source: &Source, syncer: TableSyncer, ticker: ResyncTicker) {
         let (changes, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let slices = Watch::new(Selector::labels(SLICES)).uncached();
         let node = Watch::new(Selector::name(&options.node_name));
@@ -216,17 +216,17 @@ impl Proxy {
         let health = self.health.clone();
         let serving = options.stop.clone().run_until_cancelled_owned(health.clone().serve());
         task::critical("kube-proxy healthz server", serving).spawn_tracked(&self.tasks);
-        let syncing = services::run(worker, receiver, ports, health, options.stop);
+        let syncing = services::run(worker, ticker, receiver, ports, health, options.stop);
         task::critical("Service syncer", syncing).spawn_tracked(&self.tasks);
     }
 
-    fn spawn_policies(&self, source: &Source, syncer: TableSyncer, messages: Receiver<Message>) {
+    fn spawn_policies(&self, source: &Source, syncer: TableSyncer, ticker: ResyncTicker, messages: Receiver<Message>) {
         let wrap = |update| Message::Change(policies::Change::Policy(update));
         let informer = source.informer("NetworkPolicy informer", Watch::all().uncached(), wrap, &self.policies);
         informer.spawn_tracked(&self.tasks);
         let watches = PodWatches::new(source.clone(), self.policies.clone());
         let worker = policies::Worker::new(syncer, self.stats.clone(), self.warnings.clone());
-        let syncing = policies::run(worker, messages, watches, source.stop.clone());
+        let syncing = policies::run(worker, ticker, messages, watches, source.stop.clone());
         task::critical("NetworkPolicy syncer", syncing).spawn_tracked(&self.tasks);
     }
 

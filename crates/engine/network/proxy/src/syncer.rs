@@ -11,9 +11,6 @@ use crate::stats::TableStats;
 /// Delay before unclaimed chains and sets are deleted; see [`DesiredState::idle`].
 const SWEEP_AFTER: Duration = Duration::from_secs(2);
 
-/// Resync interval. A resync compares the table with the desired state if the ruleset's generation has changed.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Delay before a failed sync is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -34,8 +31,6 @@ pub(crate) struct TableSyncer {
     pub grown: BTreeSet<Name>,
     /// True if the recorded kernel state is accurate. False at first, because an earlier run may have left the table.
     known: bool,
-    /// The ruleset's generation after our last read or write.
-    generation: u32,
     /// Time at which chains and sets became unclaimed.
     idle_since: Option<Instant>,
     failing: bool,
@@ -45,8 +40,9 @@ impl TableSyncer {
     /// Opens a syncer for a table in the current network namespace. Changes nothing.
     pub(crate) fn open(name: &str) -> Result<Self, Error> {
         let mut netlink = Netlink::open()?;
+        // Fails on a kernel without nftables.
+        netlink.generation()?;
         Ok(Self {
-            generation: netlink.generation()?,
             netlink,
             table: Table::inet(name),
             desired: DesiredState::default(),
@@ -58,8 +54,13 @@ impl TableSyncer {
         })
     }
 
-    /// Syncs the table with the desired state. With `check`, also repairs external changes, such as a firewall's flush
-    /// of the ruleset, and deletes unclaimed chains and sets. Returns whether all rules are in force.
+    /// Makes the next sync read the table, and so repair external changes, such as a firewall's flush of the ruleset.
+    pub(crate) fn suspect_drift(&mut self) {
+        self.known = false;
+    }
+
+    /// Syncs the table with the desired state. With `check`, also deletes unclaimed chains and sets. Returns whether all
+    /// rules are in force.
     pub(crate) fn reconcile(&mut self, check: bool) -> bool {
         let start = Instant::now();
         let outcome = if check { self.check() } else { self.sync() };
@@ -85,12 +86,11 @@ impl TableSyncer {
         !self.failing
     }
 
-    /// Returns the delay until the next [`reconcile`](Self::reconcile) with `check`.
-    pub(crate) fn check_in(&self) -> Duration {
-        match self.idle_since {
-            _ if self.failing => RETRY_AFTER,
-            Some(_) => SWEEP_AFTER,
-            None => RESYNC_INTERVAL,
+    /// Returns the delay until the next [`reconcile`](Self::reconcile) with `check`, if one is needed.
+    pub(crate) fn check_in(&self) -> Option<Duration> {
+        match self.failing {
+            true => Some(RETRY_AFTER),
+            false => Some(SWEEP_AFTER.saturating_sub(self.idle_since?.elapsed())),
         }
     }
 
@@ -152,22 +152,12 @@ impl TableSyncer {
         }
         let bytes = if batch.is_empty() { 0 } else { batch.bytes() };
         if bytes > 0 {
-            self.send(batch)?;
+            self.netlink.commit(batch)?;
         }
         self.grown.extend(changes.grown().cloned());
         self.desired.done();
         self.note_idle();
         Ok(SyncResult { bytes })
-    }
-
-    /// Commits a batch. If another program also committed, the stale generation makes the next resync read the table.
-    fn send(&mut self, batch: Batch) -> Result<(), Error> {
-        self.netlink.commit(batch)?;
-        let ours = self.generation.wrapping_add(1);
-        if self.netlink.generation()? == ours {
-            self.generation = ours;
-        }
-        Ok(())
     }
 
     fn note_idle(&mut self) {
@@ -179,11 +169,6 @@ impl TableSyncer {
     }
 
     fn check(&mut self) -> Result<SyncResult, Error> {
-        let generation = self.netlink.generation()?;
-        if generation != self.generation {
-            self.known = false;
-            self.generation = generation;
-        }
         let work = self.sync()?;
         if self.idle_since.is_some_and(|since| since.elapsed() >= SWEEP_AFTER) {
             self.sweep()?;
@@ -195,7 +180,7 @@ impl TableSyncer {
         let mut batch = Batch::new(&self.table);
         if self.desired.is_unclaimed() {
             batch.delete_table();
-            self.send(batch)?;
+            self.netlink.commit(batch)?;
             self.desired.forget();
             self.idle_since = None;
             return Ok(());
@@ -214,7 +199,7 @@ impl TableSyncer {
             }
         }
         chains().for_each(|name| batch.delete_chain(name));
-        match self.send(batch) {
+        match self.netlink.commit(batch) {
             Ok(()) => {
                 self.desired.swept();
                 self.idle_since = None;

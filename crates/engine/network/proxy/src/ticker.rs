@@ -1,9 +1,12 @@
-//! Resync ticker: wakes a sync loop for a batch of changes, or for a periodic resync.
+//! Resync ticker: wakes a sync loop for a batch of changes, for another program's change to the ruleset, or for work
+//! that was put off. Without any of these, the loop sleeps.
 
 use std::time::Duration;
 
+use engenho_nft::Monitor;
+use futures_util::future::OptionFuture;
 use tokio::sync::mpsc::Receiver;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of changes in one batch.
@@ -16,40 +19,46 @@ pub(crate) const QUEUE_CAPACITY: usize = 256;
 #[derive(Debug)]
 pub(crate) enum Wakeup<T> {
     Changes(Vec<T>),
-    /// A periodic resync, because another program may have changed the table.
+    /// Another program has changed the ruleset, and maybe the table.
+    Drift,
+    /// The deadline from [`ResyncTicker::check_in`] has passed.
     Resync,
 }
 
-/// The deadline of the next resync.
-#[derive(Debug)]
+/// The sources of a sync loop's wakeups.
 pub(crate) struct ResyncTicker {
-    check_at: Instant,
+    monitor: Monitor,
+    check_at: Option<Instant>,
 }
 
 impl ResyncTicker {
-    /// Schedules the first resync after `wait`.
-    pub(crate) fn new(wait: Duration) -> Self {
-        Self {
-            check_at: Instant::now() + wait,
-        }
+    /// Subscribes to changes of the ruleset in the current network namespace.
+    pub(crate) fn open() -> Result<Self, engenho_nft::Error> {
+        Ok(Self {
+            monitor: Monitor::open()?,
+            check_at: None,
+        })
     }
 
-    /// Waits for changes or the resync deadline. Returns `None` at shutdown.
-    pub(crate) async fn next<T>(&self, changes: &mut Receiver<T>, stop: &CancellationToken) -> Option<Wakeup<T>> {
+    /// Waits for the next wakeup. Returns `None` at shutdown.
+    pub(crate) async fn next<T>(&mut self, changes: &mut Receiver<T>, stop: &CancellationToken) -> Option<Wakeup<T>> {
         let mut taken = Vec::new();
         tokio::select! {
             biased;
             () = stop.cancelled() => None,
-            // Polled first, so that a steady stream of changes cannot starve the resync.
-            () = tokio::time::sleep_until(self.check_at) => Some(Wakeup::Resync),
+            // Polled first, so that a steady stream of changes cannot starve them.
+            Some(()) = OptionFuture::from(self.check_at.map(sleep_until)) => {
+                self.check_at = None;
+                Some(Wakeup::Resync)
+            }
+            () = self.monitor.changed() => Some(Wakeup::Drift),
             count = changes.recv_many(&mut taken, CHANGES_MAX) => (count > 0).then_some(Wakeup::Changes(taken)),
         }
     }
 
-    /// Schedules the next resync after a wakeup. Unless a resync just ran (`checked`), the deadline can only move
-    /// earlier.
-    pub(crate) fn check_in(&mut self, wait: Duration, checked: bool) {
-        let at = Instant::now() + wait;
-        self.check_at = if checked { at } else { self.check_at.min(at) };
+    /// Schedules a resync after `wait`, unless one is due earlier.
+    pub(crate) fn check_in(&mut self, wait: Option<Duration>) {
+        let at = wait.map(|wait| Instant::now() + wait);
+        self.check_at = self.check_at.into_iter().chain(at).min();
     }
 }

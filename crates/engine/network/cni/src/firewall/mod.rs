@@ -15,16 +15,10 @@ use futures_util::future::BoxFuture;
 use tokio::process::Command;
 
 pub(crate) use self::iptables::{close, open};
-use crate::blocking::blocking;
 use crate::options::Options;
 
 /// Timeout of one `iptables` or `nft` invocation.
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Returns a number that changes with every change of the host's nftables ruleset.
-pub(crate) async fn generation() -> Option<u32> {
-    blocking(|| Ok(engenho_nft::Netlink::open()?.generation()?)).await.ok()
-}
 
 /// Returns a warning, with the commands that fix it, for each firewall that drops pod traffic and that engenho does not
 /// open itself. A firewall that cannot be read is a warning too.

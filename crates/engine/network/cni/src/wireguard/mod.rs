@@ -191,6 +191,11 @@ impl WireGuard {
         }
     }
 
+    /// Returns whether there is a device, whose peers need [`Self::check`].
+    pub(crate) fn is_active(&self) -> bool {
+        self.target.is_some()
+    }
+
     /// Restarts a helper that has died, and moves peers to endpoints that work. Returns whether the problems
     /// changed.
     pub(crate) async fn check(&mut self) -> bool {

@@ -3,6 +3,7 @@
 
 mod hostports;
 mod listed;
+mod monitor;
 mod tables;
 
 use engenho_nft::testing::netns;

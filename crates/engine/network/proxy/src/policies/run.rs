@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_client::{Selector, Watch};
 use foundation::sync::run_blocking;
@@ -17,6 +18,9 @@ use crate::stats::SharedStats;
 use crate::syncer::TableSyncer;
 use crate::ticker::{ResyncTicker, Wakeup};
 use crate::watch::Source;
+
+/// Interval between checks of the IPs that were assigned to pods which the watch has not delivered.
+const LOST_POD_CHECK: Duration = Duration::from_secs(5);
 
 /// Field selector for the pods whose IPs are subject to NetworkPolicies.
 const PODS: &str = "spec.hostNetwork=false,status.phase!=Succeeded,status.phase!=Failed";
@@ -57,13 +61,12 @@ pub(crate) struct PodWatches {
 /// Runs until `stop`. The rules stay in the kernel.
 pub(crate) async fn run(
     mut worker: Worker,
+    mut ticker: ResyncTicker,
     mut messages: Receiver<Message>,
     mut watches: PodWatches,
     stop: CancellationToken,
 ) {
-    let mut ticker = ResyncTicker::new(worker.syncer.check_in());
     while let Some(wakeup) = ticker.next(&mut messages, &stop).await {
-        let checked = matches!(wakeup, Wakeup::Resync);
         let work = move || {
             worker.work(wakeup);
             worker
@@ -71,7 +74,9 @@ pub(crate) async fn run(
         let Some(back) = run_blocking(work).await else { return };
         worker = back;
         watches.follow(worker.policies.watch_generation());
-        ticker.check_in(worker.syncer.check_in(), checked);
+        // The table is not synced before the initial lists complete.
+        ticker.check_in(worker.syncer.check_in().filter(|_| worker.policies.is_complete()));
+        ticker.check_in(worker.policies.has_lost_pods().then_some(LOST_POD_CHECK));
     }
 }
 
@@ -121,6 +126,9 @@ impl Worker {
         let check = matches!(wakeup, Wakeup::Resync);
         if check {
             self.policies.check();
+        }
+        if matches!(wakeup, Wakeup::Drift) {
+            self.syncer.suspect_drift();
         }
         if let Wakeup::Changes(messages) = wakeup {
             for message in messages {

@@ -395,6 +395,11 @@ impl Policies {
         self.seen[0] && (untouched() || (self.is_complete() && known()))
     }
 
+    /// Returns whether IPs are assigned to a pod that has not appeared, so that [`Self::check`] has work.
+    pub(crate) fn has_lost_pods(&self) -> bool {
+        self.assigned.keys().any(|name| !self.pods.contains_key(name))
+    }
+
     /// Drops assigned IPs of pods that never appeared. Call it at each resync.
     pub(crate) fn check(&mut self) {
         let pods = &self.pods;

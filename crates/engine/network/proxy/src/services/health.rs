@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use foundation::task;
 use ipnet::IpNet;
@@ -17,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::state::Health;
 use crate::NodePorts;
 use crate::desired::Owner;
+use crate::healthz::BIND_RETRY;
 use crate::http::{self, CONNECTIONS_MAX, Response};
 
 /// The open health check ports.
@@ -79,6 +81,11 @@ impl HealthPorts {
                 ),
             }
         }
+    }
+
+    /// Returns the delay until [`Self::open`] should try again, if a port could not be opened.
+    pub(crate) fn retry_in(&self, wanted: &BTreeMap<Owner, Health>) -> Option<Duration> {
+        (self.open.len() < wanted.len()).then_some(BIND_RETRY)
     }
 
     fn listen(&self, port: u16, answer: HealthStatus) -> io::Result<OpenPort> {

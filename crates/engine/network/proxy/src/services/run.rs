@@ -27,14 +27,13 @@ pub(crate) struct Worker {
 /// Runs until `stop`. The rules stay in the kernel.
 pub(crate) async fn run(
     mut worker: Worker,
+    mut ticker: ResyncTicker,
     mut changes: Receiver<Change>,
     mut ports: HealthPorts,
     health: ProxyHealth,
     stop: CancellationToken,
 ) {
-    let mut ticker = ResyncTicker::new(worker.syncer.check_in());
     while let Some(wakeup) = ticker.next(&mut changes, &stop).await {
-        let checked = matches!(wakeup, Wakeup::Resync);
         health.sync_started();
         let work = move || {
             let done = worker.work(wakeup);
@@ -48,7 +47,8 @@ pub(crate) async fn run(
         if worker.services.is_complete() {
             ports.open(worker.services.health(), done);
         }
-        ticker.check_in(worker.syncer.check_in(), checked);
+        ticker.check_in(worker.syncer.check_in());
+        ticker.check_in(ports.retry_in(worker.services.health()));
     }
 }
 
@@ -56,8 +56,10 @@ impl Worker {
     /// Handles one wakeup. Returns whether all rules are in force. Blocking.
     fn work(&mut self, wakeup: Wakeup<Change>) -> bool {
         let check = matches!(wakeup, Wakeup::Resync);
-        if let Wakeup::Changes(changes) = wakeup {
-            changes.into_iter().for_each(|change| self.services.apply(change));
+        match wakeup {
+            Wakeup::Changes(changes) => changes.into_iter().for_each(|change| self.services.apply(change)),
+            Wakeup::Drift => self.syncer.suspect_drift(),
+            Wakeup::Resync => {}
         }
         if !self.services.is_complete() {
             return false;

@@ -76,7 +76,7 @@ fn flushed_tables_are_restored() {
     expect(&testbed.b, "10.1.1.1:80", "none");
     // Simulate a firewall that flushes the ruleset when it starts.
     testbed.one.run(|| {
-        let mut netlink = Netlink::open().unwrap();
+        let mut netlink = Netlink::open_as_other_process().unwrap();
         for table in ["engenho-services", "engenho-policies"] {
             let mut batch = Batch::new(&Table::inet(table));
             batch.delete_table();
