@@ -106,13 +106,10 @@ impl Changes {
         *self == Self::default()
     }
 
-    /// Returns the sets and maps that gain a key.
+    /// Returns the sets and maps that gain a key, unless it only moves there from another.
     pub(crate) fn grown(&self) -> impl Iterator<Item = &Name> {
-        let gains = |(set, new): &(&Name, &Vec<Arc<Element>>)| {
-            let gone = self.gone.get(*set).into_iter().flatten();
-            let gone: BTreeSet<&[u8]> = gone.map(|element| &*element.key).collect();
-            new.iter().any(|element| !gone.contains(&*element.key))
-        };
+        let gone: BTreeSet<&[u8]> = self.gone.values().flatten().map(|element| &*element.key).collect();
+        let gains = move |(_, new): &(&Name, &Vec<Arc<Element>>)| new.iter().any(|it| !gone.contains(&*it.key));
         self.elements.iter().filter(gains).map(|(set, _)| set)
     }
 

@@ -211,6 +211,7 @@ impl Proxy {
             services: cache,
             warnings: self.warnings.clone(),
             syncer,
+            cleanup: Default::default(),
             stats: self.stats.clone(),
         };
         let health = self.health.clone();

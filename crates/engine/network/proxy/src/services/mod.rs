@@ -1,6 +1,7 @@
 //! Service proxy (kube-proxy): translates Services and EndpointSlices into nftables DNAT rules.
 
 pub(crate) mod budget;
+mod cleanup;
 mod conntrack;
 mod endpoints;
 pub(crate) mod health;

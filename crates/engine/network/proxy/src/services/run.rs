@@ -1,13 +1,13 @@
 //! Service sync loop: applies changes to nftables, deletes stale conntrack entries, and updates health checks.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use engenho_nft::reserved::Destination;
-use engenho_nft::{Error, Protocol, Version};
 use foundation::sync::run_blocking;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio_util::sync::CancellationToken;
 
+use super::cleanup::Cleanup;
 use super::health::HealthPorts;
 use super::state::{Change, Services};
 use crate::events::{self, Warning};
@@ -20,6 +20,7 @@ use crate::ticker::{ResyncTicker, Wakeup};
 pub(crate) struct Worker {
     pub services: Services,
     pub syncer: TableSyncer,
+    pub cleanup: Cleanup,
     pub stats: Arc<SharedStats>,
     pub warnings: Sender<Warning>,
 }
@@ -48,6 +49,8 @@ pub(crate) async fn run(
             ports.open(worker.services.health(), done);
         }
         ticker.check_in(worker.syncer.check_in());
+        // A cleanup waits for the rules, and so for the retry of a failed sync.
+        ticker.check_in(worker.cleanup.due_in(Instant::now()).filter(|_| done));
         ticker.check_in(ports.retry_in(worker.services.health()));
     }
 }
@@ -67,87 +70,16 @@ impl Worker {
         self.services.claim(&mut self.syncer.desired);
         let done = self.syncer.reconcile(check);
         events::report(&self.warnings, self.services.take_warnings());
-        if done {
-            if let Err(error) = self.delete_early_connections() {
-                tracing::warn!(%error, "failed to delete conntrack entries of connections to new Services");
-            }
-            if let Err(error) = self.delete_unanswered_connections() {
-                tracing::warn!(%error, "failed to delete conntrack entries of connections to avoided or removed endpoints");
-            }
-            match self.delete_stale_flows() {
-                Ok(0) => {}
-                Ok(count) => self.stats.change(|stats| stats.forgotten_flows += count),
-                // The entries expire within minutes.
-                Err(error) => {
-                    tracing::warn!(%error, "failed to delete UDP conntrack entries of removed endpoints")
-                }
-            }
-        }
+        let forgotten = match done {
+            true => self.cleanup.run(&mut self.services, &mut self.syncer),
+            false => 0,
+        };
         let (table, services) = (self.syncer.stats, self.services.len());
         self.stats.change(|stats| {
             stats.service_table = table;
             stats.services = services;
+            stats.forgotten_flows += forgotten;
         });
         done
-    }
-
-    /// Deletes the conntrack entries of connections that were opened before their Service had rules. NAT sees only a
-    /// flow's first packet, so every retransmitted SYN would miss the Service too.
-    fn delete_early_connections(&mut self) -> Result<(), Error> {
-        let syncer = &mut self.syncer;
-        for version in Version::ALL {
-            let map = format!("services-{version}");
-            if !syncer.grown.contains(map.as_str()) {
-                continue;
-            }
-            for protocol in [Protocol::Tcp, Protocol::Sctp] {
-                let mut flows = syncer.netlink.unreplied_flows(version, protocol)?;
-                flows.retain(|flow| {
-                    let to = flow.original.destination;
-                    flow.reply.source == to && syncer.desired.has_element(&map, Destination::new(protocol, to).key())
-                });
-                syncer.netlink.delete_flows(&flows)?;
-            }
-        }
-        syncer.grown.clear();
-        Ok(())
-    }
-
-    /// Deletes the conntrack entries of unanswered connections to avoided and removed endpoints, so that a retransmitted
-    /// SYN picks another endpoint.
-    fn delete_unanswered_connections(&mut self) -> Result<(), Error> {
-        let avoided = self.services.take_avoided();
-        let withdrawn = self.services.take_withdrawn();
-        let is_left = |ip| withdrawn.contains(&ip) || avoided.as_ref().is_some_and(|avoided| avoided.rank(ip) > 0);
-        for version in Version::ALL {
-            if avoided.is_none() && !withdrawn.iter().any(|ip| Version::of(*ip) == version) {
-                continue;
-            }
-            for protocol in [Protocol::Tcp, Protocol::Sctp] {
-                let mut flows = self.syncer.netlink.unreplied_flows(version, protocol)?;
-                flows.retain(|flow| {
-                    let endpoint = flow.reply.source;
-                    endpoint != flow.original.destination && is_left(endpoint.ip())
-                });
-                self.syncer.netlink.delete_flows(&flows)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Deletes stale UDP conntrack entries, so that active clients reach current endpoints. Returns the number deleted.
-    fn delete_stale_flows(&mut self) -> Result<u64, Error> {
-        let moved = self.services.take_moved();
-        let mut count = 0;
-        for version in Version::ALL {
-            if !moved.keys().any(|frontend| frontend.version() == version) {
-                continue;
-            }
-            let mut flows = self.syncer.netlink.flows(version, Protocol::Udp)?;
-            flows.retain(|flow| self.services.is_stale(&moved, flow));
-            self.syncer.netlink.delete_flows(&flows)?;
-            count += flows.len() as u64;
-        }
-        Ok(count)
     }
 }

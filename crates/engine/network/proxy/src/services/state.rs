@@ -182,6 +182,17 @@ impl Services {
         take(&mut self.withdrawn)
     }
 
+    /// Returns whether conntrack may have entries of endpoints that were removed or are avoided.
+    pub(crate) fn has_stale_flows(&self) -> bool {
+        self.is_reranked || !self.withdrawn.is_empty() || !self.moved.is_empty()
+    }
+
+    /// Returns whether any Service has a port of this protocol.
+    pub(crate) fn has_port(&self, protocol: Protocol) -> bool {
+        let mut ports = self.services.values().flat_map(|service| &service.ports);
+        ports.any(|port| port.protocol == protocol)
+    }
+
     fn update_reserved(&mut self, now: Arc<Reserved>) {
         let before = std::mem::replace(&mut self.reserved, now.clone());
         let (mut ports, mut addresses) = (BTreeSet::new(), BTreeSet::new());

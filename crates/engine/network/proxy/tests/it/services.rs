@@ -261,6 +261,35 @@ fn sctp_is_translated() {
     });
 }
 
+/// Returns whether conntrack has an unanswered connection that goes to this address without NAT.
+fn is_untranslated(testbed: &Testbed, to: SocketAddrV4) -> bool {
+    testbed.one.run(move || {
+        let mut netlink = engenho_nft::Netlink::open().unwrap();
+        let flows = netlink.unreplied_flows(engenho_nft::Version::V4, engenho_nft::Protocol::Tcp);
+        flows.unwrap().iter().any(|flow| flow.reply.source == to.into())
+    })
+}
+
+/// The first endpoint of a Service causes no cleanup, so none may be left to do.
+#[test]
+fn service_without_endpoints_leaves_no_conntrack_entry() {
+    let Some(testbed) = Testbed::new() else { return };
+    let _one = testbed.start("one");
+    testbed.api.put_all([service("first", &["10.96.0.2"], json!({}))]);
+    expect(&testbed.b, "10.96.0.2:80", "refused");
+    let to = SocketAddrV4::new(Ipv4Addr::new(10, 96, 0, 1), 80);
+    // Closed at once, so that no retransmitted SYN can end the entry.
+    let socket = testbed.b.run(|| Socket::new(Domain::IPV4, Type::STREAM, None)).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    socket.connect(&to.into()).unwrap_err();
+    eventually(&true, || is_untranslated(&testbed, to));
+    drop(socket);
+    testbed.api.put_all([service("web", &["10.96.0.1"], json!({}))]);
+    eventually(&false, || is_untranslated(&testbed, to));
+    expect(&testbed.b, "10.96.0.1:80", "refused");
+    assert!(!is_untranslated(&testbed, to));
+}
+
 #[test]
 fn connection_opened_before_the_service_exists_reaches_it() {
     let Some(testbed) = Testbed::new() else { return };
@@ -276,12 +305,7 @@ fn connection_opened_before_the_service_exists_reaches_it() {
     let to = SocketAddrV4::new(Ipv4Addr::new(10, 96, 0, 1), 80);
     socket.set_nonblocking(true).unwrap();
     socket.connect(&to.into()).unwrap_err();
-    let is_tracked = move || {
-        let mut netlink = engenho_nft::Netlink::open().unwrap();
-        let flows = netlink.unreplied_flows(engenho_nft::Version::V4, engenho_nft::Protocol::Tcp);
-        flows.unwrap().iter().any(|flow| flow.reply.source == to.into())
-    };
-    eventually(&true, || testbed.one.run(is_tracked));
+    eventually(&true, || is_untranslated(&testbed, to));
     testbed.api.put_all([service("web", &["10.96.0.1"], json!({}))]);
     eventually(&true, || socket.peer_addr().is_ok());
     socket.set_nonblocking(false).unwrap();
