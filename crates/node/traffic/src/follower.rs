@@ -12,8 +12,8 @@ use engenho_host::announcer::Announcer;
 use engenho_member::announce::TrafficReport;
 use engenho_routing::{MemberReport, Poll, Reply};
 use engenho_vip::{DesiredState, HEARTBEAT_INTERVAL_MS, SpeakerClient};
-use foundation::Backoff;
 use foundation::finding::{Finding, Findings};
+use foundation::{Backoff, tick};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
@@ -351,7 +351,7 @@ impl Follower {
     async fn repair_gateway(&self) {
         let mut has_gateway = self.has_gateway.subscribe();
         while has_gateway.wait_for(|has| *has).await.is_ok() {
-            sleep(REPAIR_INTERVAL).await;
+            tick::next(REPAIR_INTERVAL).await;
             self.apply(Delta::default()).await;
         }
     }
@@ -425,7 +425,7 @@ impl Follower {
                 }
             }
             last = next;
-            let _ = tokio::time::timeout(LINKS_INTERVAL, self.leader_change(leader)).await;
+            let _ = tokio::time::timeout_at(tick::next_at(LINKS_INTERVAL), self.leader_change(leader)).await;
         }
     }
 
@@ -456,7 +456,7 @@ impl Follower {
             } else {
                 LINKS_INTERVAL
             };
-            let _ = tokio::time::timeout(pause, api_vip.changed()).await;
+            let _ = tokio::time::timeout_at(tick::next_at(pause), api_vip.changed()).await;
         }
     }
 
