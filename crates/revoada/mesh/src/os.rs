@@ -1,12 +1,21 @@
-//! Network interface enumeration and multicast sockets.
+//! Network interface enumeration, multicast sockets, and the registration of the mesh's socket.
+#![allow(unsafe_code)]
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use if_addrs::{IfAddr, IfOperStatus};
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 use crate::wire::ADDRESSES_MAX;
+
+/// Registers a socket for datagrams and errors only. With an interest in writing, every sent packet would wake the runtime.
+pub(crate) fn register_for_reading(socket: UdpSocket) -> io::Result<AsyncFd<UdpSocket>> {
+    // SAFETY: a `UdpSocket` keeps one descriptor open for its whole lifetime, and is never taken out of the `AsyncFd`.
+    Ok(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE | Interest::ERROR) }?)
+}
 
 /// One address of one interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

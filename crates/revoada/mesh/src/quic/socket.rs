@@ -16,9 +16,10 @@ use nix::libc;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
-use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use quinn::{AsyncUdpSocket, UdpPoller};
 use socket2::{MsgHdr, SockRef};
 use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
 /// Maximum number of recorded addresses. Forged errors can name any address.
@@ -66,9 +67,7 @@ pub(super) trait Wire: AsyncUdpSocket {
 /// A UDP socket for quinn with `IP_RECVERR` enabled.
 #[derive(Debug)]
 pub(super) struct MeshSocket {
-    receiver: Arc<dyn AsyncUdpSocket>,
-    /// A duplicate of the same socket, for sending and for reading the error queue.
-    sender: tokio::net::UdpSocket,
+    socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     pub closed: Arc<ClosedPorts>,
 }
@@ -80,8 +79,7 @@ impl MeshSocket {
         let _ = setsockopt(&socket, sockopt::Ipv6RecvErr, &true);
         Ok(Self {
             state: UdpSocketState::new((&socket).into())?,
-            sender: tokio::net::UdpSocket::from_std(socket.try_clone()?)?,
-            receiver: TokioRuntime.wrap_udp_socket(socket)?,
+            socket: crate::os::register_for_reading(socket)?,
             closed: Arc::default(),
         })
     }
@@ -89,8 +87,8 @@ impl MeshSocket {
     /// Reads the error queue, which would otherwise fill the receive buffer. Returns only if the runtime shuts down.
     pub(crate) async fn read_errors(&self) {
         // Any failure counts as an empty queue, so that the task waits for the next event.
-        let next = || next_closed_port(&self.sender).map_err(|_| io::ErrorKind::WouldBlock.into());
-        while let Ok(closed) = self.sender.async_io(Interest::ERROR, next).await {
+        let next = |_: &UdpSocket| next_closed_port(&self.socket).map_err(|_| io::ErrorKind::WouldBlock.into());
+        while let Ok(closed) = self.socket.async_io(Interest::ERROR, next).await {
             if let Some(address) = closed {
                 self.closed.insert(address);
             }
@@ -98,10 +96,9 @@ impl MeshSocket {
         }
     }
 
-    /// Sends a datagram or drops it, which QUIC treats as packet loss. It cannot wait for buffer space, because tokio
-    /// reports a socket as writable forever after its first error.
+    /// Sends a datagram or drops it, which QUIC treats as packet loss. It never waits for buffer space.
     fn send(&self, transmit: &Transmit<'_>) {
-        let send = || self.state.try_send((&self.sender).into(), transmit);
+        let send = || self.state.try_send(self.socket.get_ref().into(), transmit);
         // The kernel also reports an ICMP error by failing the next send, whatever its destination.
         if let Err(error) = send().or_else(|_| send()) {
             tracing::trace!(%error, address = %transmit.destination, "failed to send a UDP datagram");
@@ -121,7 +118,7 @@ impl Wire for MeshSocket {
             .with_addr(&address)
             .with_buffers(&buffers)
             .with_control(&control);
-        let send = || SockRef::from(&self.sender).sendmsg(&message, 0);
+        let send = || SockRef::from(self.socket.get_ref()).sendmsg(&message, 0);
         if let Err(error) = send().or_else(|_| send()) {
             tracing::trace!(%error, address = %destination, "failed to send a UDP datagram");
         }
@@ -146,9 +143,19 @@ fn next_closed_port(socket: &impl AsRawFd) -> nix::Result<Option<SocketAddr>> {
     }))
 }
 
+/// The poller of a socket whose sends never wait.
+#[derive(Debug)]
+pub(super) struct AlwaysWritable;
+
+impl UdpPoller for AlwaysWritable {
+    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
 impl AsyncUdpSocket for MeshSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Arc::clone(&self.receiver).create_io_poller()
+        Box::pin(AlwaysWritable)
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -162,7 +169,13 @@ impl AsyncUdpSocket for MeshSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let count = ready!(self.receiver.poll_recv(cx, buffers, meta))?;
+        let count = loop {
+            let mut ready = ready!(self.socket.poll_read_ready(cx))?;
+            // The kernel also reports an ICMP error by failing the next receive.
+            if let Ok(Ok(count)) = ready.try_io(|socket| self.state.recv(socket.get_ref().into(), buffers, meta)) {
+                break count;
+            }
+        };
         let mut closed = self.closed.0.lock();
         for received in &meta[..count] {
             closed.remove(&canonical(received.addr));
@@ -171,7 +184,7 @@ impl AsyncUdpSocket for MeshSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.receiver.local_addr()
+        self.socket.get_ref().local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
@@ -179,7 +192,7 @@ impl AsyncUdpSocket for MeshSocket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.receiver.max_receive_segments()
+        self.state.gro_segments()
     }
 
     fn may_fragment(&self) -> bool {

@@ -14,7 +14,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use crate::quic::socket::{ClosedPorts, Wire};
+use crate::quic::socket::{AlwaysWritable, ClosedPorts, Wire};
 use crate::router::is_frame;
 
 pub(crate) const LATENCY: Duration = Duration::from_millis(10);
@@ -241,7 +241,7 @@ impl Wire for Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Writable)
+        Box::pin(AlwaysWritable)
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -280,14 +280,5 @@ impl AsyncUdpSocket for Socket {
 
     fn may_fragment(&self) -> bool {
         false
-    }
-}
-
-#[derive(Debug)]
-struct Writable;
-
-impl UdpPoller for Writable {
-    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
     }
 }
