@@ -104,14 +104,18 @@ impl Discovery {
         let mut tick = tokio::time::interval(self.config.interval.min(Duration::from_secs(1)));
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut v4, mut v6) = ([0; BEACON_BYTES_MAX + 1], [0; BEACON_BYTES_MAX + 1]);
+        let mesh = self.mesh.clone();
+        let mut is_searching = true;
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
+                () = mesh.peer_missing.notified(), if !is_searching => is_searching = true,
                 _ = refresh.tick() => self.join_groups(),
-                _ = tick.tick() => {
+                _ = tick.tick(), if is_searching => {
                     if self.due() {
                         self.send();
                     }
+                    is_searching = !self.missing.is_empty();
                 }
                 received = receive(self.v4.as_ref(), &mut v4) => self.received(received, &v4),
                 received = receive(self.v6.as_ref(), &mut v6) => self.received(received, &v6),

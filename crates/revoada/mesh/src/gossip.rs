@@ -18,9 +18,12 @@ use bytes::Bytes;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use foundation::task;
+use futures_util::FutureExt as _;
 use parking_lot::{Mutex, RwLock};
 use revoada_core::MemberId;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tracing::{debug, trace};
 
 pub use self::filter::GossipFilter;
@@ -42,15 +45,55 @@ pub fn gossip_address(member: MemberId) -> SocketAddr {
     SocketAddr::new(Ipv6Addr::from(octets).into(), GOSSIP_PORT)
 }
 
-/// Maps synthetic addresses to members, and decides which of chitchat's rounds are sent.
+/// The arrival times of gossip messages.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct GossipArrivals {
+    /// That of the last message.
+    pub last: Option<Instant>,
+    /// That of the last SYN from the member of [`GossipDirectory::follow`].
+    pub pushed: Option<Instant>,
+}
+
+/// Maps synthetic addresses to members, decides which of chitchat's rounds are sent, and reports arrivals.
 #[derive(Debug, Default)]
 pub struct GossipDirectory {
     members: RwLock<BTreeMap<Ipv6Addr, MemberId>>,
     /// `None` allows every round.
     allowed: Mutex<Option<BTreeSet<MemberId>>>,
+    followed: Mutex<Option<MemberId>>,
+    arrivals: Mutex<GossipArrivals>,
+    prompt: Notify,
 }
 
 impl GossipDirectory {
+    /// Sets the member that starts rounds with all others, which may be this one.
+    pub fn follow(&self, member: Option<MemberId>) {
+        *self.followed.lock() = member;
+    }
+
+    /// Completes once chitchat has processed a SYN from that member or, while there is one, anybody's new values. It
+    /// supports one caller.
+    pub async fn prompted(&self) {
+        self.prompt.notified().await;
+    }
+
+    /// Returns the latest arrivals. They include every message that chitchat has processed.
+    pub fn arrivals(&self) -> GossipArrivals {
+        *self.arrivals.lock()
+    }
+
+    /// Records an arrival, and returns whether it is a prompt.
+    fn arrived(&self, sender: MemberId, message: &ChitchatMessage) -> bool {
+        let followed = *self.followed.lock();
+        let is_push = followed == Some(sender) && matches!(message, ChitchatMessage::Syn { .. });
+        let mut arrivals = self.arrivals.lock();
+        arrivals.last = Some(Instant::now());
+        if is_push {
+            arrivals.pushed = arrivals.last;
+        }
+        is_push || (followed.is_some() && matches!(message, ChitchatMessage::Ack { .. }))
+    }
+
     /// Sets whether chitchat may start a round with any member, which is the default.
     pub fn allow_random_rounds(&self, allow: bool) {
         let mut allowed = self.allowed.lock();
@@ -136,6 +179,7 @@ impl Transport for GossipTransport {
             directory: self.directory.clone(),
             filter: self.filter.clone(),
             last_syn: Bytes::new(),
+            owes_prompt: false,
             sending: JoinSet::new(),
         }))
     }
@@ -145,8 +189,10 @@ struct GossipSocket {
     mesh: Arc<dyn Mesh>,
     directory: Arc<GossipDirectory>,
     filter: Option<Arc<GossipFilter>>,
-    /// The latest SYN sent. Its digest lists the processes known to this member.
+    /// The latest SYN or SYN-ACK. Its digest lists the processes known to this member.
     last_syn: Bytes,
+    /// True if the last received message was a prompt. chitchat has processed it when it asks for the next.
+    owes_prompt: bool,
     sending: JoinSet<()>,
 }
 
@@ -159,11 +205,11 @@ impl Socket for GossipSocket {
             return Ok(());
         };
         let bytes = Bytes::from(message.serialize_to_vec());
-        if matches!(message, ChitchatMessage::Syn { .. }) {
+        if matches!(message, ChitchatMessage::Syn { .. } | ChitchatMessage::SynAck { .. }) {
             self.last_syn = bytes.clone();
-            if !self.directory.start_round(peer) {
-                return Ok(());
-            }
+        }
+        if matches!(message, ChitchatMessage::Syn { .. }) && !self.directory.start_round(peer) {
+            return Ok(());
         }
         if matches!(message, ChitchatMessage::Ack { .. }) && bytes.len() <= EMPTY_ACK_BYTES {
             return Ok(());
@@ -178,16 +224,22 @@ impl Socket for GossipSocket {
             return Ok(());
         }
         let mesh = self.mesh.clone();
-        let send = async move {
+        let mut send = Box::pin(async move {
             if let Err(error) = mesh.gossip_send(peer, bytes).await {
                 trace!(peer = %peer.short(), %error, "failed to send a gossip message");
             }
-        };
-        task::isolated("gossip send", send).spawn_in(&mut self.sending);
+        });
+        // On an established link it does not wait, and a task would wake another thread.
+        if send.as_mut().now_or_never().is_none() {
+            task::isolated("gossip send", send).spawn_in(&mut self.sending);
+        }
         Ok(())
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+        if std::mem::take(&mut self.owes_prompt) {
+            self.directory.prompt.notify_one();
+        }
         loop {
             let Some((peer, bytes)) = self.mesh.gossip_recv().await else {
                 anyhow::bail!("the mesh has shut down");
@@ -197,7 +249,10 @@ impl Socket for GossipSocket {
                 None => Ok(bytes),
             };
             match bytes.and_then(|bytes| ChitchatMessage::deserialize(&mut &bytes[..])) {
-                Ok(message) => return Ok((gossip_address(peer), message)),
+                Ok(message) => {
+                    self.owes_prompt = self.directory.arrived(peer, &message);
+                    return Ok((gossip_address(peer), message));
+                }
                 Err(error) => debug!(peer = %peer.short(), %error, "failed to decode a gossip message"),
             }
         }

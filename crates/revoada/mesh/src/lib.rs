@@ -32,7 +32,7 @@ pub use discovery::DiscoveryConfig;
 pub use error::{BindError, CLOCK_SKEW_MS_MAX, MeshError, Refusal};
 pub use gossip::{GossipDirectory, GossipFilter, GossipTransport, gossip_address};
 pub use identity::Identity;
-pub use mesh::{GOSSIP_MESSAGE_BYTES_MAX, IncomingStream, Mesh, PeerStatus};
+pub use mesh::{GOSSIP_MESSAGE_BYTES_MAX, HEARTBEAT_RTT_MAX, IncomingStream, Mesh, PeerStatus};
 pub use os::is_for_containers;
 pub use quic::{IncomingJoin, MeshConfig, MeshLimits, QuicMesh, connect_join};
 pub use report::{LinkPath, LinkReport, RelayStats};

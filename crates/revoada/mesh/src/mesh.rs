@@ -19,6 +19,10 @@ use crate::stream::{MeshStream, StreamClass};
 /// Maximum size of a gossip message.
 pub const GOSSIP_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
+/// Longest round trip of a link that carries heartbeats. Elections and the planner need current measurements of longer
+/// ones, which only QUIC packets give.
+pub const HEARTBEAT_RTT_MAX: Duration = Duration::from_millis(25);
+
 /// A stream opened by a peer. The connection has authenticated the peer's key.
 #[derive(Debug)]
 pub struct IncomingStream {
@@ -67,6 +71,20 @@ pub trait Mesh: Send + Sync + 'static {
 
     /// Returns the next gossip message and its authenticated sender, or `None` after shutdown. Cancel-safe.
     async fn gossip_recv(&self) -> Option<(MemberId, Bytes)>;
+
+    /// Sends a small message of Raft at most once, unacknowledged and without waiting. Returns false, and sends
+    /// nothing, unless the link to `peer` is established, direct and fast, and the peer understands such messages.
+    fn heartbeat_send(&self, _peer: MemberId, _message: &[u8]) -> bool {
+        false
+    }
+
+    /// Returns the next such message and its authenticated sender, or `None` if no more can come. Cancel-safe.
+    async fn heartbeat_recv(&self) -> Option<(MemberId, Bytes)> {
+        None
+    }
+
+    /// Sends the keep-alives that are due. A caller that is awake anyway thus saves the mesh a wake-up of its own.
+    fn keep_alive(&self) {}
 
     /// Returns the status of every admitted peer, sorted by id.
     fn peers(&self) -> Vec<PeerStatus>;

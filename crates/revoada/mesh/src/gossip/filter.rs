@@ -65,7 +65,7 @@ impl GossipFilter {
         }
     }
 
-    /// Returns the accepted part of `message`. `own_syn` is this member's latest SYN, or empty.
+    /// Returns the accepted part of `message`. `own_syn` is this member's latest SYN or SYN-ACK, or empty.
     pub(super) fn apply(&self, sender: MemberId, message: Bytes, own_syn: &[u8]) -> Result<Bytes> {
         if (self.is_trusted)(sender) {
             return Ok(message);

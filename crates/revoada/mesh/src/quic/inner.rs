@@ -60,12 +60,16 @@ pub(crate) struct Inner {
     pub(super) inbox: Inbox,
     pub(super) streams: tokio::sync::Mutex<mpsc::Receiver<IncomingStream>>,
     pub(super) gossip: tokio::sync::Mutex<mpsc::Receiver<(MemberId, Bytes)>>,
+    pub(super) heartbeats: tokio::sync::Mutex<mpsc::Receiver<(MemberId, Bytes)>>,
     pub(super) joins_in: mpsc::Sender<IncomingJoin>,
     pub(super) joins: tokio::sync::Mutex<mpsc::Receiver<IncomingJoin>>,
     pub(super) join_rate: Mutex<RateLimit>,
     pub(super) handshakes: Arc<Semaphore>,
     pub(super) join_permits: Arc<Semaphore>,
     pub(super) maintain: Notify,
+    pub(super) check_links: Notify,
+    /// Notified while a neighbour has no connection.
+    pub(crate) peer_missing: Notify,
     /// Notified when the address book may have a new address.
     pub(super) book_changed: Notify,
     /// The runtime on which the mesh was bound. It drives all connections, whoever asks for them.
@@ -477,6 +481,9 @@ pub(super) async fn maintenance_loop(inner: Arc<Inner>) {
             () = tokio::time::sleep(pause) => {}
         }
         let is_complete = inner.missing_peers().is_empty();
+        if !is_complete {
+            inner.peer_missing.notify_one();
+        }
         pause = match is_complete {
             true => CONNECTED_MAINTENANCE_INTERVAL,
             false => MAINTENANCE_INTERVAL,

@@ -11,18 +11,21 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use foundation::task;
+use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStream, VarInt};
 use revoada_core::MemberId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
+use super::keep_alive::{Activity, Verdict};
 use super::paths::{Paths, ends};
 use crate::error::{MeshError, Refusal};
-use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, IncomingStream};
+use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, HEARTBEAT_RTT_MAX, IncomingStream};
 use crate::report::{LinkPath, LinkReport};
-use crate::router::{NewSession, PathStatus, SessionId};
+use crate::router::{HeartbeatKind, NewSession, PathStatus, SessionId};
 use crate::stream::{MeshStream, StreamClass};
 
 /// TLS exporter label (RFC 8446, section 7.5) of the secret from which the router derives its keys.
@@ -31,6 +34,10 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-engenho-mesh-frames-1";
 const URGENT: i32 = 1;
 /// First byte of each datagram and unidirectional stream.
 const KIND_GOSSIP: u8 = 1;
+/// The only byte of a datagram that just asks for an acknowledgement.
+const KIND_PING: u8 = 0;
+/// The close code of a silent link. It is no [`Refusal`].
+const CODE_SILENT: u32 = 0;
 /// Timeout for the first byte of a stream, or for a whole gossip message.
 const FIRST_BYTES_DEADLINE: Duration = Duration::from_secs(3);
 /// Time that an incoming stream waits for the higher layer to accept it.
@@ -59,11 +66,12 @@ pub(crate) struct PeerAddress {
     pub(crate) is_mapped: bool,
 }
 
-/// Queues for the streams and gossip messages from peers.
+/// Queues for the streams, gossip messages and Raft heartbeats from peers.
 #[derive(Clone)]
 pub(crate) struct Inbox {
     pub(crate) streams: mpsc::Sender<IncomingStream>,
     pub(crate) gossip: mpsc::Sender<(MemberId, Bytes)>,
+    pub(crate) heartbeats: mpsc::Sender<(MemberId, Bytes)>,
 }
 
 /// An established connection.
@@ -78,6 +86,8 @@ pub(crate) struct Link {
     streams: AtomicUsize,
     /// See [`MeshStream::draining`].
     is_draining: Arc<AtomicBool>,
+    activity: Mutex<Activity>,
+    has_expired: AtomicBool,
 }
 
 impl Link {
@@ -110,6 +120,8 @@ impl Link {
             epoch,
             streams: AtomicUsize::new(0),
             is_draining: Arc::default(),
+            activity: Mutex::new(Activity::new(Instant::now())),
+            has_expired: AtomicBool::new(false),
         }))
     }
 
@@ -188,8 +200,53 @@ impl Link {
         Ok(stream.with_draining(Arc::clone(&self.is_draining)))
     }
 
-    /// Sends a gossip message, as a datagram if it fits in one.
+    /// Returns the address that QUIC sends to, if the link is fast enough for heartbeats.
+    fn heartbeat_address(&self) -> Option<SocketAddr> {
+        (self.connection.rtt() <= HEARTBEAT_RTT_MAX).then(|| ends(self.connection.remote_address(), None).remote)
+    }
+
+    /// Sends a message past QUIC. Returns false if this link cannot carry it now.
+    pub(crate) fn heartbeat(&self, kind: HeartbeatKind, message: &[u8]) -> bool {
+        let send = |to| {
+            self.paths
+                .with(|router| router.send_heartbeat(self.session, to, kind, message))
+        };
+        self.heartbeat_address().and_then(send).is_some()
+    }
+
+    /// Sends the keep-alives that are due, or closes the link if it is silent. Returns the time of its expiry if that
+    /// is near.
+    pub(super) fn keep_alive(&self, now: Instant) -> Option<Instant> {
+        if self.origin.is_circuit || !self.is_open() {
+            return None;
+        }
+        let send = |to| self.paths.with(|router| router.keep_alive(self.session, to));
+        let heartbeat_age = self.heartbeat_address().and_then(send);
+        // Unlike the number of packets, that of frames counts only what is authentic.
+        let stats = self.connection.stats();
+        let received = stats.frame_rx;
+        let frames = received.acks + received.ping + received.stream + received.datagram;
+        let verdict = self.activity.lock().check(frames, heartbeat_age, stats.path.rtt, now);
+        match verdict {
+            Verdict::Alive => None,
+            Verdict::Ping(expires_at) => {
+                // Fails only if the connection has closed.
+                let _ = self.connection.send_datagram(Bytes::from_static(&[KIND_PING]));
+                Some(expires_at)
+            }
+            Verdict::Expired => {
+                self.has_expired.store(true, Ordering::Relaxed);
+                self.connection.close(VarInt::from_u32(CODE_SILENT), b"timed out");
+                None
+            }
+        }
+    }
+
+    /// Sends a gossip message: as a heartbeat or a datagram if it fits in one, and otherwise on a stream.
     pub(crate) async fn gossip(&self, message: &[u8]) -> Result<(), MeshError> {
+        if self.heartbeat(HeartbeatKind::Gossip, message) {
+            return Ok(());
+        }
         let lost = |cause: String| MeshError::Lost { peer: self.peer, cause };
         if self
             .connection
@@ -226,6 +283,13 @@ impl Link {
 
     /// Accepts the peer's streams and datagrams until the connection closes, and returns the close reason.
     pub(crate) async fn serve(self: &Arc<Self>, inbox: &Inbox, tasks: &TaskTracker) -> ConnectionError {
+        match self.receive(inbox, tasks).await {
+            ConnectionError::LocallyClosed if self.has_expired.load(Ordering::Relaxed) => ConnectionError::TimedOut,
+            error => error,
+        }
+    }
+
+    async fn receive(self: &Arc<Self>, inbox: &Inbox, tasks: &TaskTracker) -> ConnectionError {
         loop {
             tokio::select! {
                 stream = self.connection.accept_bi() => match stream {
@@ -257,10 +321,10 @@ impl Link {
 
     /// Closes a superseded connection once its streams have ended.
     pub(crate) async fn drain(self: Arc<Self>) {
-        let deadline = tokio::time::Instant::now() + DRAIN_DEADLINE;
+        let deadline = Instant::now() + DRAIN_DEADLINE;
         let mut quiet = Duration::ZERO;
         let step = Duration::from_millis(250);
-        while quiet < LINGER && tokio::time::Instant::now() < deadline {
+        while quiet < LINGER && Instant::now() < deadline {
             tokio::select! {
                 _ = self.connection.closed() => return,
                 () = tokio::time::sleep(step) => {}

@@ -8,6 +8,7 @@ mod dial;
 mod hello;
 mod inner;
 mod join;
+mod keep_alive;
 mod link;
 mod paths;
 mod peer;
@@ -44,6 +45,7 @@ use crate::discovery::Discovery;
 use crate::error::{BindError, MeshError, Refusal};
 use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, IncomingStream, Mesh, PeerStatus};
 use crate::report::{LinkReport, RelayStats};
+use crate::router::HeartbeatKind;
 use crate::stream::{MeshStream, StreamClass};
 use crate::wire::ADDRESSES_MAX;
 use inner::maintenance_loop;
@@ -57,6 +59,7 @@ const GOSSIP_DEADLINE: Duration = Duration::from_millis(200);
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(2);
 const STREAMS_WAITING_MAX: usize = 256;
 const GOSSIP_WAITING_MAX: usize = 256;
+const HEARTBEATS_WAITING_MAX: usize = 64;
 
 /// The QUIC implementation of [`Mesh`]. A cheap handle; [`QuicMesh::shutdown`] stops it.
 #[derive(Clone)]
@@ -97,7 +100,15 @@ impl QuicMesh {
             .transport_config(circuit_transport.clone())
             .migration(false);
         let local = wire.local_addr().map_err(|source| BindError::from_io(listen, source))?;
-        let paths = Paths::new(&wire, local, transport::random_seed()?);
+        let (streams_in, streams) = mpsc::channel(STREAMS_WAITING_MAX);
+        let (gossip_in, gossip) = mpsc::channel(GOSSIP_WAITING_MAX);
+        let (heartbeats_in, heartbeats) = mpsc::channel(HEARTBEATS_WAITING_MAX);
+        let inbox = Inbox {
+            streams: streams_in,
+            gossip: gossip_in,
+            heartbeats: heartbeats_in,
+        };
+        let paths = Paths::new(&wire, local, transport::random_seed()?, inbox.clone());
         let socket = Arc::new(RoutedSocket {
             wire,
             paths: paths.clone(),
@@ -105,8 +116,6 @@ impl QuicMesh {
         let runtime = Arc::new(TokioRuntime);
         let endpoint = Endpoint::new_with_abstract_socket(endpoint_config, Some(server), socket, runtime)
             .map_err(|source| BindError::from_io(listen, source))?;
-        let (streams_in, streams) = mpsc::channel(STREAMS_WAITING_MAX);
-        let (gossip_in, gossip) = mpsc::channel(GOSSIP_WAITING_MAX);
         let (joins_in, joins) = mpsc::channel(limits.joins_max.max(1));
         let inner = Arc::new(Inner {
             identity,
@@ -124,18 +133,18 @@ impl QuicMesh {
             keep_connected,
             book: Mutex::new(address_book),
             peers: Mutex::default(),
-            inbox: Inbox {
-                streams: streams_in,
-                gossip: gossip_in,
-            },
+            inbox,
             streams: tokio::sync::Mutex::new(streams),
             gossip: tokio::sync::Mutex::new(gossip),
+            heartbeats: tokio::sync::Mutex::new(heartbeats),
             joins_in,
             joins: tokio::sync::Mutex::new(joins),
             join_rate: Mutex::new(join::RateLimit::new(limits.join_burst, limits.joins_per_second)),
             handshakes: Arc::new(Semaphore::new(limits.handshakes_max)),
             join_permits: Arc::new(Semaphore::new(limits.joins_max)),
             maintain: Notify::new(),
+            check_links: Notify::new(),
+            peer_missing: Notify::new(),
             book_changed: Notify::new(),
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
@@ -148,6 +157,8 @@ impl QuicMesh {
         });
         let maintained = inner.clone();
         inner.supervise("connection maintenance", move || maintenance_loop(maintained.clone()));
+        let checked = inner.clone();
+        inner.supervise("mesh keep-alives", move || keep_alive::run(checked.clone()));
         let paths = inner.paths.clone();
         inner.supervise("mesh path timer", move || paths.clone().run_timer());
         if let Some(discovery) = discovery {
@@ -301,6 +312,19 @@ impl Mesh for QuicMesh {
 
     async fn gossip_recv(&self) -> Option<(MemberId, Bytes)> {
         self.inner.receive(&self.inner.gossip).await
+    }
+
+    fn heartbeat_send(&self, peer: MemberId, message: &[u8]) -> bool {
+        let link = self.inner.find_peer(peer).and_then(|peer| peer.link());
+        link.is_some_and(|link| link.heartbeat(HeartbeatKind::Raft, message))
+    }
+
+    async fn heartbeat_recv(&self) -> Option<(MemberId, Bytes)> {
+        self.inner.receive(&self.inner.heartbeats).await
+    }
+
+    fn keep_alive(&self) {
+        self.inner.check_links.notify_one();
     }
 
     fn peers(&self) -> Vec<PeerStatus> {

@@ -17,9 +17,10 @@ use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::Instant;
 use tracing::info;
 
+use super::link::Inbox;
 use super::socket::Wire;
 use crate::report::LinkPath;
-use crate::router::{Ends, Output, Router, is_circuit, is_frame};
+use crate::router::{Ends, HeartbeatKind, Output, Router, is_circuit, is_frame};
 
 const OFFERS_WAITING_MAX: usize = 256;
 /// Maximum number of packets in one system call.
@@ -38,12 +39,13 @@ pub(crate) struct Paths {
     /// Pairs of a peer and a relay that offers to reach it.
     pub(super) offers: broadcast::Sender<(MemberId, MemberId)>,
     pub(super) channels: Mutex<BTreeMap<u8, mpsc::Sender<(MemberId, Bytes)>>>,
+    inbox: Inbox,
     /// The sender of [`Mesh::watch_links`](crate::Mesh::watch_links).
     pub(super) changes: watch::Sender<()>,
 }
 
 impl Paths {
-    pub(super) fn new(wire: &Arc<dyn Wire>, local: SocketAddr, seed: [u8; 32]) -> Arc<Self> {
+    pub(super) fn new(wire: &Arc<dyn Wire>, local: SocketAddr, seed: [u8; 32], inbox: Inbox) -> Arc<Self> {
         Arc::new(Self {
             router: Mutex::new(Router::new(local, seed)),
             started: Instant::now(),
@@ -53,6 +55,7 @@ impl Paths {
             unwrapped: Mutex::default(),
             offers: broadcast::Sender::new(OFFERS_WAITING_MAX),
             channels: Mutex::default(),
+            inbox,
             changes: watch::Sender::default(),
         })
     }
@@ -110,6 +113,14 @@ impl Paths {
                     if let Some(channel) = self.channels.lock().get(&channel) {
                         let _ = channel.try_send((from, payload.into()));
                     }
+                }
+                Output::Heartbeat { from, kind, payload } => {
+                    let queue = match kind {
+                        HeartbeatKind::KeepAlive => continue,
+                        HeartbeatKind::Gossip => &self.inbox.gossip,
+                        HeartbeatKind::Raft => &self.inbox.heartbeats,
+                    };
+                    let _ = queue.try_send((from, payload.into()));
                 }
                 Output::Offer { peer, relay } => _ = self.offers.send((peer, relay)),
                 Output::Moved { peer, path } => match path {

@@ -20,8 +20,11 @@ use crate::identity::Identity;
 /// A connection is closed after this long without a packet.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// QUIC's own timers on a direct link, which only back up [`super::keep_alive`] and refresh the round trip.
+const DIRECT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const DIRECT_KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The acceptor waits longer, so that only one side of an idle connection sends keep-alives.
-const ACCEPTOR_KEEP_ALIVE: Duration = Duration::from_millis(1_250);
+const ACCEPTOR_KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// RTT estimate before the first measurement. Members are usually close to each other.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 const SOCKET_BUFFER_BYTES: usize = 2 * 1024 * 1024;
@@ -35,7 +38,16 @@ const GOSSIP_STREAMS_MAX: u32 = 16;
 /// Returns the initial transport parameters. The limits are tight because any key can complete a handshake; [`widen`]
 /// raises them for an admitted peer.
 pub(crate) fn mesh_transport(limits: &MeshLimits) -> Arc<TransportConfig> {
-    Arc::new(greeting_transport(limits))
+    Arc::new(direct_transport(limits, DIRECT_KEEP_ALIVE))
+}
+
+fn direct_transport(limits: &MeshLimits, keep_alive: Duration) -> TransportConfig {
+    let mut transport = greeting_transport(limits);
+    let idle = VarInt::from_u32(DIRECT_IDLE_TIMEOUT.as_millis() as u32);
+    transport
+        .max_idle_timeout(Some(idle.into()))
+        .keep_alive_interval(Some(keep_alive));
+    transport
 }
 
 /// Returns those of a connection through a relay. Its path changes unseen by QUIC, so it keeps the smallest MTU.
@@ -137,10 +149,8 @@ impl ConnectionIdGenerator for ConnectionIds {
 
 pub(crate) fn server_config(tls: &Tls, limits: &MeshLimits) -> Result<ServerConfig, BindError> {
     let mut config = ServerConfig::with_crypto(Arc::new(tls.server()?));
-    let mut transport = greeting_transport(limits);
-    transport.keep_alive_interval(Some(ACCEPTOR_KEEP_ALIVE));
     config
-        .transport_config(Arc::new(transport))
+        .transport_config(Arc::new(direct_transport(limits, ACCEPTOR_KEEP_ALIVE)))
         .max_incoming(limits.handshakes_max)
         .incoming_buffer_size(64 * 1024)
         .incoming_buffer_size_total(4 * 1024 * 1024);

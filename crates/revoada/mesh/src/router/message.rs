@@ -52,6 +52,19 @@ pub(super) enum Message {
         step: u8,
         addresses: Vec<SocketAddr>,
     },
+    /// See [`super::heartbeat`].
+    Heartbeat {
+        kind: HeartbeatKind,
+        hears_peer: bool,
+    },
+}
+
+/// The payload of a [`Message::Heartbeat`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum HeartbeatKind {
+    KeepAlive,
+    Gossip,
+    Raft,
 }
 
 /// The kind of a relayed packet. The relay has no key to any of them.
@@ -121,6 +134,11 @@ mod tests {
             Message::Punch { step: 3, addresses }.encode(&[]),
             [10, 3, 1, 0, 192, 0, 2, 1, 5]
         );
+        let heartbeat = Message::Heartbeat {
+            kind: HeartbeatKind::Raft,
+            hears_peer: true,
+        };
+        assert_eq!(heartbeat.encode(b"x"), [11, 2, 1, b'x']);
     }
 
     proptest! {

@@ -1,4 +1,4 @@
-//! The packet router below QUIC: relays, hole punching and datagrams, as a state machine without I/O or a clock.
+//! The packet router below QUIC: relays, hole punching, datagrams and heartbeats, without I/O or a clock.
 //!
 //! Each connection has a *session*, with keys exported from its TLS handshake. Sessions exchange [frames](frame) on the
 //! mesh's port. A connection that was dialled directly sends its QUIC packets past the router. One that was dialled
@@ -9,6 +9,7 @@
 
 mod fragments;
 mod frame;
+mod heartbeat;
 mod message;
 mod probe;
 mod punch;
@@ -25,6 +26,7 @@ use revoada_core::MemberId;
 
 use self::frame::{Cipher, OVERHEAD_BYTES};
 pub(crate) use self::frame::{SessionId, is_frame};
+pub(crate) use self::message::HeartbeatKind;
 use self::message::{Cargo, Message, Priority};
 pub(crate) use self::relay::is_circuit;
 use self::relay::{Circuit, Forwarding};
@@ -51,6 +53,12 @@ pub(crate) enum Output {
     Datagram {
         from: MemberId,
         channel: u8,
+        payload: Vec<u8>,
+    },
+    /// Pass a heartbeat's payload to gossip or Raft.
+    Heartbeat {
+        from: MemberId,
+        kind: HeartbeatKind,
         payload: Vec<u8>,
     },
     /// Pass a relay's offer to the dial that asked for it.
@@ -159,6 +167,7 @@ impl Router {
             expires_at: None,
             is_revoked: false,
             fragments: fragments::Fragments::default(),
+            heartbeats: heartbeat::Heartbeats::default(),
             probes: probe::Probes::new(self.now, new.is_dialler),
             search: search::Search::new(self.now),
             punching: punch::Punching::new(self.now, new.is_dialler),
@@ -264,6 +273,9 @@ impl Router {
                 channel,
                 payload: payload.to_vec(),
             },
+            Message::Heartbeat { kind, hears_peer } if is_direct => {
+                return self.on_heartbeat(id, kind, hears_peer, payload);
+            }
             Message::Ping { nonce, to } => return self.on_ping(id, route, nonce, to, payload.len()),
             Message::Pong { nonce, from, to } => return self.on_pong(id, route, nonce, from, to),
             Message::Lookup { peer } if is_direct => return self.on_lookup(id, peer),

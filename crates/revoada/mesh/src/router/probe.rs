@@ -26,7 +26,7 @@ const CHALLENGE_INTERVAL: Duration = Duration::from_millis(100);
 const REPLACE_AFTER: Duration = Duration::from_millis(250);
 
 /// The UDP payload that every path carries, because QUIC needs it.
-const MTU_MIN: usize = 1_200;
+pub(super) const MTU_MIN: usize = 1_200;
 /// The larger payloads to try, in descending order.
 const MTUS: [usize; 4] = [1_452, 1_372, 1_312, 1_252];
 const MTU_PROBE_INTERVAL: Duration = Duration::from_secs(2);

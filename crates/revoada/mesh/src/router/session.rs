@@ -7,6 +7,7 @@ use revoada_core::MemberId;
 
 use super::fragments::Fragments;
 use super::frame::Cipher;
+use super::heartbeat::Heartbeats;
 use super::probe::{Mtu, Probes};
 use super::punch::Punching;
 use super::search::Search;
@@ -77,6 +78,7 @@ pub(super) struct Session {
     /// True if the peer is no longer admitted.
     pub is_revoked: bool,
     pub fragments: Fragments,
+    pub heartbeats: Heartbeats,
     pub probes: Probes,
     pub search: Search,
     pub punching: Punching,

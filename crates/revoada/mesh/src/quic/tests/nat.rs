@@ -487,7 +487,7 @@ async fn older_release_keeps_its_direct_links_and_is_no_relay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn router_is_idle_without_nat() {
+async fn idle_link_without_nat_costs_one_unacknowledged_frame_a_second() {
     let cluster = Cluster::new(&[Public; 3]);
     let mut stream = cluster.settled_stream().await;
     let sent = || {
@@ -497,11 +497,61 @@ async fn router_is_idle_without_nat() {
     echo(&mut stream, 100_000).await;
     let before = sent();
     sleep(60 * SECOND).await;
+    let frames = sent().0 - before.0;
+    let quic_packets = sent().1 - before.1 - frames;
     assert!(
-        sent().0 <= 20 && sent().1 - before.1 <= 125,
-        "{before:?}, then {:?}",
-        sent()
+        frames <= 122 && quic_packets <= 12,
+        "{frames} frames, {quic_packets} QUIC packets"
     );
     assert_eq!(cluster.meshes[0].inner.paths.with(|router| router.deadline()), None);
     assert!(!cluster.link(0, 1).unwrap().needs_tunnel());
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_need_an_untranslated_link_to_a_current_release() {
+    for (kind, is_old, carries) in [(Public, false, true), (Public, true, false), (Preserving, false, false)] {
+        let cluster = Cluster::new(&[kind, Public]);
+        cluster.site(1).is_old = is_old;
+        let mut stream = cluster.settled_stream().await;
+        for bytes in [1, 2_000] {
+            assert_eq!(
+                cluster.meshes[0].heartbeat_send(cluster.ids[1], &pattern(bytes)),
+                carries
+            );
+            let received = timeout(SECOND, cluster.meshes[1].heartbeat_recv()).await;
+            let expected = carries.then(|| (cluster.ids[0], pattern(bytes).into()));
+            assert_eq!(received.ok().flatten(), expected, "{kind:?}");
+        }
+        assert!(!cluster.meshes[0].heartbeat_send(cluster.ids[1], &pattern(3_000)));
+        sleep(120 * SECOND).await;
+        assert_eq!(echo(&mut stream, 1).await, 2 * LATENCY, "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_link_closes_at_both_ends_once_either_direction_is_silent() {
+    for kind in [Public, Preserving] {
+        for cuts in [&[(0, 1)][..], &[(1, 0)], &[(0, 1), (1, 0)]] {
+            let cluster = Cluster::new(&[kind, Public]);
+            cluster.settled_stream().await;
+            sleep(5 * SECOND).await;
+            cluster.internet.state.lock().cuts.extend(cuts);
+            let open = || [cluster.link(0, 1), cluster.link(1, 0)].map(|link| link.is_some());
+            sleep(3 * SECOND / 2).await;
+            assert_eq!(open(), [true; 2], "{kind:?} {cuts:?}");
+            sleep(11 * SECOND / 5).await;
+            assert_eq!(open(), [false; 2], "{kind:?} {cuts:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_that_loses_only_its_frames_falls_back_to_quic() {
+    let cluster = Cluster::new(&[Public; 2]);
+    let mut stream = cluster.settled_stream().await;
+    assert!(cluster.meshes[0].heartbeat_send(cluster.ids[1], b"x"));
+    cluster.site(1).is_old = true;
+    sleep(10 * SECOND).await;
+    assert!(!cluster.meshes[0].heartbeat_send(cluster.ids[1], b"x"));
+    assert_eq!(echo(&mut stream, 1).await, 2 * LATENCY);
 }
