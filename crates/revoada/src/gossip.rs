@@ -2,6 +2,7 @@
 //! only a hint; no decision relies on it alone.
 
 mod decode;
+mod detector;
 mod duplicates;
 pub(crate) mod links;
 mod pace;
@@ -24,9 +25,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::decode::{Decoder, GossipedState, Values};
+use self::detector::Detector;
 use self::duplicates::DuplicateDetector;
 pub use self::duplicates::DuplicateProcess;
-pub(crate) use self::pace::SMALL_CLUSTER_MAX;
+pub(crate) use self::pace::{NextRound, PUSH_INTERVAL, SMALL_CLUSTER_MAX};
 use self::pace::{Pacer, suspect_after_ms};
 use self::signed::Slot;
 use crate::membership::MembershipView;
@@ -37,14 +39,14 @@ use crate::watermark::Watermark;
 /// leaves room for a rolling upgrade.
 pub const MEMBERS_MAX: usize = 250;
 
-/// Interval of chitchat's random rounds and of its failure detector.
-const INTERVAL: Duration = Duration::from_millis(250);
+/// Interval of chitchat's own timer. It only forgets dead processes: [`pace`] starts rounds, and [`detector`] judges members.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The same in a large cluster, where each costs more and the random rounds are not sent.
-const LARGE_CLUSTER_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A member is dead after this many mean heartbeat intervals of silence.
+/// chitchat counts a process as dead after this many mean heartbeat intervals of silence.
 const PHI_THRESHOLD: f64 = 6.0;
+
+/// Minimum interval between a round and one that a peer's message prompts.
+const PROMPT_GAP: Duration = Duration::from_millis(50);
 
 /// Time after which a dead process is forgotten. Messages omit it after half of that.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
@@ -229,8 +231,7 @@ pub struct Gossip {
     running: tokio::sync::RwLock<ChitchatInstance>,
     transport: GossipTransport,
     started: Instant,
-    /// The last heartbeat of each member.
-    counters: parking_lot::Mutex<BTreeMap<MemberId, u64>>,
+    detectors: parking_lot::Mutex<BTreeMap<MemberId, Detector>>,
     peer_states: watch::Sender<PeerStates>,
     /// The values that were published last, and whether they were signed.
     published: parking_lot::Mutex<[(String, bool); 3]>,
@@ -252,9 +253,7 @@ impl Gossip {
         members: Vec<MemberId>,
     ) -> Result<Self, GossipError> {
         transport.set_members(members.iter().copied());
-        transport
-            .directory()
-            .allow_random_rounds(members.len() <= SMALL_CLUSTER_MAX);
+        transport.directory().allow_random_rounds(false);
         let running = ChitchatInstance {
             handle: spawn(me, cluster, generation, &transport, &members).await?,
             generation,
@@ -265,7 +264,7 @@ impl Gossip {
             running: tokio::sync::RwLock::new(running),
             transport,
             started: Instant::now(),
-            counters: parking_lot::Mutex::default(),
+            detectors: parking_lot::Mutex::default(),
             peer_states: watch::Sender::new(PeerStates::default()),
             published: parking_lot::Mutex::default(),
             inputs: parking_lot::Mutex::default(),
@@ -300,7 +299,19 @@ impl Gossip {
 
     /// Returns the monotonic milliseconds since gossip started. All times in this module use this clock.
     pub fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+        self.ms_of(Instant::now())
+    }
+
+    fn ms_of(&self, at: Instant) -> u64 {
+        at.duration_since(self.started).as_millis() as u64
+    }
+
+    /// Completes when the leader's round or a peer's new values have arrived since the round at `last_round`.
+    pub(crate) async fn prompted(&self, last_round: Instant) {
+        self.transport.directory().prompted().await;
+        if last_round.elapsed() < PROMPT_GAP {
+            tokio::time::sleep_until(last_round + PROMPT_GAP).await;
+        }
     }
 
     /// Subscribes to the peer states. Receivers are notified of every change except a mere heartbeat advance.
@@ -316,20 +327,24 @@ impl Gossip {
         }
     }
 
-    /// Starts the exchanges that are due, and returns the interval of the next call. Call [`Gossip::refresh`] first.
-    pub async fn run_round(&self, membership: &MembershipView) -> Duration {
+    /// Starts the exchanges that are due, and returns the time of the next call. Call [`Gossip::refresh`] first.
+    pub(crate) async fn run_round(&self, membership: &MembershipView) -> NextRound {
         let peer = |(id, peer_state): (&MemberId, &PeerState)| pace::Peer {
             id: *id,
             is_replica: membership.config().contains(id),
             is_trusted: membership.state().is_trusted(id),
+            leads: (peer_state.heartbeat.leader == Some(*id))
+                .then_some((peer_state.heartbeat.epoch, peer_state.heartbeat.term)),
             liveness: peer_state.liveness,
             heartbeat_ms: peer_state.heartbeat_ms,
         };
         let peers: Vec<pace::Peer> = self.peer_states.borrow().iter().map(peer).collect();
-        let round = self.pacer.lock().round(&peers, self.now_ms());
-        self.transport.directory().allow_random_rounds(round.is_random);
+        let directory = self.transport.directory();
+        let pushed_ms = directory.arrivals().pushed.map(|at| self.ms_of(at));
+        let round = self.pacer.lock().round(&peers, pushed_ms, self.now_ms());
+        directory.follow(round.pusher);
         self.contact(round.contacts).await;
-        Duration::from_millis(round.interval_ms)
+        round.next
     }
 
     async fn contact(&self, peers: impl IntoIterator<Item = MemberId>) {
@@ -420,13 +435,16 @@ impl Gossip {
         self.links.receive(members.map(|(id, state)| (id, &state.values.links)));
         let (now_ms, unknown) = (self.now_ms(), Values::default());
         let is_replica = membership.config().contains(&self.me);
-        let mut counters = self.counters.lock();
-        counters.retain(|id, _| admitted.contains_key(id));
+        // The leader reads the responses to one round only in the next.
+        let arrived = self.transport.directory().arrivals().last;
+        let arrived_ms = arrived.map_or(now_ms, |at| self.ms_of(at).min(now_ms));
+        let mut detectors = self.detectors.lock();
+        detectors.retain(|id, _| admitted.contains_key(id));
         let crashes: BTreeMap<MemberId, u64> = admitted
             .keys()
             .filter_map(|id| Some((*id, mesh.crashed_at(*id)?)))
             .filter(|(_, at)| at.elapsed() >= CLOSED_PORT_AFTER)
-            .map(|(id, at)| (id, at.duration_since(self.started).as_millis() as u64))
+            .map(|(id, at)| (id, self.ms_of(at)))
             .collect();
         self.peer_states.send_if_modified(|peer_states| {
             let peer_states = Arc::make_mut(peer_states);
@@ -437,12 +455,16 @@ impl Gossip {
                 let mut is_news = !peer_states.contains_key(id);
                 let peer_state = peer_states.entry(*id).or_insert_with(|| PeerState::unknown(now_ms));
                 let state = seen.get(id);
-                let counter = state.map_or(0, |state| state.counter);
-                if is_heartbeat(counters.insert(*id, counter), counter) || *id == self.me {
+                let (generation, counter) = state.map_or((0, 0), |state| (state.generation, state.counter));
+                let detector = detectors.entry(*id).or_default();
+                if *id == self.me {
                     peer_state.heartbeat_ms = now_ms;
+                } else if detector.observe(generation, counter, arrived_ms) {
+                    peer_state.heartbeat_ms = arrived_ms.max(peer_state.heartbeat_ms);
                 }
                 let limit_ms = suspect_after_ms(admitted.len(), is_replica && membership.config().contains(id));
-                let result = self.detect(*id, state, now_ms.saturating_sub(peer_state.heartbeat_ms) > limit_ms);
+                let is_stale = now_ms.saturating_sub(peer_state.heartbeat_ms) > limit_ms;
+                let result = self.detect(*id, state, detector.is_live(now_ms, limit_ms), is_stale);
                 let crashed_ms = crashes.get(id).filter(|at| peer_state.heartbeat_ms <= *at + RELAY_MS);
                 let liveness = match crashed_ms {
                     Some(crashed_ms) => next_liveness(peer_state.liveness, DetectorResult::Dead, *crashed_ms),
@@ -468,12 +490,12 @@ impl Gossip {
         });
     }
 
-    /// Combines chitchat's verdict on a member with the age of its heartbeat.
-    fn detect(&self, id: MemberId, state: Option<&GossipedState>, is_stale: bool) -> DetectorResult {
+    /// Combines the detector's verdict on a member with the age of its heartbeat.
+    fn detect(&self, id: MemberId, state: Option<&GossipedState>, is_live: bool, is_stale: bool) -> DetectorResult {
         match state {
             _ if id == self.me => DetectorResult::Alive,
-            Some(state) if state.live && !is_stale => DetectorResult::Alive,
-            Some(state) if state.live => DetectorResult::Suspect,
+            _ if is_live && !is_stale => DetectorResult::Alive,
+            _ if is_live => DetectorResult::Suspect,
             // The failure detector reports a starting member as dead until it has seen two heartbeats.
             Some(state) if !is_stale && state.counter > 0 => DetectorResult::Unknown,
             _ if self.started.elapsed() < START_GRACE => DetectorResult::Unknown,
@@ -502,11 +524,7 @@ async fn spawn(
     let config = ChitchatConfig {
         chitchat_id: ChitchatId::new(me.to_string(), generation, address),
         cluster_id: cluster.to_string(),
-        gossip_interval: if members.len() <= SMALL_CLUSTER_MAX {
-            INTERVAL
-        } else {
-            LARGE_CLUSTER_INTERVAL
-        },
+        gossip_interval: CLEANUP_INTERVAL,
         listen_addr: address,
         seed_nodes: others.map(|id| gossip_address(*id).to_string()).collect(),
         failure_detector_config: FailureDetectorConfig::new(
@@ -531,11 +549,6 @@ enum DetectorResult {
     Suspect,
     Dead,
     Unknown,
-}
-
-/// Returns whether a member's counter shows a new heartbeat. It drops to 0 when a dead member is forgotten.
-fn is_heartbeat(before: Option<u64>, counter: u64) -> bool {
-    counter != 0 && before != Some(counter)
 }
 
 fn next_liveness(before: Liveness, result: DetectorResult, now_ms: u64) -> Liveness {
@@ -563,16 +576,4 @@ fn update<T: Clone + PartialEq>(current: &mut T, new: &T) -> bool {
 
 fn encode<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).expect("plain data has a JSON form")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn forgetting_a_dead_member_is_no_heartbeat() {
-        assert!(!is_heartbeat(Some(9), 0) && !is_heartbeat(None, 0) && !is_heartbeat(Some(9), 9));
-        assert!(is_heartbeat(None, 1) && is_heartbeat(Some(9), 10));
-        assert!(is_heartbeat(Some(9), 1), "a restarted member counts from the start");
-    }
 }

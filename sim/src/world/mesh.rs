@@ -1,10 +1,11 @@
-//! Simulated mesh on turmoil. TCP replaces QUIC streams, and UDP carries gossip, keep-alives and beacons.
+//! Simulated mesh on turmoil. TCP replaces QUIC streams, and UDP carries gossip, heartbeats and beacons.
 //!
 //! It follows the rules of the real mesh: only admitted keys are served; both sides check cluster, epoch and clock; a
 //! link closes with all its streams after the idle timeout; and the handshake carries proof of a newer epoch. There is
 //! no TLS, so keys are claimed but not authenticated.
 
 mod join;
+mod wire;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,20 +16,19 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use revoada_core::MemberId;
 use revoada_core::env::Clock;
-use revoada_core::{ClusterId, MemberId};
 use revoada_mesh::{
-    CLOCK_SKEW_MS_MAX, GOSSIP_MESSAGE_BYTES_MAX, IncomingJoin, IncomingStream, LinkPath, LinkReport, LocalHello, Mesh,
-    MeshError, MeshStream, PeerStatus, Refusal, Standing, StreamClass, Trust, relays,
+    CLOCK_SKEW_MS_MAX, GOSSIP_MESSAGE_BYTES_MAX, HEARTBEAT_RTT_MAX, IncomingJoin, IncomingStream, LinkPath, LinkReport,
+    LocalHello, Mesh, MeshError, MeshStream, PeerStatus, Refusal, Standing, StreamClass, Trust, relays,
 };
-use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
 pub(crate) use self::join::{SimJoinDialer, serve_greetings};
+use self::wire::{Datagram, HandshakeRequest, HandshakeResponse, Hello, Payload, read_frame, write_frame};
 use super::host::Host;
 use super::recorder::Recorder;
 
@@ -44,56 +44,8 @@ const BEACON: Duration = Duration::from_secs(2);
 /// Datagrams older than this are dropped, because gossip queued during a partition is useless.
 const DATAGRAM_AGE_MAX: Duration = Duration::from_secs(1);
 
-const FRAME_BYTES_MAX: usize = 256 * 1024;
-
 /// Listen addresses of all machines, as multicast beacons would discover them.
 pub(crate) type BeaconDirectory = Arc<Mutex<BTreeMap<u16, SocketAddr>>>;
-
-#[derive(Serialize, Deserialize)]
-enum HandshakeRequest {
-    Join {
-        from: MemberId,
-    },
-    Stream {
-        from: MemberId,
-        class: u8,
-        hello: Hello,
-        /// Epoch of the link that the caller believes to be established.
-        linked: Option<u64>,
-    },
-}
-
-#[derive(Serialize, Deserialize)]
-enum HandshakeResponse {
-    Join {
-        me: MemberId,
-    },
-    Stream {
-        me: MemberId,
-        hello: Hello,
-        refused: Option<(u32, String)>,
-        evidence: Vec<u8>,
-    },
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Hello {
-    cluster: ClusterId,
-    epoch: u64,
-    boot: u64,
-    unix_ms: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Datagram {
-    from: MemberId,
-    boot: u64,
-    cluster: ClusterId,
-    epoch: u64,
-    sent_ms: u64,
-    listens: SocketAddr,
-    gossip: Option<Vec<u8>>,
-}
 
 #[derive(Default)]
 struct Peer {
@@ -129,6 +81,7 @@ struct Inner {
     peers: Mutex<BTreeMap<MemberId, Peer>>,
     streams_in: mpsc::Sender<IncomingStream>,
     gossip_in: mpsc::Sender<(MemberId, Bytes)>,
+    heartbeats_in: mpsc::Sender<(MemberId, Bytes)>,
     joins_in: mpsc::Sender<IncomingJoin>,
     beacons: BeaconDirectory,
     loss: Arc<AtomicU64>,
@@ -142,6 +95,7 @@ pub(crate) struct SimMesh {
     inner: Arc<Inner>,
     streams: tokio::sync::Mutex<mpsc::Receiver<IncomingStream>>,
     gossip: tokio::sync::Mutex<mpsc::Receiver<(MemberId, Bytes)>>,
+    heartbeats: tokio::sync::Mutex<mpsc::Receiver<(MemberId, Bytes)>>,
     joins: tokio::sync::Mutex<mpsc::Receiver<IncomingJoin>>,
 }
 
@@ -168,6 +122,7 @@ impl SimMesh {
         let udp = UdpSocket::bind(any).await?;
         let (streams_in, streams) = mpsc::channel(256);
         let (gossip_in, gossip) = mpsc::channel(256);
+        let (heartbeats_in, heartbeats) = mpsc::channel(64);
         let (joins_in, joins) = mpsc::channel(64);
         let (outbox, outgoing) = mpsc::channel(1024);
         let local = SocketAddr::new(config.ip, config.port);
@@ -184,6 +139,7 @@ impl SimMesh {
             peers: Mutex::default(),
             streams_in,
             gossip_in,
+            heartbeats_in,
             joins_in,
             beacons: config.beacons,
             loss: config.loss,
@@ -199,8 +155,17 @@ impl SimMesh {
             inner,
             streams: tokio::sync::Mutex::new(streams),
             gossip: tokio::sync::Mutex::new(gossip),
+            heartbeats: tokio::sync::Mutex::new(heartbeats),
             joins: tokio::sync::Mutex::new(joins),
         }))
+    }
+
+    async fn receive<T>(&self, queue: &tokio::sync::Mutex<mpsc::Receiver<T>>) -> Option<T> {
+        let mut queue = queue.lock().await;
+        tokio::select! {
+            item = queue.recv() => item,
+            () = self.inner.stop.cancelled() => None,
+        }
     }
 
     pub(crate) fn local_addr(&self) -> SocketAddr {
@@ -318,7 +283,7 @@ impl Inner {
         members.into_iter().filter(|id| *id != self.me).collect()
     }
 
-    fn datagram(&self, to: SocketAddr, gossip: Option<Vec<u8>>) {
+    fn datagram(&self, to: SocketAddr, payload: Payload) {
         let loss = self.loss.load(Ordering::Relaxed);
         if loss > 0 {
             let mut draw = [0; 2];
@@ -342,7 +307,7 @@ impl Inner {
             epoch: hello.epoch,
             sent_ms: self.recorder.now_ms(),
             listens: self.local,
-            gossip,
+            payload,
         };
         if let Ok(raw) = postcard::to_stdvec(&datagram) {
             // Drop the datagram if the queue is full.
@@ -431,24 +396,6 @@ fn pump(mut tcp: TcpStream, link: CancellationToken) -> MeshStream {
         }
     });
     MeshStream::new(near)
-}
-
-async fn write_frame<T: Serialize>(stream: &mut TcpStream, value: &T) -> std::io::Result<()> {
-    let raw = postcard::to_stdvec(value).map_err(std::io::Error::other)?;
-    stream.write_all(&(raw.len() as u32).to_le_bytes()).await?;
-    stream.write_all(&raw).await
-}
-
-async fn read_frame<T: serde::de::DeserializeOwned>(stream: &mut TcpStream) -> std::io::Result<T> {
-    let mut length = [0; 4];
-    stream.read_exact(&mut length).await?;
-    let length = u32::from_le_bytes(length) as usize;
-    if length > FRAME_BYTES_MAX {
-        return Err(std::io::Error::other("frame too large"));
-    }
-    let mut raw = vec![0; length];
-    stream.read_exact(&mut raw).await?;
-    postcard::from_bytes(&raw).map_err(std::io::Error::other)
 }
 
 async fn accept_loop(inner: Arc<Inner>, listener: TcpListener) {
@@ -581,11 +528,14 @@ async fn datagram_loop(inner: Arc<Inner>, udp: UdpSocket, mut outgoing: mpsc::Re
             continue;
         }
         inner.heard(datagram.from, datagram.boot, Some(datagram.listens));
-        if let Some(gossip) = datagram.gossip {
-            inner.recorder.served(inner.machine, datagram.from);
-            // Drop the datagram if the queue is full.
-            let _ = inner.gossip_in.try_send((datagram.from, gossip.into()));
-        }
+        let (queue, message) = match datagram.payload {
+            Payload::KeepAlive => continue,
+            Payload::Gossip(message) => (&inner.gossip_in, message),
+            Payload::Heartbeat(message) => (&inner.heartbeats_in, message),
+        };
+        inner.recorder.served(inner.machine, datagram.from);
+        // Drop the datagram if the queue is full.
+        let _ = queue.try_send((datagram.from, message.into()));
     }
 }
 
@@ -616,14 +566,14 @@ async fn keep_alive_loop(inner: Arc<Inner>) {
                 peer.addresses.first().copied()
             };
             if let Some(address) = address {
-                inner.datagram(address, None);
+                inner.datagram(address, Payload::KeepAlive);
             }
         }
         if beacon <= Instant::now() {
             beacon = Instant::now() + BEACON;
             let everyone: Vec<SocketAddr> = inner.beacons.lock().values().copied().collect();
             for address in everyone.into_iter().filter(|address| *address != inner.local) {
-                inner.datagram(address, None);
+                inner.datagram(address, Payload::KeepAlive);
             }
         }
         tokio::select! {
@@ -682,11 +632,7 @@ impl Mesh for SimMesh {
     }
 
     async fn accept(&self) -> Option<IncomingStream> {
-        let mut streams = self.streams.lock().await;
-        tokio::select! {
-            incoming = streams.recv() => incoming,
-            () = self.inner.stop.cancelled() => None,
-        }
+        self.receive(&self.streams).await
     }
 
     async fn gossip_send(&self, peer: MemberId, message: Bytes) -> Result<(), MeshError> {
@@ -701,16 +647,25 @@ impl Mesh for SimMesh {
             peers.get(&peer).and_then(|known| known.addresses.first().copied())
         };
         let address = address.ok_or(MeshError::NoAddress { peer })?;
-        self.inner.datagram(address, Some(message.to_vec()));
+        self.inner.datagram(address, Payload::Gossip(message.to_vec()));
         Ok(())
     }
 
     async fn gossip_recv(&self) -> Option<(MemberId, Bytes)> {
-        let mut gossip = self.gossip.lock().await;
-        tokio::select! {
-            message = gossip.recv() => message,
-            () = self.inner.stop.cancelled() => None,
-        }
+        self.receive(&self.gossip).await
+    }
+
+    fn heartbeat_send(&self, peer: MemberId, message: &[u8]) -> bool {
+        let (relay, rtt_ms) = self.inner.route(peer);
+        let linked = |known: &Peer| known.greeted.and(known.addresses.first().copied());
+        let address = self.inner.peers.lock().get(&peer).and_then(linked);
+        let address = address.filter(|_| relay.is_none() && Duration::from_millis(rtt_ms) <= HEARTBEAT_RTT_MAX);
+        let send = |address| self.inner.datagram(address, Payload::Heartbeat(message.to_vec()));
+        address.map(send).is_some()
+    }
+
+    async fn heartbeat_recv(&self) -> Option<(MemberId, Bytes)> {
+        self.receive(&self.heartbeats).await
     }
 
     fn peers(&self) -> Vec<PeerStatus> {
@@ -766,7 +721,7 @@ impl Mesh for SimMesh {
         let address = |known: &Peer| known.addresses.first().copied();
         let address = self.inner.peers.lock().get(&peer).and_then(address);
         if let Some(address) = address {
-            self.inner.datagram(address, None);
+            self.inner.datagram(address, Payload::KeepAlive);
         }
     }
 

@@ -20,9 +20,7 @@ pub(super) struct Values {
 
 /// The state of a member's newest process.
 pub(super) struct GossipedState {
-    generation: u64,
-    /// The verdict of chitchat's failure detector.
-    pub live: bool,
+    pub generation: u64,
     pub counter: u64,
     pub values: Arc<Values>,
 }
@@ -50,7 +48,6 @@ impl Decoder {
         chitchat: &Chitchat,
         needs_signature: bool,
     ) -> BTreeMap<MemberId, GossipedState> {
-        let live: BTreeSet<&ChitchatId> = chitchat.live_nodes().collect();
         let mut newest = BTreeMap::<MemberId, GossipedState>::new();
         for (id, state) in chitchat.node_states() {
             let (source, generation) = ((state.max_version(), needs_signature), id.generation_id);
@@ -71,7 +68,6 @@ impl Decoder {
             {
                 let seen = GossipedState {
                     generation,
-                    live: live.contains(id),
                     counter: state.heartbeat().into(),
                     values,
                 };

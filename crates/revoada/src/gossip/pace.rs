@@ -1,17 +1,30 @@
 //! Gossip pacing: which peers a member contacts, and how often.
 //!
 //! Every message lists all members, so random rounds would cost each member time in proportion to the cluster's size,
-//! and a connection to every peer. Instead, members poll a *hub*: a live replica that may relay. A small cluster also
-//! runs chitchat's random rounds, but only for a few seconds after a change.
+//! and a connection to every peer. Instead, the leader of a small cluster *pushes*: it starts an exchange with every member
+//! when it sends Raft's heartbeats. A member that gets no pushes polls a *hub*: a live replica that may relay. For a few
+//! seconds after a change, the members of a small cluster also contact each other.
+
+use std::time::Duration;
 
 use revoada_core::MemberId;
 use revoada_core::view::Liveness;
 
-/// Largest cluster that uses random rounds, and in which all members are connected to each other.
+/// Largest cluster whose leader pushes, and in which all members are connected to each other.
 pub(crate) const SMALL_CLUSTER_MAX: usize = 16;
 
 /// Interval at which replicas poll their hub.
 const POLL_MS: u64 = 400;
+
+/// Interval of the leader's pushes while the cluster is quiet.
+pub(crate) const PUSH_INTERVAL: Duration = Duration::from_millis(POLL_MS);
+
+/// A member polls once it has had no push for this long.
+const PUSH_LATE_MS: u64 = 500;
+
+/// Interval at which a member of a small cluster contacts its peers after a change, and their number.
+const SPREAD_MS: u64 = POLL_MS / 2;
+const SPREAD_PEERS: usize = 3;
 
 /// Other members poll more slowly by one [`POLL_MS`] for each this many members, up to [`POLL_MS_MAX`].
 const MEMBERS_PER_STEP: usize = 32;
@@ -39,19 +52,30 @@ pub(super) struct Peer {
     pub is_replica: bool,
     /// True if the member may relay other members' state.
     pub is_trusted: bool,
+    /// The epoch and the term in which it claims to lead.
+    pub leads: Option<(u64, u64)>,
     pub liveness: Liveness,
     /// Last time that its heartbeat advanced.
     pub heartbeat_ms: u64,
 }
 
 /// The messages of one round.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Round {
     pub contacts: Vec<MemberId>,
-    /// True if chitchat may also contact random peers.
-    pub is_random: bool,
-    /// Interval of rounds. Each one reads the state of all members, so there are only two for each poll.
-    pub interval_ms: u64,
+    /// The leader that pushes, which may be this member.
+    pub pusher: Option<MemberId>,
+    pub next: NextRound,
+}
+
+/// The time of the next round, unless a message prompts it earlier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NextRound {
+    pub pause: Duration,
+    /// True if `pause` counts from now, because a push should end it. Otherwise it is the period of a tick.
+    pub awaits_push: bool,
+    /// True if no member has changed or been late for a while.
+    pub is_calm: bool,
 }
 
 /// Returns the interval at which heartbeats advance between two members of a cluster of this size.
@@ -88,12 +112,14 @@ pub(super) struct Pacer {
     own_changed_ms: u64,
     polled_ms: u64,
     probed_ms: u64,
+    spread_ms: u64,
     /// The hub of the last poll, until its answer is due.
     awaited: Option<MemberId>,
     /// Number of failed polls. Each one moves a member without a replica to the next hub.
     failed_polls: usize,
     relays: Cursor,
     probes: Cursor,
+    spread: Cursor,
 }
 
 impl Pacer {
@@ -105,10 +131,12 @@ impl Pacer {
             own_changed_ms: 0,
             polled_ms: 0,
             probed_ms: 0,
+            spread_ms: 0,
             awaited: None,
             failed_polls: 0,
             relays: Cursor(start),
             probes: Cursor(start),
+            spread: Cursor(start),
         }
     }
 
@@ -120,8 +148,8 @@ impl Pacer {
         }
     }
 
-    /// Plans a round. `peers` are all members, including this one, sorted by id.
-    pub(crate) fn round(&mut self, peers: &[Peer], now_ms: u64) -> Round {
+    /// Plans a round. `peers` are all members, including this one, sorted by id. `pushed_ms` is the arrival of the last push.
+    pub(crate) fn round(&mut self, peers: &[Peer], pushed_ms: Option<u64>, now_ms: u64) -> Round {
         let me = self.me;
         let is_replica = peers.iter().any(|peer| peer.id == me && peer.is_replica);
         let is_small = peers.len() <= SMALL_CLUSTER_MAX;
@@ -146,15 +174,35 @@ impl Pacer {
         }
         let is_fast = now_ms - self.changed_ms < FAST_MS;
 
-        let mut contacts = Vec::from_iter(self.poll(&hubs, peers.len(), is_replica, now_ms));
-        if is_fast && is_small {
-            // Among many nodes, chitchat's random choice would rarely be a member that relays.
+        let leaders = hubs.iter().filter(|hub| is_small && hub.leads.is_some());
+        let pusher = leaders.max_by_key(|hub| hub.leads).map(|hub| hub.id);
+        let pushes = pusher == Some(me);
+        let push_late_ms = pushed_ms.map(|at| at + PUSH_LATE_MS);
+        let push_late_ms = push_late_ms.filter(|at| pusher.is_some() && !pushes && *at > now_ms);
+
+        let mut contacts = Vec::new();
+        if !pushes && push_late_ms.is_none() {
+            contacts.extend(self.poll(&hubs, peers.len(), is_replica, now_ms));
+        }
+        let spreads = (is_fast || pushes) && is_small && now_ms - self.spread_ms + SLACK_MS >= SPREAD_MS;
+        if spreads {
+            self.spread_ms = now_ms;
+        }
+        if spreads && pushes {
+            let reachable = others
+                .clone()
+                .filter(|peer| !matches!(peer.liveness, Liveness::Dead { .. }));
+            contacts.extend(reachable.map(|peer| peer.id));
+        }
+        if spreads && is_fast {
+            contacts.extend((0..SPREAD_PEERS).filter_map(|_| self.spread.next(others.clone())));
+            // Among many nodes, these would rarely include a member that relays.
             if peers.iter().any(|peer| !peer.is_trusted) {
                 let any_alive = relays.clone().any(|peer| peer.liveness.is_alive());
                 let wanted = relays.clone().filter(|peer| peer.liveness.is_alive() || !any_alive);
                 contacts.extend(self.relays.next(wanted));
             }
-        } else if is_fast && (is_replica || hubs.is_empty()) {
+        } else if is_fast && !is_small && (is_replica || hubs.is_empty()) {
             contacts.extend(self.relays.next(relays.clone().filter(|peer| peer.is_replica)));
         }
         if now_ms - self.probed_ms + SLACK_MS >= PROBE_MS {
@@ -169,11 +217,19 @@ impl Pacer {
         }
         contacts.sort_unstable();
         contacts.dedup();
-        Round {
-            contacts,
-            is_random: is_fast && is_small,
-            interval_ms: interval_ms(peers.len(), is_replica || hubs.is_empty() || self.has_news(now_ms)) / 2,
-        }
+        let push_late_ms = push_late_ms.filter(|_| !is_fast);
+        let pause_ms = match push_late_ms {
+            Some(at) => at - now_ms,
+            None if pushes && !is_fast => POLL_MS,
+            // Each round reads the state of all members, so there are only two for each poll.
+            None => interval_ms(peers.len(), is_replica || hubs.is_empty() || self.has_news(now_ms)) / 2,
+        };
+        let next = NextRound {
+            pause: Duration::from_millis(pause_ms),
+            awaits_push: push_late_ms.is_some(),
+            is_calm: !is_fast,
+        };
+        Round { contacts, pusher, next }
     }
 
     fn has_news(&self, now_ms: u64) -> bool {
@@ -186,7 +242,7 @@ impl Pacer {
         };
         if !peers
             .iter()
-            .any(|peer| peer.id == hub && peer.heartbeat_ms > self.polled_ms)
+            .any(|peer| peer.id == hub && peer.heartbeat_ms >= self.polled_ms)
         {
             self.failed_polls += 1;
             (self.changed_ms, self.own_changed_ms) = (now_ms, now_ms);
@@ -220,16 +276,33 @@ mod tests {
         MemberId([number; 32])
     }
 
-    /// Runs one member of a cluster with three replicas, and counts its contacts from second 10 to second 20. The
-    /// heartbeats of the members in `silent` stop at second 10, and they are dead from second 12 on.
+    /// Runs [`run`] in a cluster whose leader does not push.
     fn contacts(me: u8, members: u8, silent: &[u8]) -> (BTreeMap<u8, usize>, usize) {
-        let (mut pacer, mut counts, mut random) = (Pacer::new(id(me)), BTreeMap::new(), 0);
+        let (counts, _, fast) = run(me, members, silent, None, 0);
+        (counts, fast)
+    }
+
+    /// Runs one member of a cluster with three replicas, and counts its contacts, its rounds and its fast rounds from
+    /// second 10 to second 20. The heartbeats of the members in `silent` stop at second 10, and they are dead from second
+    /// 12 on. Pushes arrive until `pushed_until_ms`.
+    fn run(
+        me: u8,
+        members: u8,
+        silent: &[u8],
+        leader: Option<u8>,
+        pushed_until_ms: u64,
+    ) -> (BTreeMap<u8, usize>, usize, usize) {
+        let mut pacer = Pacer::new(id(me));
+        let mut counts = BTreeMap::new();
+        let mut rounds = 0;
+        let mut fast = 0;
         let mut now_ms = 0;
         while now_ms < 20_000 {
             let peer = |number| Peer {
                 id: id(number),
                 is_replica: number < 3,
                 is_trusted: true,
+                leads: (leader == Some(number)).then_some((1, 1)),
                 liveness: match silent.contains(&number) && now_ms >= 12_000 {
                     true => Liveness::Dead { since_ms: 12_000 },
                     false => Liveness::Alive { since_ms: 0 },
@@ -240,16 +313,41 @@ mod tests {
                     now_ms
                 },
             };
-            let round = pacer.round(&(0..members).map(peer).collect::<Vec<_>>(), now_ms);
+            let pushed_ms = (pushed_until_ms > 0).then(|| now_ms.min(pushed_until_ms) / POLL_MS * POLL_MS);
+            let round = pacer.round(&(0..members).map(peer).collect::<Vec<_>>(), pushed_ms, now_ms);
             if now_ms >= 10_000 {
-                random += usize::from(round.is_random);
+                rounds += 1;
+                fast += usize::from(!round.next.is_calm);
                 for contact in round.contacts {
                     *counts.entry(contact.as_bytes()[0]).or_default() += 1;
                 }
             }
-            now_ms = (now_ms + 1).next_multiple_of(round.interval_ms);
+            let pause_ms = round.next.pause.as_millis() as u64;
+            let push_ms = Some((now_ms + 1).next_multiple_of(POLL_MS)).filter(|at| *at <= pushed_until_ms);
+            now_ms = match round.next.awaits_push {
+                true => now_ms + pause_ms,
+                false => (now_ms + 1).next_multiple_of(pause_ms),
+            };
+            now_ms = now_ms.min(push_ms.unwrap_or(now_ms));
         }
-        (counts, random)
+        (counts, rounds, fast)
+    }
+
+    #[test]
+    fn leader_of_a_small_cluster_pushes_and_the_others_only_respond() {
+        let all = [(0, 25), (2, 25), (3, 25), (4, 25)];
+        assert_eq!(run(1, 5, &[], Some(1), 0), (all.into(), 25, 0));
+        for me in [0, 2, 4] {
+            assert_eq!(run(me, 5, &[], Some(1), 20_000), ([].into(), 25, 0));
+        }
+        assert_eq!(run(1, 200, &[], Some(1), 0), ([(0, 25)].into(), 50, 0));
+    }
+
+    #[test]
+    fn member_polls_again_when_the_pushes_end() {
+        assert_eq!(run(4, 5, &[], Some(1), 0), ([(0, 25)].into(), 50, 0));
+        let (counts, _, fast) = run(4, 5, &[], Some(1), 16_000);
+        assert_eq!((counts, fast), ([(0, 9)].into(), 0));
     }
 
     #[test]
@@ -269,17 +367,18 @@ mod tests {
     }
 
     #[test]
-    fn silence_starts_random_rounds_for_a_while_and_the_dead_are_probed() {
-        let (counts, random) = contacts(0, 5, &[4]);
-        assert_eq!(counts, [(4, 8)].into());
-        assert_eq!(random, 21);
+    fn silence_makes_members_contact_each_other_for_a_while_and_the_dead_are_probed() {
+        let (counts, fast) = contacts(0, 5, &[4]);
+        assert_eq!(fast, 21);
+        assert!((1..=3).all(|peer| (15..=16).contains(&counts[&peer])), "{counts:?}");
+        assert!(counts[&4] >= 20, "{counts:?}");
     }
 
     #[test]
     fn worker_moves_to_another_hub_when_its_own_is_silent() {
-        let (counts, random) = contacts(100, 200, &[1]);
+        let (counts, _) = contacts(100, 200, &[1]);
         assert!(counts[&1] <= 1 && counts.values().sum::<usize>() > 5, "{counts:?}");
-        assert!(counts.keys().all(|hub| *hub < 3) && random == 0, "{counts:?}");
+        assert!(counts.keys().all(|hub| *hub < 3), "{counts:?}");
     }
 
     #[test]

@@ -163,7 +163,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     };
     let record = async {
         loop {
-            shared.tick(TICK).await;
+            shared.rounds.every(TICK).await;
             if let Some(replica) = shared.running().filter(|_| !shared.is_recovering()) {
                 recorder.record(&shared, &replica).await;
             }

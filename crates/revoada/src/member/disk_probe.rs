@@ -95,7 +95,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         if shared
             .stop
-            .run_until_cancelled(shared.tick(CHECK_INTERVAL))
+            .run_until_cancelled(shared.rounds.every(CHECK_INTERVAL))
             .await
             .is_none()
         {

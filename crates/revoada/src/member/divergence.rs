@@ -66,7 +66,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let (mut last_applied, mut next_hash, mut rebuilt) = (0, Instant::now(), false);
     loop {
         tokio::select! {
-            () = shared.tick(IDLE) => {}
+            () = shared.rounds.every(IDLE) => {}
             () = shared.stop.cancelled() => return,
         }
         let Some(replica) = shared.running().filter(|_| !shared.is_recovering()) else {

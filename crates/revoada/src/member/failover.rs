@@ -4,6 +4,7 @@
 //! follower then waits only for the time that it promised for lease reads. The election still begins with a pre-vote,
 //! which succeeds only if a majority has reached the same conclusion.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use revoada_core::MemberId;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Shared;
+use crate::gossip::PUSH_INTERVAL;
 use crate::raft::pace::HeartbeatPace;
 use crate::raft::replica::Replica;
 
@@ -33,9 +35,12 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
         let (contact, followers) = (replica.last_append(), server_state.followers());
         let leader = server_state.leader().filter(|leader| *leader != shared.me);
         pace.observe(replica.status().last_log_index, Instant::now());
-        let overdue = pace.overdue(contact);
+        // A learner may get only every other heartbeat.
+        let overdue = pace.overdue(contact) * (1 + u32::from(server_state.learners().contains(&shared.me)));
         let is_following = leader.is_some() && contact.elapsed() < overdue;
         replica.enable_ticks(followers.is_none() && !is_following);
+        let is_leading = followers.is_some() && replica.has_quorum_ack_within(overdue * 2);
+        shared.rounds.set_raft_calm(is_following || is_leading);
         let next = match leader {
             _ if followers.is_some() => {
                 let interval = match followers {
@@ -45,8 +50,15 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
                     }
                     _ => pace.interval(replica.quorum_ack_age(), Instant::now()),
                 };
+                // An idle learner gets the heartbeats that coincide with gossip.
+                let now = Instant::now();
+                let is_between_pushes = shared.tick(PUSH_INTERVAL).deadline() <= now + PUSH_INTERVAL / 2;
+                let skipped = match pace.is_idle(now) && interval * 2 == PUSH_INTERVAL && is_between_pushes {
+                    true => server_state.learners(),
+                    false => BTreeSet::new(),
+                };
                 // A failure means that Raft has stopped, which ends this loop below.
-                let _ = replica.trigger_heartbeat().await;
+                let _ = replica.trigger_heartbeat(skipped).await;
                 shared.tick(interval)
             }
             _ if contact.elapsed() < overdue => sleep_until(contact + overdue),

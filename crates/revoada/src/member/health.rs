@@ -66,6 +66,11 @@ impl Shared {
         Duration::from_millis(self.health.monitor.lock().0.log_write_age_ms()) >= self.deadlines.scale(SLOW_WRITE)
     }
 
+    /// Returns whether no member has a finding, and the WAL has no write that has lasted for a whole round.
+    pub(super) fn is_health_calm(&self) -> bool {
+        *self.verdicts() == Verdicts::default() && self.health.monitor.lock().0.log_write_age_ms() == 0
+    }
+
     /// Returns the voters that are missing or whose disks take no writes, if the others are no majority.
     pub(super) fn voters_that_block_writes(&self) -> Option<Vec<MemberId>> {
         let (verdicts, membership) = (self.verdicts(), self.trust.membership_view());

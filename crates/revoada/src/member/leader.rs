@@ -61,7 +61,7 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
             Ok(()) = applied.changed(), if is_elected => {}
             // A founder leads once it has applied the genesis.
             Ok(()) = membership.changed() => {}
-            () = shared.tick(Duration::from_secs(1)) => {}
+            () = shared.rounds.every(Duration::from_secs(1)) => {}
             () = shared.stop.cancelled() => return,
         }
     }
@@ -70,7 +70,7 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
 /// Completes once others lead a later term that this replica cannot store. Raft reports a term only when it is durable.
 async fn deposed(shared: &Shared, epoch: u64, term: u64) {
     loop {
-        shared.tick(TICK).await;
+        shared.rounds.or_sooner(shared.tick(TICK)).await;
         let is_later = |(id, state): (&MemberId, &crate::PeerState)| {
             let heartbeat = &state.heartbeat;
             heartbeat.epoch == epoch && heartbeat.term > term && heartbeat.leader.is_some() && shared.is_trusted(id)
@@ -143,7 +143,7 @@ async fn lead(shared: &Arc<Shared>, replica: &Arc<Replica>, term: u64) {
     view_changes.mark_changed();
     loop {
         tokio::select! {
-            () = shared.tick(TICK) => {}
+            () = shared.rounds.or_sooner(shared.tick(TICK)) => {}
             Ok(()) = view_changes.changed() => {}
             Ok(()) = peer_states.changed() => {}
             changed = server_state.changed() => if changed.is_err() { return },

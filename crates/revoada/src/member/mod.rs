@@ -37,6 +37,7 @@ mod recover;
 mod recovery_guard;
 mod requests;
 mod retry_pacer;
+mod rounds;
 mod seal;
 mod service;
 mod settle;
@@ -217,6 +218,7 @@ pub(crate) struct Shared {
     faults: faults::Faults,
     health: health::Health,
     tasks: tasks::Tasks,
+    rounds: rounds::Rounds,
     pub(crate) joins: join::Joins,
     /// Set while a round of seal collection runs.
     sealing: Mutex<bool>,

@@ -23,13 +23,14 @@ use super::health::Health;
 use super::lifecycle::{Lifecycle, LifecycleGuard, ReplicaLoss};
 use super::propose::Attempt;
 use super::requests::Requests;
+use super::rounds::Rounds;
 use super::service::{MemberReplicas, PeerService};
 use super::tasks::Tasks;
 use super::trust::EpochClaim;
 use super::{Departure, Member, MemberOptions, MemberTrust, Shared, Start, StartError};
 use crate::gossip::{self, DuplicateProcess, Gossip, HeartbeatPayload};
 use crate::raft::replica::{History, Replica, ReplicaError};
-use crate::raft::service::RaftService;
+use crate::raft::service::{RaftService, idle_heartbeat};
 use crate::raft::signed::{LogSuffix, Signer};
 use crate::raft::storage::Storage;
 use crate::raft::timing::{Deadlines, Timing};
@@ -95,6 +96,7 @@ pub(super) async fn start(
         faults: Faults::default(),
         health: Health::default(),
         tasks: Tasks::on_current_runtime(),
+        rounds: Rounds::new(),
         joins: super::join::Joins::default(),
         sealing: Mutex::default(),
         api_streams: Mutex::default(),
@@ -113,6 +115,7 @@ pub(super) async fn start(
     let (api_tx, api_rx) = mpsc::channel(64);
     shared.spawn("mesh streams", accept_streams(Arc::clone(&shared), rpc_streams, api_tx));
     *shared.api_streams.lock() = Some(api_rx);
+    shared.spawn("idle heartbeats", serve_heartbeats(Arc::clone(&shared)));
     shared.spawn("gossip", gossip_loop(Arc::clone(&shared)));
     shared.spawn("gossip restart", gossip_restart_loop(Arc::clone(&shared)));
     shared.spawn("member file", trust_loop(Arc::clone(&shared)));
@@ -227,9 +230,22 @@ async fn accept_streams(
     }
 }
 
+/// Answers the heartbeats of an idle leader, and receives the responses to this member's own.
+async fn serve_heartbeats(shared: Arc<Shared>) {
+    let source = MemberReplicas {
+        shared: Arc::clone(&shared),
+    };
+    let serving = shared
+        .rpc
+        .heartbeats()
+        .serve(|peer, raw| idle_heartbeat(&source, peer, raw));
+    shared.stop.run_until_cancelled(serving).await;
+}
+
 /// Publishes this member's heartbeat payload and refreshes the peer states.
 async fn gossip_loop(shared: Arc<Shared>) {
-    let mut pause = Duration::ZERO;
+    let mut due = Instant::now();
+    let mut last_round = Instant::now();
     let (mut announcement, mut phase) = (
         shared.advertised.announcement.subscribe(),
         shared.lifecycle.watch_phase(),
@@ -239,12 +255,14 @@ async fn gossip_loop(shared: Arc<Shared>) {
     let (mut peer_states, mut addresses_at) = (shared.gossip.peer_states(), Instant::now());
     loop {
         tokio::select! {
-            () = shared.tick(pause) => {}
+            () = tokio::time::sleep_until(due) => {}
+            () = shared.gossip.prompted(last_round) => {}
             Ok(()) = phase.changed() => {}
             Ok(()) = announcement.changed() => {}
             Ok(()) = api_ready.changed() => {}
             () = shared.stop.cancelled() => break,
         }
+        last_round = Instant::now();
         links.measure(&shared);
         let announced = announcement.borrow_and_update().clone();
         let membership = shared.trust.membership_view();
@@ -253,7 +271,16 @@ async fn gossip_loop(shared: Arc<Shared>) {
         shared.gossip.publish(&announced, &shared.heartbeat(), signer).await;
         shared.gossip.refresh(&membership, &*shared.mesh).await;
         shared.judge(&membership);
-        pause = shared.gossip.run_round(&membership).await;
+        let next = shared.gossip.run_round(&membership).await;
+        due = match next.awaits_push {
+            true => Instant::now() + next.pause,
+            false => shared.tick(next.pause).deadline(),
+        };
+        shared.mesh.keep_alive();
+        let is_settled = membership.state().in_flight().is_none() && !shared.is_recovering();
+        shared
+            .rounds
+            .finish(next.is_calm && is_settled && shared.is_health_calm());
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
         if let Some(age) = shared.running().and_then(|replica| replica.quorum_ack_age()) {
@@ -549,6 +576,7 @@ pub(super) async fn close_locked(shared: &Arc<Shared>, guard: &LifecycleGuard<'_
     let Some(replica) = guard.close(loss) else {
         return;
     };
+    shared.rounds.set_raft_calm(true);
     shared.options.application.close();
     // Closing fails the writes that wait for space. None of them was acknowledged.
     if let Err(error) = replica.close().await
@@ -612,7 +640,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
                 return;
             },
             changed = applied.changed(), if opening => if changed.is_err() { return },
-            () = shared.tick(look) => {}
+            () = shared.rounds.or_sooner(shared.tick(look)) => {}
             () = shared.stop.cancelled() => return,
         }
     }
@@ -628,7 +656,8 @@ async fn role_loop(shared: Arc<Shared>) {
     let mut pause = Duration::ZERO;
     loop {
         tokio::select! {
-            () = shared.tick(pause) => {}
+            () = shared.tick(pause), if pause != SETTLED_TICK => {}
+            () = shared.rounds.every(SETTLED_TICK) => {}
             Ok(()) = views.changed() => {}
             Ok(()) = replicas.changed() => {}
             Ok(()) = halted.changed() => {}

@@ -62,13 +62,15 @@ pub(super) async fn run(shared: Arc<Shared>) {
     loop {
         // Sleep until the last leader contact expires.
         let silent = shared.contact.silence().unwrap_or_default();
-        let pause = match needs_peer(&shared) {
+        let is_needed = needs_peer(&shared);
+        let pause = match is_needed {
             true => pauses.next_delay(),
             false => LEADERLESS.checked_sub(silent).unwrap_or(LEADERLESS).max(PAUSE),
         };
         tokio::select! {
             () = shared.stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(pause), if is_needed => {}
+            () = shared.rounds.or_sooner(tokio::time::sleep(pause)), if !is_needed => {}
         }
         if !needs_peer(&shared) {
             clock_refused_by.clear();
@@ -283,7 +285,7 @@ async fn follow(shared: &Arc<Shared>, peer: MemberId) -> Result<(), FollowError>
                 let membership: MembershipView = open("membership view", &envelope).map_err(|error| answer(&error.to_string()))?;
                 shared.trust.accept(Arc::new(membership));
             }
-            () = shared.tick(2 * PAUSE) => {
+            () = shared.rounds.or_sooner(shared.tick(2 * PAUSE)) => {
                 if !may_last || is_current(&shared.gossip.peer_states().borrow(), &peer) {
                     current_at = Instant::now();
                 }

@@ -59,6 +59,12 @@ impl ServerStateWatch {
         self.0.borrow_watched().current_leader
     }
 
+    /// Returns the learners of the effective configuration.
+    pub(crate) fn learners(&self) -> BTreeSet<MemberId> {
+        let metrics = self.0.borrow_watched();
+        metrics.membership_config.membership().learner_ids().collect()
+    }
+
     /// Returns the number of other voters and learners, if this replica is the leader.
     pub(crate) fn followers(&self) -> Option<usize> {
         let metrics = self.0.borrow_watched();
@@ -210,8 +216,9 @@ impl Replica {
         self.gate().call(self.raft.trigger().transfer_leader(to)).await
     }
 
-    /// Sends a heartbeat now, if this replica is the leader.
-    pub(crate) async fn trigger_heartbeat(&self) -> Result<(), String> {
+    /// Sends a heartbeat now, if this replica is the leader. The learners in `skipped` get it only if it has news.
+    pub(crate) async fn trigger_heartbeat(&self, skipped: BTreeSet<MemberId>) -> Result<(), String> {
+        *self.network.skipped.lock() = skipped;
         self.gate().call(self.raft.trigger().heartbeat()).await
     }
 

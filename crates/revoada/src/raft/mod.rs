@@ -10,6 +10,7 @@ pub(crate) mod erase;
 mod error_text;
 mod gate;
 mod heartbeat;
+mod idle_heartbeat;
 pub mod inspect;
 pub(crate) mod log_store;
 pub(crate) mod network;

@@ -1,6 +1,6 @@
 //! openraft's network layer over gRPC: pipelined AppendEntries, votes and snapshot offers.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,7 @@ use super::codec;
 use super::counters::RaftCounters;
 use super::gate::{Closing, Gate};
 use super::heartbeat::{Heartbeats, REUSABLE_KEY};
+use super::idle_heartbeat::{IdleHeartbeat, Repeater};
 use super::read_index::ReadLease;
 use super::replica::History;
 use super::signed::Signer;
@@ -35,7 +36,7 @@ use super::timing::{Deadlines, Timing};
 use super::types::{TypeConfig, Vote};
 use super::v1::{self, Versioned as _};
 use super::validate::{ImplausibleResponse, ResponseValidator, SentAppend};
-use crate::rpc::{RpcClient, RpcError, call, from_status, pb};
+use crate::rpc::{HeartbeatError, RpcClient, RpcError, call, from_status, pb};
 use crate::watermark::Watermarks;
 
 type C = TypeConfig;
@@ -76,6 +77,8 @@ pub(crate) struct Network {
     pub(super) deadlines: Deadlines,
     pub(super) gate: Gate,
     pub(super) counters: Arc<Mutex<RaftCounters>>,
+    /// The learners that need not get the current heartbeat.
+    pub(super) skipped: Arc<Mutex<BTreeSet<MemberId>>>,
 }
 
 impl Network {
@@ -100,6 +103,7 @@ impl Network {
             deadlines,
             gate: Gate::default(),
             counters: Arc::default(),
+            skipped: Arc::default(),
         }
     }
 
@@ -153,6 +157,27 @@ impl Network {
         envelope
     }
 
+    /// Sends a heartbeat as a single packet.
+    async fn send_idle_heartbeat(
+        &self,
+        peer: MemberId,
+        request: &AppendEntriesRequest<C>,
+        timeout: Duration,
+    ) -> Result<(), HeartbeatError> {
+        let pb::Envelope { version, body, .. } = v1::envelope(request);
+        let bytes = body.len() as u64;
+        let heartbeat = IdleHeartbeat {
+            epoch: self.epoch,
+            recovered_ms: self.recovered_ms,
+            version,
+            body,
+        };
+        let calls = self.rpc.heartbeats();
+        calls.call(peer, codec::encode(&heartbeat), timeout).await?;
+        self.counters.lock().peer(peer).sent_bytes += bytes;
+        Ok(())
+    }
+
     fn count_failure(&self, peer: MemberId) {
         self.counters.lock().peer(peer).send_failures += 1;
     }
@@ -185,7 +210,7 @@ impl RaftNetworkFactory<C> for Network {
 
     async fn new_heartbeat_client(&mut self, target: MemberId, node: &()) -> PeerNetwork {
         PeerNetwork {
-            heartbeats: Some(Heartbeats::default()),
+            heartbeats: Some(Default::default()),
             ..self.new_client(target, node).await
         }
     }
@@ -201,7 +226,7 @@ pub(crate) struct PeerNetwork {
     /// Counts consecutive failures to open an append stream.
     reopen: Backoff,
     /// Set if this client sends only heartbeats.
-    heartbeats: Option<Heartbeats>,
+    heartbeats: Option<(Heartbeats, Repeater)>,
 }
 
 /// Wraps one encoded message in an envelope.
@@ -348,7 +373,7 @@ impl RaftNetworkV2<C> for PeerNetwork {
         async move {
             let gate = self.network.gate.clone();
             let closed = |closing: Closing| RPCError::Unreachable(Unreachable::new(&closing));
-            let Some(heartbeats) = &mut self.heartbeats else {
+            let Some((heartbeats, repeater)) = &mut self.heartbeats else {
                 if let Err(closing) = gate.check() {
                     self.pause().await;
                     return Err(closed(closing));
@@ -360,12 +385,25 @@ impl RaftNetworkV2<C> for PeerNetwork {
             let stall = network.deadlines.scale(APPEND_STALL);
             let mut results = Vec::new();
             while let Some(request) = input.next().await {
+                let began = tokio::time::Instant::now();
+                let may_skip = network.skipped.lock().contains(&peer);
+                let call = network.send_idle_heartbeat(peer, &request, timeout / 3);
+                let repeated = gate.run(repeater.repeat(&request, may_skip, call)).await;
+                if repeated.map_err(closed)? {
+                    results.push(Ok(Ok(request.prev_log_id)));
+                    continue;
+                }
+                let timeout = timeout.saturating_sub(began.elapsed());
                 let open = move |requests| {
                     let (mut network, option) = (network.clone(), RPCOption::new(stall));
                     async move { network.new_client(peer, &()).await.open_append(requests, &option).await }.boxed()
                 };
-                let sent = gate.run(heartbeats.send(request, timeout, stall, open)).await;
-                results.push(Ok(sent.map_err(closed)??));
+                let sent = gate.run(heartbeats.send(request.clone(), timeout, stall, open)).await;
+                let result = sent.map_err(closed)??;
+                if result.is_ok() {
+                    repeater.accepted(&request);
+                }
+                results.push(Ok(result));
             }
             Ok(Box::pin(futures_util::stream::iter(results)) as BoxStream<'s, _>)
         }

@@ -52,6 +52,11 @@ impl HeartbeatPace {
         self.interval_at(now, LEADER_IDLE_AFTER)
     }
 
+    /// Returns whether the leader currently sends heartbeats at the lower rate.
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
+        self.interval_at(now, LEADER_IDLE_AFTER) > self.busy
+    }
+
     /// Returns the time after the request of `contact` at which a follower misses a heartbeat.
     pub(crate) fn overdue(&self, contact: Instant) -> Duration {
         self.interval_at(contact, FOLLOWER_IDLE_AFTER) + self.busy / 2

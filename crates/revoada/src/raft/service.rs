@@ -4,11 +4,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 use revoada_core::MemberId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::error_text::describe;
+use super::idle_heartbeat::IdleHeartbeat;
 use super::network::{self, CANDIDACY_KEY, EPOCH_KEY, RECOVERED_KEY};
 use super::replica::Replica;
 use super::snapshot_transfer::{self, SnapshotFetch, SnapshotOffer};
@@ -171,6 +172,22 @@ fn open_append(
     Ok(rpc)
 }
 
+/// Handles an [`IdleHeartbeat`] with the checks of an append stream. Returns `None` unless Raft accepts it.
+pub(crate) async fn idle_heartbeat(source: &impl ReplicaSource, sender: MemberId, raw: bytes::Bytes) -> Option<()> {
+    check_class(source, sender).ok()?;
+    let heartbeat: IdleHeartbeat = super::codec::decode("idle heartbeat", &raw).ok()?;
+    let replica = with_space(source.running(heartbeat.epoch)?).ok()?;
+    check_recovery(&replica, heartbeat.recovered_ms).ok()?;
+    let message = pb::Envelope {
+        version: heartbeat.version,
+        body: heartbeat.body,
+        signatures: Vec::new(),
+    };
+    let rpc = open_append(source, &replica, sender, message).ok()?;
+    let answer = replica.gate().call(replica.raft.append_entries(rpc)).await;
+    matches!(answer, Ok(AppendEntriesResponse::Success)).then_some(())
+}
+
 /// Rejects writes while the log waits for disk space, where they would pile up.
 fn with_space(replica: Arc<Replica>) -> Result<Arc<Replica>, Status> {
     match replica.is_disk_full() {
@@ -183,11 +200,15 @@ fn with_space(replica: Arc<Replica>) -> Result<Arc<Replica>, Status> {
 fn of_same_history<T>(replica: Arc<Replica>, request: &Request<T>) -> Result<Arc<Replica>, Status> {
     let theirs = request.metadata().get(RECOVERED_KEY);
     let theirs: Option<u64> = theirs.and_then(|value| value.to_str().ok()?.parse().ok());
-    match theirs.zip(replica.network.recovered_ms) {
+    check_recovery(&replica, theirs).map(|()| replica)
+}
+
+fn check_recovery(replica: &Replica, recovered_ms: Option<u64>) -> Result<(), Status> {
+    match recovered_ms.zip(replica.network.recovered_ms) {
         Some((theirs, ours)) if theirs != ours => {
             Err(Status::failed_precondition("this member follows another restore"))
         }
-        _ => Ok(replica),
+        _ => Ok(()),
     }
 }
 

@@ -12,9 +12,9 @@ use revoada_core::MemberId;
 use revoada_mesh::{Mesh, MeshError, Refusal, StreamClass};
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::MESSAGE_BYTES_MAX;
 use super::pb::peer_client::PeerClient;
 use super::pb::raft_client::RaftClient;
+use super::{HeartbeatCalls, MESSAGE_BYTES_MAX};
 
 /// Error of an RPC to a peer.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -58,6 +58,7 @@ pub(crate) struct RpcClient {
 struct Shared {
     mesh: Arc<dyn Mesh>,
     sessions: Mutex<HashMap<(MemberId, StreamClass), Session>>,
+    heartbeats: HeartbeatCalls,
 }
 
 struct Session {
@@ -98,6 +99,7 @@ impl RpcClient {
     pub(crate) fn new(mesh: Arc<dyn Mesh>) -> Self {
         Self {
             shared: Arc::new(Shared {
+                heartbeats: HeartbeatCalls::new(Arc::clone(&mesh)),
                 mesh,
                 sessions: Mutex::default(),
             }),
@@ -117,6 +119,11 @@ impl RpcClient {
         PeerClient::new(self.session(peer, StreamClass::Rpc))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns the calls that bypass gRPC.
+    pub(crate) fn heartbeats(&self) -> &HeartbeatCalls {
+        &self.shared.heartbeats
     }
 
     /// Drops the sessions of members that are no longer admitted.

@@ -1,10 +1,12 @@
 //! gRPC between members: tonic services over mesh streams.
 
 mod client;
+mod heartbeats;
 mod server;
 
 pub use client::RpcError;
 pub(crate) use client::{RpcClient, call, from_status};
+pub(crate) use heartbeats::{HeartbeatCalls, HeartbeatError};
 pub(crate) use server::{JOIN_SERVER, MESH_SERVER, RpcPeer, join_server, mesh_server};
 pub use server::{JoinPeer, PeerStream};
 

@@ -1,8 +1,9 @@
-//! Raft over links with long round trips or little bandwidth, on an in-memory mesh in paused time.
+//! Raft over links that are idle, or have long round trips or little bandwidth, on an in-memory mesh in paused time.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +13,7 @@ use revoada::{JoinDialer, Member, MembershipView, Start};
 use revoada_core::MemberId;
 use revoada_core::consensus::Consensus;
 use revoada_core::key::SecretKey;
+use revoada_core::view::Liveness;
 use revoada_log::WriterMode;
 use revoada_mesh::{IncomingJoin, IncomingStream, Mesh, MeshError, MeshStream, PeerStatus, StreamClass};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
@@ -45,7 +47,12 @@ struct Network {
     ids: Vec<MemberId>,
     streams: [Inbox<IncomingStream>; 3],
     gossip: [Inbox<(MemberId, Bytes)>; 3],
+    heartbeats: [Inbox<(MemberId, Bytes)>; 3],
     joins: Inbox<IncomingJoin>,
+    /// The numbers of stream writes, gossip messages and heartbeats.
+    sent: [AtomicUsize; 3],
+    loses_heartbeats: AtomicBool,
+    is_founder_silent: AtomicBool,
     founder_rtt_ms: Mutex<u64>,
     /// Time that each byte takes on the third member's streams.
     third_byte_time: Mutex<Duration>,
@@ -64,6 +71,14 @@ impl Network {
         }
     }
 
+    fn is_cut(&self, ends: [usize; 2]) -> bool {
+        ends.contains(&0) && self.is_founder_silent.load(Ordering::Relaxed)
+    }
+
+    fn take_sent(&self) -> [usize; 3] {
+        self.sent.each_ref().map(|count| count.swap(0, Ordering::Relaxed))
+    }
+
     fn connect(self: &Arc<Self>, ends: [usize; 2]) -> [MeshStream; 2] {
         let [(a, a_wire), (b, b_wire)] = ends.map(|_| duplex(1 << 16));
         let [(from_a, to_a), (from_b, to_b)] = [a_wire, b_wire].map(split);
@@ -72,6 +87,10 @@ impl Network {
             let send = async move {
                 let mut data = BytesMut::with_capacity(1 << 16);
                 while let Ok(bytes @ 1..) = from.read_buf(&mut data).await {
+                    network.sent[0].fetch_add(1, Ordering::Relaxed);
+                    if network.is_cut(ends) {
+                        return std::future::pending().await;
+                    }
                     let transfer = *network.third_byte_time.lock() * bytes as u32;
                     if ends.contains(&2) && !transfer.is_zero() {
                         sleep(transfer).await;
@@ -139,8 +158,28 @@ impl Mesh for Endpoint {
     }
 
     async fn gossip_send(&self, peer: MemberId, message: Bytes) -> Result<(), MeshError> {
-        let _ = self.0.gossip[self.0.index(peer)].0.send((self.me(), message));
+        let to = self.0.index(peer);
+        self.0.sent[1].fetch_add(1, Ordering::Relaxed);
+        if !self.0.is_cut([self.1, to]) {
+            let _ = self.0.gossip[to].0.send((self.me(), message));
+        }
         Ok(())
+    }
+
+    fn heartbeat_send(&self, peer: MemberId, message: &[u8]) -> bool {
+        let to = self.0.index(peer);
+        if self.0.rtt_ms([self.1, to]) > 0 {
+            return false;
+        }
+        self.0.sent[2].fetch_add(1, Ordering::Relaxed);
+        if !self.0.is_cut([self.1, to]) && !self.0.loses_heartbeats.load(Ordering::Relaxed) {
+            let _ = self.0.heartbeats[to].0.send((self.me(), message.to_vec().into()));
+        }
+        true
+    }
+
+    async fn heartbeat_recv(&self) -> Option<(MemberId, Bytes)> {
+        self.0.heartbeats[self.1].next().await
     }
 
     async fn gossip_recv(&self) -> Option<(MemberId, Bytes)> {
@@ -196,6 +235,52 @@ async fn write_on_all(members: &[Member], rtt_ms: u64) {
     for member in members {
         let written = member.consensus().propose("x".into(), None, DEADLINE).await;
         assert_eq!(written.err(), None, "at {rtt_ms} ms");
+    }
+}
+
+/// Waits until the founding of the cluster has no more effect on the traffic.
+async fn fall_idle(network: &Network) {
+    sleep(Duration::from_millis(15_050)).await;
+    network.take_sent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_cluster_uses_streams_only_while_heartbeats_are_lost() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let (network, members) = three_voters(root.path()).await;
+    let term = members[0].status().term;
+    for _ in 0..2 {
+        fall_idle(&network).await;
+        sleep(Duration::from_secs(4)).await;
+        // Each follower gets a heartbeat every 200 ms and a push every 400 ms, and responds to each.
+        assert_eq!(network.take_sent(), [0, 40, 80]);
+        network.loses_heartbeats.store(true, Ordering::Relaxed);
+        sleep(Duration::from_secs(4)).await;
+        assert!(network.take_sent()[0] >= 80);
+        network.loses_heartbeats.store(false, Ordering::Relaxed);
+        write_on_all(&members, 0).await;
+        assert_eq!(members[0].status().term, term);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_leader_of_an_idle_cluster_is_replaced_and_found_dead_in_time() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let (network, members) = three_voters(root.path()).await;
+    fall_idle(&network).await;
+    let founder = members[0].id();
+    let silent_at = Instant::now();
+    network.is_founder_silent.store(true, Ordering::Relaxed);
+    sleep_until(silent_at + Duration::from_millis(1_300)).await;
+    assert!(members[1].status().leader.is_some_and(|id| id != founder));
+    sleep_until(silent_at + Duration::from_millis(2_200)).await;
+    for member in &members[1..] {
+        for (id, state) in member.watch_peer_states().borrow().iter() {
+            let is_dead = matches!(state.liveness, Liveness::Dead { .. });
+            assert_eq!((is_dead, state.liveness.is_alive()), (*id == founder, *id != founder));
+        }
     }
 }
 
