@@ -34,8 +34,8 @@ use self::tracker::{BURST, Probe, TICKS_PER_S};
 use crate::KubeletSlot;
 
 const TICK: Duration = Duration::from_millis(1000 / TICKS_PER_S as u64);
-/// Interval between ticks while there is no path.
-const IDLE_TICK: Duration = Duration::from_secs(1);
+/// Longest interval between ticks while there is no path. A change of a member, a link or a verdict ends it.
+const IDLE_TICK: Duration = Duration::from_secs(5);
 /// Maximum number of ranges in a log line.
 const LOGGED_MAX: usize = 16;
 /// `ENOBUFS`, which has no [`ErrorKind`].
@@ -50,6 +50,9 @@ pub fn probe_paths(member: Member, slot: Arc<KubeletSlot>) -> BoxFuture<'static,
             tracing::info!(%error, needs, "not probing the network paths to other members");
         }
         let mut avoided = slot.avoided();
+        let mut health = member.watch_health();
+        let mut peer_states = member.watch_peer_states();
+        let mut links = member.mesh().watch_links();
         let prober = Prober {
             member,
             slot,
@@ -59,10 +62,22 @@ pub fn probe_paths(member: Member, slot: Arc<KubeletSlot>) -> BoxFuture<'static,
             attempts: BTreeMap::new(),
         };
         let (_running, stop) = mpsc::channel();
-        if let Err(error) = Thread::critical("path prober").spawn(move || prober.run(&stop)) {
+        let (changed, changes) = mpsc::sync_channel(1);
+        if let Err(error) = Thread::critical("path prober").spawn(move || prober.run(&stop, &changes)) {
             tracing::error!(%error, "failed to start the path prober");
         }
-        while avoided.changed().await.is_ok() {
+        loop {
+            let is_avoided = tokio::select! {
+                Ok(()) = avoided.changed() => true,
+                Ok(()) = health.changed() => false,
+                Ok(()) = peer_states.changed() => false,
+                Ok(()) = links.changed() => false,
+                else => break,
+            };
+            if !is_avoided {
+                let _ = changed.try_send(());
+                continue;
+            }
             let avoided = avoided.borrow_and_update().clone();
             let list =
                 |ranges: &[IpNet]| Vec::from_iter(ranges.iter().take(LOGGED_MAX).map(IpNet::to_string)).join(",");
@@ -101,7 +116,7 @@ struct Prober {
 }
 
 impl Prober {
-    fn run(mut self, stop: &Receiver<()>) {
+    fn run(mut self, stop: &Receiver<()>, changes: &Receiver<()>) {
         let (mut peers, me) = (Peers::default(), self.member.id());
         loop {
             if self.paths.is_empty() || self.paths.now().is_multiple_of(TICKS_PER_S) {
@@ -129,12 +144,12 @@ impl Prober {
             for index in 0..=last {
                 self.send_each(&rounds, Some(index));
                 // Answers wait in the socket's buffer, which saves a wakeup for each.
-                let pause = match index < last {
-                    true => step,
-                    false if self.paths.is_empty() => IDLE_TICK,
-                    false => TICK - step * u32::from(last),
+                let woken = match index < last {
+                    true => stop.recv_timeout(step),
+                    false if self.paths.is_empty() => changes.recv_timeout(IDLE_TICK),
+                    false => stop.recv_timeout(TICK - step * u32::from(last)),
                 };
-                if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+                if woken == Err(RecvTimeoutError::Disconnected) {
                     return;
                 }
             }
