@@ -16,6 +16,9 @@ use crate::model::{Event, KeyRange};
 const RINGS_MAX: usize = 1024;
 /// Most watchers are fewer events behind, and are found without a binary search.
 const RECENT_EVENTS: usize = 8;
+/// Limits of each ring after [`Rings::shrink`].
+const SHRUNK_EVENTS_MAX: usize = 16;
+const SHRUNK_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns the length of the key prefix that selects a ring, or `None` for the general ring. Every key that starts with
 /// that prefix must yield the same prefix.
@@ -41,6 +44,8 @@ pub(crate) struct RingLimits {
 /// A ring buffer of events.
 pub(crate) struct Ring {
     inner: Mutex<RingInner>,
+    /// The revision of the newest event, or the floor. A watcher of many rings skips the others without locking them.
+    changed: AtomicU64,
     wake: watch::Sender<u64>,
 }
 
@@ -62,6 +67,7 @@ impl Ring {
         };
         Arc::new(Self {
             inner: Mutex::new(inner),
+            changed: AtomicU64::new(floor),
             wake: watch::Sender::new(floor),
         })
     }
@@ -201,11 +207,13 @@ impl Rings {
             let mut inner = ring.inner.lock();
             let weight = event.weight();
             inner.events.push_back(event.clone());
+            ring.changed.fetch_max(event.mod_revision, Ordering::AcqRel);
             inner.bytes += weight;
             let freed = inner.evict(self.limits.events_max, self.limits.bytes_max);
             let newly_dirty = !std::mem::replace(&mut inner.dirty, true);
-            drop(inner);
+            // Counted before another thread can evict the event.
             let total = self.total.fetch_add(weight, Ordering::AcqRel) + weight;
+            drop(inner);
             self.total.fetch_sub(freed, Ordering::AcqRel);
             if newly_dirty {
                 self.dirty.lock().push(ring);
@@ -228,6 +236,16 @@ impl Rings {
         self.total.fetch_sub(freed, Ordering::AcqRel);
     }
 
+    /// Evicts all but the newest events, and frees the buffers.
+    pub(crate) fn shrink(&self) {
+        for ring in self.by_prefix.read().values().chain([&self.general]) {
+            let mut inner = ring.inner.lock();
+            let freed = inner.evict(SHRUNK_EVENTS_MAX, SHRUNK_BYTES_MAX);
+            inner.events.shrink_to_fit();
+            self.total.fetch_sub(freed, Ordering::AcqRel);
+        }
+    }
+
     /// Wakes the watchers of the rings that changed.
     pub(crate) fn wake(&self, revision: u64) {
         for ring in std::mem::take(&mut *self.dirty.lock()) {
@@ -246,18 +264,22 @@ impl Rings {
             inner.events.clear();
             inner.bytes = 0;
             inner.floor = revision;
+            ring.changed.store(revision, Ordering::Release);
             inner.dirty = true;
         }
         self.total.store(0, Ordering::Release);
     }
 
-    /// Returns the rings that may hold events of `range`.
-    fn touched(&self, range: &KeyRange) -> Vec<Arc<Ring>> {
+    /// Returns the rings that may hold events of `range` after the revision `after`, or may have evicted some.
+    fn touched(&self, range: &KeyRange, after: u64) -> Vec<Arc<Ring>> {
         let first = self.prefix(&range.start).unwrap_or(&range.start);
         let rings = self.by_prefix.read();
         let from = rings.range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
         let within = from.take_while(|(prefix, _)| range.end.as_ref().is_none_or(|end| *prefix < end));
-        within.map(|(_, ring)| ring).chain([&self.general]).cloned().collect()
+        let all = within.map(|(_, ring)| ring).chain([&self.general]);
+        all.filter(|ring| ring.changed.load(Ordering::Acquire) > after)
+            .cloned()
+            .collect()
     }
 
     /// Like [`Ring::collect`], across all rings.
@@ -270,7 +292,7 @@ impl Rings {
     ) -> Option<(Vec<Arc<Event>>, u64)> {
         let mut events = Vec::new();
         let mut reached = upto;
-        for ring in self.touched(range) {
+        for ring in self.touched(range, after) {
             let (some, until) = ring.collect(range, after, upto, events_max)?;
             events.extend(some);
             reached = reached.min(until);

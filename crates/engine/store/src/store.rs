@@ -117,6 +117,8 @@ pub struct Store {
     recorder: Option<Arc<dyn Recorder>>,
     /// The latest revision that is visible to watchers.
     published: watch::Sender<u64>,
+    /// Counts the times at which the store may have got its first lease.
+    first_leases: watch::Sender<u64>,
     /// True once a log entry has been applied or a snapshot restored.
     initialized: AtomicBool,
     /// True if the history must be erased after the next batch of log entries.
@@ -148,6 +150,7 @@ impl Store {
         let published = watch::Sender::new(state.read().revision);
         Arc::new(Self {
             published,
+            first_leases: watch::Sender::new(0),
             state,
             history: History::open(options.history_dir.as_deref(), defers_history),
             rings: Rings::new(options.prefix_of, limits),
@@ -377,6 +380,11 @@ impl Store {
         self.leases_in(..)
     }
 
+    /// Subscribes to a counter that changes when a store without leases gets one.
+    pub fn watch_first_lease(&self) -> watch::Receiver<u64> {
+        self.first_leases.subscribe()
+    }
+
     /// Returns the lease with this ID.
     pub fn lease(&self, id: i64) -> Option<LeaseInfo> {
         self.leases_in(id..=id).pop()
@@ -452,6 +460,16 @@ impl Store {
     /// Starts reclaiming the disk space of compacted history. [`Store::wait_for_compaction`] waits for completion.
     pub fn defragment(&self) {
         self.history.defragment();
+    }
+
+    /// Frees the memory that a burst of writes has left: the watch cache except for its newest events, and the
+    /// history's write buffers. Watchers that start further back then read the history.
+    pub fn release_memory(&self) {
+        // Without a history, the watch cache is all that a watcher can resume from.
+        if self.history.floor() <= self.revision() {
+            self.rings.shrink();
+            self.history.release_buffers();
+        }
     }
 
     /// Blocks until all requested compactions and defragmentations have finished on disk. Returns false on timeout.
@@ -679,6 +697,9 @@ impl Application for Store {
                 let result = self
                     .state
                     .write(|state| self.execute(state, at, &command, attribution.as_ref()));
+                if matches!(command, StoreCommand::LeaseGrant { .. }) && self.state.read().leases.len() == 1 {
+                    self.first_leases.send_modify(|count| *count += 1);
+                }
                 if let (StoreCommand::Compact { revision }, Ok(_)) = (command, &result) {
                     // Compact the history only after readers can see the compaction. As in etcd, a watch may start at
                     // the compacted revision itself.
@@ -736,6 +757,7 @@ impl Application for Store {
         self.rings.reset(revision);
         self.published.send_replace(revision);
         self.rings.wake(revision);
+        self.first_leases.send_modify(|count| *count += 1);
         drop(before);
         tracing::info!(index, revision, "restored the store from a snapshot");
         Ok(())

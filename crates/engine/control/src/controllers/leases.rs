@@ -11,9 +11,8 @@ use tokio::time::Instant;
 
 /// Deadline of one proposal.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Polling intervals while leases exist and while none do. The idle interval equals the shortest TTL.
+/// Polling interval while leases exist.
 const TICK: Duration = Duration::from_millis(500);
-const IDLE_TICK: Duration = Duration::from_secs(1);
 /// Maximum number of leases revoked concurrently.
 const EXPIRY_CONCURRENCY: usize = 64;
 /// Interval at which the ages of leases older than that interval are checkpointed, as in etcd, and the maximum number
@@ -47,7 +46,7 @@ impl Reconciler for Leases {
     const NAME: &'static str = "leases";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.singleton();
+        on.singleton().signal(self.store.store.watch_first_lease());
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
@@ -76,7 +75,10 @@ impl Reconciler for Leases {
                 *self.next_checkpoint.lock() = self.begun.elapsed() + CHECKPOINT_INTERVAL;
             }
         }
-        Ok(Requeue::After(if leases.is_empty() { IDLE_TICK } else { TICK }))
+        Ok(match leases.is_empty() {
+            true => Requeue::OnChange,
+            false => Requeue::After(TICK),
+        })
     }
 }
 
@@ -125,8 +127,10 @@ mod tests {
         let store = testing::client();
         let mut leases = of(&store);
         let key = Key::new("", "");
-        assert_eq!(leases.reconcile(&key).await.unwrap(), Requeue::After(IDLE_TICK));
+        assert_eq!(leases.reconcile(&key).await.unwrap(), Requeue::OnChange);
+        let first_lease = store.store.watch_first_lease();
         let id = store.lease_grant(0, 60, DEADLINE).await.unwrap();
+        assert!(first_lease.has_changed().unwrap());
         let put = Op::Put {
             key: Bytes::from_static(b"k"),
             value: Bytes::from_static(b"v"),

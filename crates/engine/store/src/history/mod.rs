@@ -40,6 +40,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(20);
 const QUEUE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum time for which an unresponsive disk delays a restore or shutdown.
 const DISK_WAIT: Duration = Duration::from_secs(10);
+/// Size from which the write buffers are flushed to free their memory.
+const RELEASED_BYTES_MIN: u64 = 512 * 1024;
 /// Floor value that marks the history as unavailable.
 const UNAVAILABLE: u64 = u64::MAX;
 
@@ -94,6 +96,7 @@ enum Job {
     Mark { revision: u64, hash: SnapshotHash },
     Compact(Compaction),
     Defragment,
+    ReleaseBuffers,
 }
 
 impl Job {
@@ -102,7 +105,7 @@ impl Job {
         match self {
             Self::Mark { revision, .. } => *revision,
             Self::Compact(compaction) => compaction.revision,
-            Self::Defragment => 0,
+            Self::Defragment | Self::ReleaseBuffers => 0,
         }
     }
 }
@@ -338,6 +341,15 @@ impl History {
             queue.jobs.push_back(Job::Defragment);
         }
         self.shared.queued.notify_one();
+    }
+
+    /// Flushes the write buffers in the background, unless they are too small to be worth a write.
+    pub(crate) fn release_buffers(&self) {
+        let disk = self.shared.disk.read().clone();
+        if disk.is_some_and(|disk| disk.db.write_buffer_size() >= RELEASED_BYTES_MIN) {
+            self.shared.queue.lock().jobs.push_back(Job::ReleaseBuffers);
+            self.shared.queued.notify_one();
+        }
     }
 
     /// Blocks until everything queued is written to disk. Returns false on timeout.
@@ -640,7 +652,8 @@ impl Shared {
                 Ok(true)
             }
             // The next compaction covers the skipped work.
-            Some(Job::Compact(_) | Job::Defragment) if stopping => Ok(true),
+            Some(Job::Compact(_) | Job::Defragment | Job::ReleaseBuffers) if stopping => Ok(true),
+            Some(Job::ReleaseBuffers) => self.write_during(&disk, || disk.flush()).map(|()| true),
             Some(Job::Defragment) => {
                 disk.flush()?;
                 self.write_during(&disk, || disk.merge())?;

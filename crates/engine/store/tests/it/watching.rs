@@ -55,6 +55,31 @@ async fn watcher_sees_a_batch_of_entries_only_after_it_is_applied() {
 }
 
 #[tokio::test]
+async fn released_memory_costs_no_watcher_an_event() {
+    let dir = tempfile::tempdir().unwrap();
+    for (options, shrinks) in [
+        (StoreOptions::with_history(dir.path()), true),
+        (StoreOptions::default(), false),
+    ] {
+        let store = Store::open(options);
+        for index in 1..=200 {
+            apply(&store, index, &put("k", vec![7; 4096]));
+        }
+        assert!(store.wait_for_history(60 * SECOND));
+        store.release_memory();
+        assert!(store.wait_for_history(60 * SECOND));
+        assert_eq!(store.stats().ring_events < 200, shrinks);
+        let mut watcher = store.watch(KeyRange::key("k"), 1).unwrap();
+        let mut revisions = Vec::new();
+        while watcher.position() < 201 {
+            let events = watcher.next().await.unwrap().events;
+            revisions.extend(events.iter().map(|event| event.mod_revision));
+        }
+        assert_eq!(revisions, Vec::from_iter(2..=201));
+    }
+}
+
+#[tokio::test]
 async fn write_wakes_a_waiting_watcher() {
     let store = Store::open(StoreOptions::default());
     for range in [KeyRange::key("k"), KeyRange::all()] {
