@@ -300,6 +300,11 @@ impl Log {
         self.0.shared.memory.lock().is_cached(index)
     }
 
+    /// Frees the cache except for its newest entries. Later reads of the others go to the segments.
+    pub fn release_cache(&self) {
+        self.0.shared.memory.lock().release_cache();
+    }
+
     /// Returns the log's entries in `range`, in order and without gaps. Indexes outside the log are skipped. The result
     /// stops before exceeding `max_bytes`, but always includes the first entry. Concurrent appends, truncations and
     /// purges do not affect the result.

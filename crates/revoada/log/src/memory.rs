@@ -229,7 +229,18 @@ impl MemoryState {
 
     /// Evicts the oldest cached entries down to the size limit. Entries that are not yet durable are never evicted.
     pub(crate) fn evict(&mut self) {
-        while self.cache_bytes > self.cache_bytes_max {
+        self.evict_to(self.cache_bytes_max, 0);
+    }
+
+    /// Evicts all but the newest entries. Raft reads the last one again, which must not wait for a disk.
+    pub(crate) fn release_cache(&mut self) {
+        const KEPT_BYTES: usize = 256 << 10;
+        self.evict_to(KEPT_BYTES, 1);
+        self.cache.shrink_to_fit();
+    }
+
+    fn evict_to(&mut self, bytes_max: usize, entries_min: usize) {
+        while self.cache_bytes > bytes_max && self.cache.len() > entries_min {
             let oldest = self.slots.len() - self.cache.len();
             if self.slots.get(oldest).is_none_or(|slot| slot.segment().is_none()) {
                 break;

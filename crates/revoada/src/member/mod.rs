@@ -368,6 +368,13 @@ impl Member {
         Arc::clone(&self.shared.options.entropy)
     }
 
+    /// Frees the log entries that a burst of writes has left in memory.
+    pub fn release_memory(&self) {
+        if let Some(replica) = self.shared.running() {
+            replica.release_log_cache();
+        }
+    }
+
     /// Returns this member's secret key.
     pub fn key(&self) -> &SecretKey {
         &self.shared.options.key

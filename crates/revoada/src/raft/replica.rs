@@ -263,6 +263,11 @@ impl Replica {
         self.store.log().is_full()
     }
 
+    /// See [`revoada_log::Log::release_cache`].
+    pub(crate) fn release_log_cache(&self) {
+        self.store.log().release_cache();
+    }
+
     /// See [`revoada_log::Log::unfinished_write`].
     pub(crate) fn unfinished_write(&self) -> Option<u64> {
         self.store.log().unfinished_write()

@@ -214,6 +214,22 @@ fn invalid_operations_are_rejected_and_change_nothing() {
 }
 
 #[test]
+fn released_cache_keeps_the_last_entry_and_loses_none() {
+    let disk = FaultDisk::new();
+    let options = LogOptions {
+        cache_bytes: 16 << 20,
+        ..inline()
+    };
+    let log = Log::open(disk.arc(), dir(), options).unwrap();
+    let entries = Vec::from_iter((1..=3).map(|index| entry(index, 0, 300 << 10)));
+    sync(|done| log.append(entries.clone(), done)).unwrap();
+    assert!(log.is_cached(1));
+    log.release_cache();
+    assert_eq!([1, 2, 3].map(|index| log.is_cached(index)), [false, false, true]);
+    assert!(log.read(1..4, usize::MAX).unwrap() == entries);
+}
+
+#[test]
 fn read_respects_the_byte_limit_but_returns_at_least_one_entry() {
     let disk = FaultDisk::new();
     let log = Log::open(disk.arc(), dir(), inline()).unwrap();
