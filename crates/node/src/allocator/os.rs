@@ -3,8 +3,11 @@
 #![allow(unsafe_code, reason = "each call has a SAFETY comment")]
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::io;
 
 use mimalloc::MiMalloc;
+
+use super::code_pages::CleanPages;
 
 /// Size above which the kernel zeroes a block, page by page on first use. mimalloc would write to all of it, although
 /// a QUIC endpoint uses little of its 3 MB receive buffer.
@@ -18,7 +21,18 @@ unsafe extern "C" {
 }
 
 pub(super) fn collect() {
-    mi_collect(false);
+    mi_collect(true);
+}
+
+/// Removes pages from the page tables.
+pub(super) fn discard(pages: &CleanPages) -> io::Result<()> {
+    let addresses = pages.addresses();
+    let start = std::ptr::without_provenance_mut(addresses.start);
+    // SAFETY: the pages equal their file's, so the next access maps the same bytes.
+    match unsafe { libc::madvise(start, addresses.len(), libc::MADV_DONTNEED) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
 }
 
 /// The global allocator of the `engenho` binary.

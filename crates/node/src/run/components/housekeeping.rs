@@ -1,4 +1,5 @@
-//! Upkeep of the data directory: the peers' addresses and host names, the reserve of disk space, and the files for `install`.
+//! Upkeep of the memory and the data directory: the peers' addresses and host names, the reserve of disk space, and the
+//! files for `install`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use engenho_install::{install_guard, join_wait};
 use revoada_mesh::QuicMesh;
 
 use super::Context;
+use crate::allocator::release_after_load;
 use crate::run::startup::ADDRESS_BOOK;
 
 /// Starts the tasks.
@@ -28,6 +30,15 @@ pub(crate) fn start(cx: &Context<'_>, mesh: Arc<QuicMesh>) {
     let address_book = remember_peers(mesh, cx.data_dir.join(ADDRESS_BOOK), cx.ending.clone());
     cx.member.supervise("peer addresses", address_book);
     cx.supervise("disk reserve", cx.data_dir.keep_reserve());
+    let stores = Arc::clone(&cx.stores);
+    let member = cx.member.clone();
+    let release_caches = move || {
+        member.release_memory();
+        if let Some(store) = stores.current() {
+            store.release_memory();
+        }
+    };
+    cx.supervise("memory release", Box::pin(release_after_load(release_caches)));
     cx.supervise("service ordering", engenho_install::order_own_service());
     join_wait::clear(cx.data_dir.path());
     if install_guard::is_installed(cx.data_dir.path(), cx.settings.started.effective.file.as_deref()) {
