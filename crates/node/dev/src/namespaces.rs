@@ -138,6 +138,8 @@ pub(crate) fn enter(hostname: &str, volumes: &Path) -> io::Result<PathBuf> {
     let netns = unshare_all(hostname)?;
     std::fs::create_dir_all(volumes)?;
     mount(Some(volumes), VOLUMES, NONE, MsFlags::MS_BIND, NONE)?;
+    // CSI drivers need Bidirectional propagation. The mounts stay slaves of the host's, so nothing propagates there.
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SHARED, NONE)?;
     Ok(netns)
 }
 

@@ -114,7 +114,8 @@ async fn change_and_reset_a_cluster_with_pods(archive: &Path) -> Result<()> {
         "nodeSelector": {"kubernetes.io/hostname": "n2"},
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
         "containers": [{"name": "a", "image": images::SERVER, "imagePullPolicy": "Never",
-            "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
+            "securityContext": {"privileged": true},
+            "volumeMounts": [{"name": "data", "mountPath": "/data", "mountPropagation": "Bidirectional"}]}],
     }});
     api()?.post(PODS, &pod).await?.want(201)?;
     let first = until_running(&api()?, "a").await?;
