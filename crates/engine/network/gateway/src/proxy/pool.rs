@@ -186,6 +186,9 @@ impl Lease {
             .is_none_or(|upload| upload.has_ended.load(Ordering::Relaxed));
         if is_sent && self.sender.is_reusable(&self.pool.waker) {
             let mut idle = self.pool.idle.lock();
+            if idle.is_empty() {
+                self.pool.has_first.notify_one();
+            }
             let idle = idle.entry(self.key).or_default();
             if idle.len() < IDLE_PER_ENDPOINT_MAX {
                 idle.push((self.sender, self.link, Instant::now()));
@@ -216,6 +219,8 @@ pub(crate) struct Pool {
     pub links: Links,
     idle: Mutex<HashMap<PoolKey, Vec<(Sender, Arc<Link>, Instant)>>>,
     shared: Mutex<HashMap<PoolKey, Vec<Multiplexed>>>,
+    /// Notified when `idle` or `shared` may have been empty, and gains a connection.
+    has_first: Notify,
     closed: Arc<Closed>,
     /// The waker of `closed`.
     waker: Waker,
@@ -235,6 +240,7 @@ impl Pool {
             links: Links::default(),
             idle: Mutex::default(),
             shared: Mutex::default(),
+            has_first: Notify::new(),
             waker: Arc::clone(&closed).into(),
             closed,
         }
@@ -275,6 +281,7 @@ impl Pool {
                 streams: Arc::clone(streams),
                 used: Instant::now(),
             });
+            self.has_first.notify_one();
         }
         Ok(self.lend(key, sender, link, false))
     }
@@ -320,6 +327,9 @@ impl Pool {
     /// Closes unused connections. Never returns.
     pub(crate) async fn close_idle(self: Arc<Self>) {
         loop {
+            while self.idle.lock().is_empty() && self.shared.lock().is_empty() {
+                self.has_first.notified().await;
+            }
             if tokio::time::timeout(IDLE_MAX, self.closed.0.notified()).await.is_ok() {
                 tokio::time::sleep(SWEEP_PAUSE).await;
             }
@@ -355,8 +365,10 @@ mod tests {
             is_reused: false,
             upload: None,
         };
-        lease.release();
         tokio::spawn(pool.close_idle());
+        // The sweeper has gone to sleep on an empty pool.
+        tokio::time::sleep(IDLE_MAX / 2).await;
+        lease.release();
         let started = tokio::time::Instant::now();
         far.shutdown().await.unwrap();
         far.read_to_end(&mut Vec::new()).await.unwrap();
