@@ -58,7 +58,6 @@ pub use corefile::review_coredns;
 pub use stand_in::StandIn;
 pub use stats::{Counters, DnsStats};
 
-use host_servers::HostServers;
 use server::Handler;
 use upstream::Upstream;
 use zone::Zone;
@@ -202,17 +201,12 @@ impl Dns {
                 // The settings may keep names from the host's resolvers, and a reboot clears their file.
                 corefile.close();
             }
-            let host = HostServers::new(
-                options.upstreams.clone(),
-                options.resolv_conf.clone(),
-                addresses.clone(),
-            );
             let shared = Arc::new(Shared {
                 zone: RwLock::new(zone),
                 changed: Notify::new(),
                 nodes: RwLock::default(),
                 settings_revision: AtomicU64::new(0),
-                upstream: Upstream::new(counters.clone(), &addresses, host, corefile),
+                upstream: Upstream::new(counters.clone(), &addresses, corefile),
                 findings: Arc::clone(&options.findings),
                 counters,
             });
@@ -226,7 +220,7 @@ impl Dns {
                 threads.push(started.map_err(|source| DnsError::Listen { address, source })?);
                 listeners.push(tcp);
             }
-            let serving = run(options, shared.clone(), threads, listeners);
+            let serving = run(options, addresses.clone(), shared.clone(), threads, listeners);
             let task = task::critical("DNS server", serving).spawn();
             Ok(Self {
                 shared,
@@ -263,10 +257,18 @@ async fn listen(address: SocketAddr) -> io::Result<(SocketAddr, UdpSocket, TcpLi
     Ok((address, UdpSocket::bind(address)?, tcp))
 }
 
-async fn run(options: DnsSetup, shared: Arc<Shared>, threads: Vec<udp::Listener>, listeners: Vec<TcpListener>) {
+async fn run(
+    options: DnsSetup,
+    addresses: Vec<SocketAddr>,
+    shared: Arc<Shared>,
+    threads: Vec<udp::Listener>,
+    listeners: Vec<TcpListener>,
+) {
     let DnsSetup {
         client,
         memory,
+        upstreams,
+        resolv_conf,
         slice_amendment,
         events,
         stop,
@@ -286,8 +288,7 @@ async fn run(options: DnsSetup, shared: Arc<Shared>, threads: Vec<udp::Listener>
     let following = async {
         tokio::join!(
             join_all(conversations),
-            // Logs the host's servers at startup.
-            shared.upstream.host_resolver(),
+            shared.upstream.follow_host(&upstreams, &resolv_conf, &addresses),
             Box::pin(shared.upstream.report_faults(&shared.findings)),
         )
     };

@@ -1,6 +1,7 @@
 //! Caching DNS forwarder for names outside the cluster domain.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,12 +17,12 @@ use hickory_server::resolver::config::{
 };
 use hickory_server::resolver::{Resolver, ResponseCache, TtlConfig};
 use parking_lot::RwLock;
-use tokio::sync::{Mutex, Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore};
 
 use crate::connector::Connector;
 use crate::corefile::{Corefile, Forward, Target};
 use crate::custom::Custom;
-use crate::host_servers::HostServers;
+use crate::host_servers::{self, HostServers};
 use crate::reply::{Reply, Source};
 use crate::stats::{Counters, count};
 use crate::zone::dashed;
@@ -41,8 +42,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
 
 pub(crate) struct Upstream {
-    /// The host's servers, and their resolver.
-    host: Mutex<(HostServers, Option<Resolver<Connector>>)>,
+    host: HostServers<Resolver<Connector>>,
     routing: RwLock<Arc<Routing>>,
     /// This server's own addresses, which it never forwards to.
     own: Vec<IpAddr>,
@@ -117,10 +117,10 @@ impl Routing {
 }
 
 impl Upstream {
-    pub(crate) fn new(counters: Arc<Counters>, own: &[SocketAddr], host: HostServers, corefile: Corefile) -> Self {
+    pub(crate) fn new(counters: Arc<Counters>, own: &[SocketAddr], corefile: Corefile) -> Self {
         let own = Vec::from_iter(own.iter().map(SocketAddr::ip));
         Self {
-            host: Mutex::new((host, None)),
+            host: HostServers::new(),
             routing: RwLock::new(Arc::new(Routing::new(corefile, Custom::default(), &own))),
             loop_label: format!("engenho-loop-{}", own.first().copied().map(dashed).unwrap_or_default()),
             own,
@@ -133,13 +133,11 @@ impl Upstream {
         Arc::clone(&self.routing.read())
     }
 
-    /// Returns the resolver of the host's current servers. The caches outlast a change of them.
-    pub(crate) async fn host_resolver(&self) -> Option<Resolver<Connector>> {
-        let (servers, current) = &mut *self.host.lock().await;
-        if let Some(servers) = servers.changed().await {
-            *current = resolver(servers, false, Connector::default());
-        }
-        current.clone()
+    /// Uses the `fixed` servers, or else tracks those in `resolv_conf`. The caches outlast a change. Never returns.
+    pub(crate) async fn follow_host(&self, fixed: &[SocketAddr], resolv_conf: &Path, own: &[SocketAddr]) {
+        let read = || host_servers::read(fixed, resolv_conf, own);
+        let connect = |servers: &[SocketAddr]| resolver(servers, false, Connector::default());
+        self.host.follow(read, connect).await;
     }
 
     async fn lookup(
@@ -150,7 +148,7 @@ impl Upstream {
         kind: RecordType,
     ) -> Result<Message, NetError> {
         match routing.corefile.forwards[index].target {
-            Target::Host => lookup(self.host_resolver().await.as_slice(), name, kind).await,
+            Target::Host => lookup(self.host.resolver().await.as_slice(), name, kind).await,
             _ => lookup(&routing.forwarders[index].resolvers, name, kind).await,
         }
     }

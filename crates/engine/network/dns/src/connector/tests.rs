@@ -82,8 +82,7 @@ async fn forwarder(options: &str) -> (Upstream, Arc<AtomicUsize>) {
     let forward = &mut corefile.forwards[0];
     forward.target = Target::Servers(vec![address]);
     forward.tls.as_mut().unwrap().servers[0].0 = address;
-    let host = crate::HostServers::new(Vec::new(), "/nowhere".into(), Vec::new());
-    (Upstream::new(Arc::default(), &[], host, corefile), connections)
+    (Upstream::new(Arc::default(), &[], corefile), connections)
 }
 
 async fn ask(upstream: &Upstream, number: usize) -> ResponseCode {
