@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
 use engenho_client::{Selector, Watch};
 use foundation::sync::run_blocking;
@@ -11,16 +11,13 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::state::{Change, Policies};
+use super::state::{Change, LOST_POD_WAIT, Policies};
 use crate::desired::Owner;
 use crate::events::{self, Warning};
 use crate::stats::SharedStats;
 use crate::syncer::TableSyncer;
 use crate::ticker::{ResyncTicker, Wakeup};
 use crate::watch::Source;
-
-/// Interval between checks of the IPs that were assigned to pods which the watch has not delivered.
-const LOST_POD_CHECK: Duration = Duration::from_secs(5);
 
 /// Field selector for the pods whose IPs are subject to NetworkPolicies.
 const PODS: &str = "spec.hostNetwork=false,status.phase!=Succeeded,status.phase!=Failed";
@@ -76,7 +73,7 @@ pub(crate) async fn run(
         watches.follow(worker.policies.watch_generation());
         // The table is not synced before the initial lists complete.
         ticker.check_in(worker.syncer.check_in().filter(|_| worker.policies.is_complete()));
-        ticker.check_in(worker.policies.has_lost_pods().then_some(LOST_POD_CHECK));
+        ticker.check_in(worker.policies.has_lost_pods().then_some(LOST_POD_WAIT));
     }
 }
 
@@ -125,7 +122,7 @@ impl Worker {
     fn work(&mut self, wakeup: Wakeup<Message>) {
         let check = matches!(wakeup, Wakeup::Resync);
         if check {
-            self.policies.check();
+            self.policies.check(Instant::now());
         }
         if matches!(wakeup, Wakeup::Drift) {
             self.syncer.suspect_drift();

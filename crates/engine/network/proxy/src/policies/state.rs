@@ -8,6 +8,7 @@ use std::mem::take;
 use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use engenho_apimachinery::selector::Labels;
 use engenho_nft::{Name, Version};
@@ -20,6 +21,9 @@ use super::plan::{self, Excess, MEMBERS_MAX};
 use crate::desired::{DesiredState, Owner};
 use crate::events::Warning;
 use crate::watch::Update;
+
+/// Time for which the IPs of a pod are kept while the watch has not delivered it.
+pub(crate) const LOST_POD_WAIT: Duration = Duration::from_secs(5);
 
 /// A change to the cache. Pod, Namespace and host updates carry the generation of the watch that produced them.
 #[derive(Debug)]
@@ -38,8 +42,8 @@ struct AssignedIps {
     addresses: Box<[IpAddr]>,
     /// True if the IPs belong to the next pod of this name, because the current one is terminating.
     next: bool,
-    /// True if the pod did not exist at the last resync.
-    lost: bool,
+    /// The first of the consecutive resyncs at which the pod did not exist.
+    lost_since: Option<Instant>,
 }
 
 /// A peer group, with the number of namespaces whose rules reference it.
@@ -228,7 +232,7 @@ impl Policies {
         let assigned = AssignedIps {
             addresses: addresses.into(),
             next: present.as_ref().is_some_and(|pod| pod.terminating),
-            lost: false,
+            lost_since: None,
         };
         let next = assigned.next;
         self.assigned.insert(name, assigned);
@@ -400,12 +404,12 @@ impl Policies {
         self.assigned.keys().any(|name| !self.pods.contains_key(name))
     }
 
-    /// Drops assigned IPs of pods that never appeared. Call it at each resync.
-    pub(crate) fn check(&mut self) {
+    /// Drops assigned IPs of pods that have been missing for [`LOST_POD_WAIT`].
+    pub(crate) fn check(&mut self, now: Instant) {
         let pods = &self.pods;
         self.assigned.retain(|name, assigned| {
-            let lost = !pods.contains_key(name);
-            !(std::mem::replace(&mut assigned.lost, lost) && lost)
+            assigned.lost_since = (!pods.contains_key(name)).then(|| assigned.lost_since.unwrap_or(now));
+            assigned.lost_since.is_none_or(|since| now < since + LOST_POD_WAIT)
         });
     }
 

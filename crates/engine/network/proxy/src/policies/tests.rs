@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::state::{Change, Policies};
+use super::state::{Change, LOST_POD_WAIT, Policies};
 use crate::desired::DesiredState;
 use crate::model::{Lost, Model, Packet};
 use crate::watch::{CompactObject, Update};
@@ -357,14 +357,18 @@ fn pods_are_isolated_before_they_start() {
 
 #[test]
 fn assigned_ips_of_pods_that_never_appear_expire() {
-    let mut fixture = Fixture::new(&[policy("a", "deny", json!({}), json!({}))]);
-    fixture.apply(Change::AssignedIps("a/p9".into(), vec!["10.1.0.9".parse().unwrap()]));
-    fixture.policies.check();
-    fixture.policies.check();
-    let mut late = pod("a", 9, json!({}), 80);
-    late["status"] = json!({});
-    fixture.put(&late);
-    assert!(fixture.passes("10.1.0.4", "10.1.0.9:80", Protocol::Tcp));
+    for (waited, is_expired) in [(LOST_POD_WAIT / 2, false), (LOST_POD_WAIT, true)] {
+        let mut fixture = Fixture::new(&[policy("a", "deny", json!({}), json!({}))]);
+        fixture.apply(Change::AssignedIps("a/p9".into(), vec!["10.1.0.9".parse().unwrap()]));
+        let start = std::time::Instant::now();
+        for now in [start, start, start + waited] {
+            fixture.policies.check(now);
+        }
+        let mut late = pod("a", 9, json!({}), 80);
+        late["status"] = json!({});
+        fixture.put(&late);
+        assert_eq!(fixture.passes("10.1.0.4", "10.1.0.9:80", Protocol::Tcp), is_expired);
+    }
 }
 
 #[test]

@@ -30,10 +30,11 @@ impl Cleanup {
         if !self.is_due(is_needed, Instant::now()) {
             return 0;
         }
-        if let Err(error) = delete_unanswered_connections(services, syncer) {
-            tracing::warn!(%error, "failed to delete conntrack entries of unanswered connections to Services");
+        match delete_unanswered_connections(services, syncer) {
+            Ok(()) => syncer.grown.clear(),
+            // The next sync tries the new frontends again.
+            Err(error) => tracing::warn!(%error, "failed to delete conntrack entries of unanswered connections"),
         }
-        syncer.grown.clear();
         // The entries expire within minutes.
         delete_stale_flows(services, syncer)
             .inspect_err(|error| tracing::warn!(%error, "failed to delete UDP conntrack entries of removed endpoints"))
