@@ -253,7 +253,6 @@ impl Gossip {
         members: Vec<MemberId>,
     ) -> Result<Self, GossipError> {
         transport.set_members(members.iter().copied());
-        transport.directory().allow_random_rounds(false);
         let running = ChitchatInstance {
             handle: spawn(me, cluster, generation, &transport, &members).await?,
             generation,
@@ -306,9 +305,14 @@ impl Gossip {
         at.duration_since(self.started).as_millis() as u64
     }
 
-    /// Completes when the leader's round or a peer's new values have arrived since the round at `last_round`.
-    pub(crate) async fn prompted(&self, last_round: Instant) {
-        self.transport.directory().prompted().await;
+    /// Completes when the leader's round, a peer's new values or the report of a closed port have arrived since the round
+    /// at `last_round`.
+    pub(crate) async fn prompted(&self, last_round: Instant, mesh: &dyn Mesh) {
+        tokio::select! {
+            biased;
+            () = self.transport.directory().prompted() => {}
+            () = mesh.port_closed() => {}
+        }
         if last_round.elapsed() < PROMPT_GAP {
             tokio::time::sleep_until(last_round + PROMPT_GAP).await;
         }
@@ -423,8 +427,8 @@ impl Gossip {
     }
 
     /// Polls the failure detector, and publishes new peer states if anything changed. Claims of nodes and witnesses
-    /// about consensus are ignored.
-    pub async fn refresh(&self, membership: &MembershipView, mesh: &dyn Mesh) {
+    /// about consensus are ignored. Returns the next time at which a closed port begins to count as a crash.
+    pub async fn refresh(&self, membership: &MembershipView, mesh: &dyn Mesh) -> Option<Instant> {
         let (admitted, needs_signature) = (membership.chain().admitted(), !membership.chain().nodes().is_empty());
         let decode = |chitchat: &mut chitchat::Chitchat| {
             let mut decoder = self.decoder.lock();
@@ -440,12 +444,9 @@ impl Gossip {
         let arrived_ms = arrived.map_or(now_ms, |at| self.ms_of(at).min(now_ms));
         let mut detectors = self.detectors.lock();
         detectors.retain(|id, _| admitted.contains_key(id));
-        let crashes: BTreeMap<MemberId, u64> = admitted
-            .keys()
-            .filter_map(|id| Some((*id, mesh.crashed_at(*id)?)))
-            .filter(|(_, at)| at.elapsed() >= CLOSED_PORT_AFTER)
-            .map(|(id, at)| (id, self.ms_of(at)))
-            .collect();
+        let closed_ports = admitted.keys().filter_map(|id| Some((*id, mesh.crashed_at(*id)?)));
+        let (crashes, recent): (BTreeMap<_, _>, _) =
+            closed_ports.partition(|(_, at)| at.elapsed() >= CLOSED_PORT_AFTER);
         self.peer_states.send_if_modified(|peer_states| {
             let peer_states = Arc::make_mut(peer_states);
             let before = peer_states.len();
@@ -465,9 +466,12 @@ impl Gossip {
                 let limit_ms = suspect_after_ms(admitted.len(), is_replica && membership.config().contains(id));
                 let is_stale = now_ms.saturating_sub(peer_state.heartbeat_ms) > limit_ms;
                 let result = self.detect(*id, state, detector.is_live(now_ms, limit_ms), is_stale);
-                let crashed_ms = crashes.get(id).filter(|at| peer_state.heartbeat_ms <= *at + RELAY_MS);
+                let crashed_ms = crashes
+                    .get(id)
+                    .map(|at| self.ms_of(*at))
+                    .filter(|at| peer_state.heartbeat_ms <= *at + RELAY_MS);
                 let liveness = match crashed_ms {
-                    Some(crashed_ms) => next_liveness(peer_state.liveness, DetectorResult::Dead, *crashed_ms),
+                    Some(crashed_ms) => next_liveness(peer_state.liveness, DetectorResult::Dead, crashed_ms),
                     None => next_liveness(peer_state.liveness, result, now_ms),
                 };
                 let values = state.map_or(&unknown, |state| &state.values);
@@ -488,6 +492,7 @@ impl Gossip {
             }
             is_modified
         });
+        recent.into_values().min().map(|at| at + CLOSED_PORT_AFTER)
     }
 
     /// Combines the detector's verdict on a member with the age of its heartbeat.

@@ -58,8 +58,8 @@ pub struct GossipArrivals {
 #[derive(Debug, Default)]
 pub struct GossipDirectory {
     members: RwLock<BTreeMap<Ipv6Addr, MemberId>>,
-    /// `None` allows every round.
-    allowed: Mutex<Option<BTreeSet<MemberId>>>,
+    /// The peers with which chitchat may start one round.
+    allowed: Mutex<BTreeSet<MemberId>>,
     followed: Mutex<Option<MemberId>>,
     arrivals: Mutex<GossipArrivals>,
     prompt: Notify,
@@ -94,21 +94,13 @@ impl GossipDirectory {
         is_push || (followed.is_some() && matches!(message, ChitchatMessage::Ack { .. }))
     }
 
-    /// Sets whether chitchat may start a round with any member, which is the default.
-    pub fn allow_random_rounds(&self, allow: bool) {
-        let mut allowed = self.allowed.lock();
-        *allowed = (!allow).then(|| allowed.take().unwrap_or_default());
-    }
-
-    /// Allows one round with `peer`, even if random rounds are not.
+    /// Allows one round with `peer`. All others that chitchat starts are dropped.
     pub fn allow_round(&self, peer: MemberId) {
-        if let Some(allowed) = &mut *self.allowed.lock() {
-            allowed.insert(peer);
-        }
+        self.allowed.lock().insert(peer);
     }
 
     fn start_round(&self, peer: MemberId) -> bool {
-        self.allowed.lock().as_mut().is_none_or(|allowed| allowed.remove(&peer))
+        self.allowed.lock().remove(&peer)
     }
 
     /// Replaces the set of admitted members. Gossip is sent only to these.
@@ -277,12 +269,9 @@ mod tests {
     }
 
     #[test]
-    fn without_random_rounds_each_allowed_round_starts_once() {
+    fn each_allowed_round_starts_once() {
         let (directory, a, b) = (GossipDirectory::default(), MemberId([1; 32]), MemberId([2; 32]));
-        assert!(directory.start_round(b));
-        directory.allow_random_rounds(false);
         directory.allow_round(a);
-        directory.allow_random_rounds(false);
         assert_eq!([b, a, a].map(|peer| directory.start_round(peer)), [false, true, false]);
     }
 

@@ -131,6 +131,11 @@ pub trait Mesh: Send + Sync + 'static {
     /// Sends a datagram to `peer`, so that [`Mesh::crashed_at`] is current one round trip later.
     fn probe(&self, _peer: MemberId) {}
 
+    /// Completes when [`Mesh::crashed_at`] may have a new report. It supports one caller. Cancel-safe.
+    async fn port_closed(&self) {
+        std::future::pending().await
+    }
+
     /// Returns the time since which the peer's host has reported its port as closed, unless the peer announced a
     /// shutdown. This is an unauthenticated hint: it may speed up a decision that would also be safe without it.
     fn crashed_at(&self, _peer: MemberId) -> Option<Instant> {

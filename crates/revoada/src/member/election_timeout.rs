@@ -105,7 +105,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let (mut near, mut has_warned) = (Instant::now(), false);
     loop {
         tokio::select! {
-            () = shared.rounds.or_sooner(shared.tick(TICK)) => {}
+            () = shared.rounds.round_or(shared.tick(TICK)) => {}
             () = shared.stop.cancelled() => return,
         }
         let Some(replica) = shared.running().filter(|replica| !replica.is_disk_full()) else {

@@ -70,7 +70,7 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
 /// Completes once others lead a later term that this replica cannot store. Raft reports a term only when it is durable.
 async fn deposed(shared: &Shared, epoch: u64, term: u64) {
     loop {
-        shared.rounds.or_sooner(shared.tick(TICK)).await;
+        shared.rounds.round_or(shared.tick(TICK)).await;
         let is_later = |(id, state): (&MemberId, &crate::PeerState)| {
             let heartbeat = &state.heartbeat;
             heartbeat.epoch == epoch && heartbeat.term > term && heartbeat.leader.is_some() && shared.is_trusted(id)
@@ -143,7 +143,7 @@ async fn lead(shared: &Arc<Shared>, replica: &Arc<Replica>, term: u64) {
     view_changes.mark_changed();
     loop {
         tokio::select! {
-            () = shared.rounds.or_sooner(shared.tick(TICK)) => {}
+            () = shared.rounds.round_or(shared.tick(TICK)) => {}
             Ok(()) = view_changes.changed() => {}
             Ok(()) = peer_states.changed() => {}
             changed = server_state.changed() => if changed.is_err() { return },

@@ -58,7 +58,7 @@ impl Rounds {
 
     /// Waits for `timer`. While the cluster is quiet, waits for the next second's round or the end of the quiet instead.
     /// Rounds end with the member, so the caller must also wait for its stop.
-    pub(super) async fn or_sooner(&self, timer: Sleep) {
+    pub(super) async fn round_or(&self, timer: Sleep) {
         let due = self.due.notified();
         match self.is_gossip_calm.load(Ordering::SeqCst) && self.is_raft_calm.load(Ordering::SeqCst) {
             true => due.await,
@@ -118,7 +118,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn check_follows_the_rounds_until_there_is_trouble() {
         let rounds = Rounds::new();
-        let wait = async || rounds.or_sooner(sleep(Duration::from_millis(300))).await;
+        let wait = async || rounds.round_or(sleep(Duration::from_millis(300))).await;
         let expected = [1_200, 2_000, 3_200, 4_000, 4_500, 4_800, 5_100];
         assert_eq!(ends(&rounds, 4_500, wait).await, expected);
     }

@@ -256,7 +256,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep_until(due) => {}
-            () = shared.gossip.prompted(last_round) => {}
+            () = shared.gossip.prompted(last_round, &*shared.mesh) => {}
             Ok(()) = phase.changed() => {}
             Ok(()) = announcement.changed() => {}
             Ok(()) = api_ready.changed() => {}
@@ -269,13 +269,14 @@ async fn gossip_loop(shared: Arc<Shared>) {
         let signer = revoada_core::format::records_access(membership.state().level()).then_some(&shared.options.key);
         shared.examine(&membership);
         shared.gossip.publish(&announced, &shared.heartbeat(), signer).await;
-        shared.gossip.refresh(&membership, &*shared.mesh).await;
+        let crash_due = shared.gossip.refresh(&membership, &*shared.mesh).await;
         shared.judge(&membership);
         let next = shared.gossip.run_round(&membership).await;
         due = match next.awaits_push {
             true => Instant::now() + next.pause,
             false => shared.tick(next.pause).deadline(),
         };
+        due = due.min(crash_due.unwrap_or(due));
         shared.mesh.keep_alive();
         let is_settled = membership.state().in_flight().is_none() && !shared.is_recovering();
         shared
@@ -640,7 +641,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
                 return;
             },
             changed = applied.changed(), if opening => if changed.is_err() { return },
-            () = shared.rounds.or_sooner(shared.tick(look)) => {}
+            () = shared.rounds.round_or(shared.tick(look)) => {}
             () = shared.stop.cancelled() => return,
         }
     }

@@ -70,7 +70,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         tokio::select! {
             () = shared.stop.cancelled() => return,
             () = tokio::time::sleep(pause), if is_needed => {}
-            () = shared.rounds.or_sooner(tokio::time::sleep(pause)), if !is_needed => {}
+            () = shared.rounds.round_or(tokio::time::sleep(pause)), if !is_needed => {}
         }
         if !needs_peer(&shared) {
             clock_refused_by.clear();
@@ -285,7 +285,7 @@ async fn follow(shared: &Arc<Shared>, peer: MemberId) -> Result<(), FollowError>
                 let membership: MembershipView = open("membership view", &envelope).map_err(|error| answer(&error.to_string()))?;
                 shared.trust.accept(Arc::new(membership));
             }
-            () = shared.rounds.or_sooner(shared.tick(2 * PAUSE)) => {
+            () = shared.rounds.round_or(shared.tick(2 * PAUSE)) => {
                 if !may_last || is_current(&shared.gossip.peer_states().borrow(), &peer) {
                     current_at = Instant::now();
                 }

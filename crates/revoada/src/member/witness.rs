@@ -31,7 +31,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut views = shared.trust.watch();
     let work = async {
         while views.wait_for(|view| has_witness(view)).await.is_ok() {
-            shared.rounds.or_sooner(shared.tick(TICK)).await;
+            shared.rounds.round_or(shared.tick(TICK)).await;
             let Some(replica) = shared.running() else { continue };
             if shared.is_restricted_witness() {
                 replica.retain_after(shared.applied_by_control_voters().saturating_sub(UNSYNCED_ENTRIES));

@@ -13,6 +13,7 @@ use revoada_core::MemberId;
 use revoada_core::view::RaftView;
 
 use super::error_text::describe;
+use super::idle_heartbeat::Beat;
 use super::replica::Replica;
 use super::state_machine::raft_view;
 use super::types::{Payload, TypeConfig};
@@ -218,7 +219,8 @@ impl Replica {
 
     /// Sends a heartbeat now, if this replica is the leader. The learners in `skipped` get it only if it has news.
     pub(crate) async fn trigger_heartbeat(&self, skipped: BTreeSet<MemberId>) -> Result<(), String> {
-        *self.network.skipped.lock() = skipped;
+        let last_index = self.status().last_log_index;
+        *self.network.beat.lock() = Beat { last_index, skipped };
         self.gate().call(self.raft.trigger().heartbeat()).await
     }
 

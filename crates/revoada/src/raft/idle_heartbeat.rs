@@ -1,12 +1,15 @@
 //! Heartbeats of an idle log, which travel as single packets instead of on the append stream.
 //!
-//! Only a request that the follower has just accepted is repeated that way. The follower checks it like any other and
-//! passes it to openraft, so terms, leases and votes behave the same. Anything but a prompt success returns to the stream.
+//! Only a request that the follower has just accepted is repeated that way, and only if it has the whole log. The follower
+//! checks it like any other and passes it to openraft, so terms, leases and votes behave the same.
+//! Anything but a prompt success returns to the stream.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
+use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -16,7 +19,7 @@ use crate::rpc::HeartbeatError;
 /// Time for which a follower gets only streamed heartbeats after one went unconfirmed.
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// A learner may miss a heartbeat only if it has confirmed one within this time.
+/// A learner may miss a heartbeat only if it has confirmed a packet within this time.
 const SKIP_WITHIN: Duration = Duration::from_millis(300);
 
 /// A heartbeat, with the values that a gRPC call has in its metadata.
@@ -36,40 +39,71 @@ fn content(request: &AppendEntriesRequest<TypeConfig>) -> Content {
     (request.vote, request.prev_log_id, request.leader_commit)
 }
 
+/// The leader's state at its current heartbeat.
+#[derive(Default)]
+pub(super) struct Beat {
+    pub last_index: Option<u64>,
+    /// The learners that need not get it.
+    pub skipped: BTreeSet<MemberId>,
+}
+
+/// The least that a follower needs of a heartbeat without news.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    /// It lacks entries. Packets must not keep a leader in office whose streams fail.
+    Stream,
+    Packet,
+    /// It is a learner, whose response counts for no quorum.
+    Nothing,
+}
+
+impl Beat {
+    pub(super) fn need(&self, peer: MemberId, request: &AppendEntriesRequest<TypeConfig>) -> Need {
+        if request.prev_log_id.map(|id| id.index) != self.last_index {
+            Need::Stream
+        } else if self.skipped.contains(&peer) {
+            Need::Nothing
+        } else {
+            Need::Packet
+        }
+    }
+}
+
 /// The heartbeat that one follower has accepted last.
 #[derive(Default)]
 pub(super) struct Repeater {
-    accepted: Option<(Content, Instant)>,
+    /// Its content, and the time of its confirmation if it was a packet. An older release confirms none, and expects
+    /// every heartbeat.
+    accepted: Option<(Content, Option<Instant>)>,
     paused_until: Option<Instant>,
 }
 
 impl Repeater {
-    /// Records that the follower has accepted `request`.
+    /// Records that the follower has accepted `request` on the stream.
     pub(super) fn accepted(&mut self, request: &AppendEntriesRequest<TypeConfig>) {
-        self.accepted = Some((content(request), Instant::now()));
+        self.accepted = Some((content(request), None));
     }
 
-    /// Runs `call` if `request` repeats the last heartbeat. Returns false if it must go on the stream. `may_skip` is for a
-    /// learner, whose response counts for no quorum. Cancel-safe.
+    /// Runs `call` if `request` repeats the last heartbeat. Returns false if it must go on the stream. Cancel-safe.
     pub(super) async fn repeat(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
-        may_skip: bool,
+        need: Need,
         call: impl Future<Output = Result<(), HeartbeatError>>,
     ) -> bool {
         let now = Instant::now();
         let Some((last, at)) = self.accepted.take().filter(|(last, _)| *last == content(request)) else {
             return false;
         };
-        if may_skip && now < at + SKIP_WITHIN {
+        if need == Need::Nothing && at.is_some_and(|at| now < at + SKIP_WITHIN) {
             self.accepted = Some((last, at));
             return true;
         }
-        if self.paused_until.is_some_and(|until| now < until) {
+        if need == Need::Stream || self.paused_until.is_some_and(|until| now < until) {
             return false;
         }
         match call.await {
-            Ok(()) => self.accepted(request),
+            Ok(()) => self.accepted = Some((last, Some(Instant::now()))),
             Err(HeartbeatError::Unconfirmed) => self.paused_until = Some(now + PAUSE),
             Err(HeartbeatError::Unsupported) => {}
         }
@@ -79,8 +113,6 @@ impl Repeater {
 
 #[cfg(test)]
 mod tests {
-    use revoada_core::MemberId;
-
     use super::*;
 
     fn request(term: u64, commit: u64) -> AppendEntriesRequest<TypeConfig> {
@@ -96,7 +128,7 @@ mod tests {
     async fn beat(
         repeater: &mut Repeater,
         request: AppendEntriesRequest<TypeConfig>,
-        may_skip: bool,
+        need: Need,
         response: Result<(), HeartbeatError>,
     ) -> &'static str {
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -105,7 +137,7 @@ mod tests {
             is_sent = true;
             response
         };
-        let is_repeated = repeater.repeat(&request, may_skip, call).await;
+        let is_repeated = repeater.repeat(&request, need, call).await;
         if !is_repeated {
             repeater.accepted(&request);
         }
@@ -120,25 +152,28 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_an_unchanged_heartbeat_leaves_the_stream() {
         let mut repeater = Repeater::default();
-        for (step, (term, commit, may_skip, response, expected)) in [
-            (1, 8, true, Ok(()), "stream"),
-            (1, 8, false, Ok(()), "packet"),
-            (1, 9, true, Ok(()), "stream"),
-            (2, 9, false, Ok(()), "stream"),
-            (2, 9, true, Ok(()), "none"),
-            (2, 9, true, Ok(()), "packet"),
-            (2, 9, false, Err(HeartbeatError::Unsupported), "both"),
-            (2, 9, false, Err(HeartbeatError::Unconfirmed), "both"),
-            (2, 9, false, Ok(()), "stream"),
+        for (step, (term, commit, need, response, expected)) in [
+            (1, 8, Need::Nothing, Ok(()), "stream"),
+            (1, 8, Need::Packet, Ok(()), "packet"),
+            (1, 9, Need::Nothing, Ok(()), "stream"),
+            (2, 9, Need::Packet, Ok(()), "stream"),
+            (2, 9, Need::Nothing, Err(HeartbeatError::Unsupported), "both"),
+            (2, 9, Need::Nothing, Ok(()), "packet"),
+            (2, 9, Need::Nothing, Ok(()), "none"),
+            (2, 9, Need::Nothing, Ok(()), "packet"),
+            (2, 9, Need::Stream, Ok(()), "stream"),
+            (2, 9, Need::Packet, Err(HeartbeatError::Unsupported), "both"),
+            (2, 9, Need::Packet, Err(HeartbeatError::Unconfirmed), "both"),
+            (2, 9, Need::Packet, Ok(()), "stream"),
         ]
         .into_iter()
         .enumerate()
         {
-            let transport = beat(&mut repeater, request(term, commit), may_skip, response).await;
+            let transport = beat(&mut repeater, request(term, commit), need, response).await;
             assert_eq!(transport, expected, "step {step}");
         }
         tokio::time::sleep(PAUSE).await;
-        assert_eq!(beat(&mut repeater, request(2, 9), false, Ok(())).await, "packet");
+        assert_eq!(beat(&mut repeater, request(2, 9), Need::Packet, Ok(())).await, "packet");
     }
 
     #[tokio::test(start_paused = true)]
@@ -146,8 +181,8 @@ mod tests {
         let mut repeater = Repeater::default();
         let heartbeat = request(1, 9);
         repeater.accepted(&heartbeat);
-        let repeating = repeater.repeat(&heartbeat, false, std::future::pending());
+        let repeating = repeater.repeat(&heartbeat, Need::Packet, std::future::pending());
         assert!(tokio::time::timeout(SKIP_WITHIN / 3, repeating).await.is_err());
-        assert_eq!(beat(&mut repeater, heartbeat, true, Ok(())).await, "stream");
+        assert_eq!(beat(&mut repeater, heartbeat, Need::Nothing, Ok(())).await, "stream");
     }
 }

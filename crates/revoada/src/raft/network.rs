@@ -1,6 +1,6 @@
 //! openraft's network layer over gRPC: pipelined AppendEntries, votes and snapshot offers.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use super::codec;
 use super::counters::RaftCounters;
 use super::gate::{Closing, Gate};
 use super::heartbeat::{Heartbeats, REUSABLE_KEY};
-use super::idle_heartbeat::{IdleHeartbeat, Repeater};
+use super::idle_heartbeat::{Beat, IdleHeartbeat, Repeater};
 use super::read_index::ReadLease;
 use super::replica::History;
 use super::signed::Signer;
@@ -77,8 +77,7 @@ pub(crate) struct Network {
     pub(super) deadlines: Deadlines,
     pub(super) gate: Gate,
     pub(super) counters: Arc<Mutex<RaftCounters>>,
-    /// The learners that need not get the current heartbeat.
-    pub(super) skipped: Arc<Mutex<BTreeSet<MemberId>>>,
+    pub(super) beat: Arc<Mutex<Beat>>,
 }
 
 impl Network {
@@ -103,7 +102,7 @@ impl Network {
             deadlines,
             gate: Gate::default(),
             counters: Arc::default(),
-            skipped: Arc::default(),
+            beat: Arc::default(),
         }
     }
 
@@ -386,9 +385,9 @@ impl RaftNetworkV2<C> for PeerNetwork {
             let mut results = Vec::new();
             while let Some(request) = input.next().await {
                 let began = tokio::time::Instant::now();
-                let may_skip = network.skipped.lock().contains(&peer);
+                let need = network.beat.lock().need(peer, &request);
                 let call = network.send_idle_heartbeat(peer, &request, timeout / 3);
-                let repeated = gate.run(repeater.repeat(&request, may_skip, call)).await;
+                let repeated = gate.run(repeater.repeat(&request, need, call)).await;
                 if repeated.map_err(closed)? {
                     results.push(Ok(Ok(request.prev_log_id)));
                     continue;

@@ -53,6 +53,10 @@ struct Network {
     sent: [AtomicUsize; 3],
     loses_heartbeats: AtomicBool,
     is_founder_silent: AtomicBool,
+    loses_founder_streams: AtomicBool,
+    /// The time since which the third member's port is reported closed.
+    third_closed_at: Mutex<Option<Instant>>,
+    port_closed: [tokio::sync::Notify; 3],
     founder_rtt_ms: Mutex<u64>,
     /// Time that each byte takes on the third member's streams.
     third_byte_time: Mutex<Duration>,
@@ -88,7 +92,8 @@ impl Network {
                 let mut data = BytesMut::with_capacity(1 << 16);
                 while let Ok(bytes @ 1..) = from.read_buf(&mut data).await {
                     network.sent[0].fetch_add(1, Ordering::Relaxed);
-                    if network.is_cut(ends) {
+                    let is_lost = ends.contains(&0) && network.loses_founder_streams.load(Ordering::Relaxed);
+                    if is_lost || network.is_cut(ends) {
                         return std::future::pending().await;
                     }
                     let transfer = *network.third_byte_time.lock() * bytes as u32;
@@ -198,6 +203,14 @@ impl Mesh for Endpoint {
         (0..3).filter(|peer| *peer != self.1).map(status).collect()
     }
 
+    async fn port_closed(&self) {
+        self.0.port_closed[self.1].notified().await;
+    }
+
+    fn crashed_at(&self, peer: MemberId) -> Option<Instant> {
+        self.0.third_closed_at.lock().filter(|_| peer == self.0.ids[2])
+    }
+
     fn update_addresses(&self, _: MemberId, _: Vec<SocketAddr>) {}
 
     fn reset_backoff(&self, _: MemberId) {}
@@ -280,6 +293,36 @@ async fn silent_leader_of_an_idle_cluster_is_replaced_and_found_dead_in_time() {
         for (id, state) in member.watch_peer_states().borrow().iter() {
             let is_dead = matches!(state.liveness, Liveness::Dead { .. });
             assert_eq!((is_dead, state.liveness.is_alive()), (*id == founder, *id != founder));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_leader_that_loses_only_its_streams_is_replaced_at_the_next_write() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let (network, members) = three_voters(root.path()).await;
+    fall_idle(&network).await;
+    network.loses_founder_streams.store(true, Ordering::Relaxed);
+    let consensus = members[0].consensus();
+    let write = consensus.propose("x".into(), None, DEADLINE);
+    assert!(tokio::time::timeout(Duration::from_millis(1_300), write).await.is_err());
+    assert!(members[1].status().leader.is_some_and(|id| id != members[0].id()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_port_counts_between_the_rounds_of_an_idle_cluster() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let (network, members) = three_voters(root.path()).await;
+    fall_idle(&network).await;
+    *network.third_closed_at.lock() = Some(Instant::now());
+    network.port_closed.iter().for_each(tokio::sync::Notify::notify_one);
+    for (pause_ms, is_alive) in [(145, true), (10, false)] {
+        sleep(Duration::from_millis(pause_ms)).await;
+        for member in &members[..2] {
+            let liveness = member.watch_peer_states().borrow()[&members[2].id()].liveness;
+            assert_eq!(liveness.is_alive(), is_alive);
         }
     }
 }

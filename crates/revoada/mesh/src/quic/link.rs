@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use super::keep_alive::{Activity, Verdict};
+use super::keep_alive::{Activity, Frames, Verdict};
 use super::paths::{Paths, ends};
 use crate::error::{MeshError, Refusal};
 use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, HEARTBEAT_RTT_MAX, IncomingStream};
@@ -200,9 +200,13 @@ impl Link {
         Ok(stream.with_draining(Arc::clone(&self.is_draining)))
     }
 
-    /// Returns the address that QUIC sends to, if the link is fast enough for heartbeats.
-    fn heartbeat_address(&self) -> Option<SocketAddr> {
-        (self.connection.rtt() <= HEARTBEAT_RTT_MAX).then(|| ends(self.connection.remote_address(), None).remote)
+    /// Records QUIC's activity. Returns the address that it sends to, if it is fast enough for heartbeats and not stalled.
+    fn heartbeat_address(&self, now: Instant) -> Option<SocketAddr> {
+        let mut activity = self.activity.lock();
+        let stats = self.connection.stats();
+        activity.observe(Frames::of(&stats), now);
+        let is_prompt = stats.path.rtt <= HEARTBEAT_RTT_MAX && !activity.is_stalled(now);
+        is_prompt.then(|| ends(self.connection.remote_address(), None).remote)
     }
 
     /// Sends a message past QUIC. Returns false if this link cannot carry it now.
@@ -211,7 +215,7 @@ impl Link {
             self.paths
                 .with(|router| router.send_heartbeat(self.session, to, kind, message))
         };
-        self.heartbeat_address().and_then(send).is_some()
+        self.heartbeat_address(Instant::now()).and_then(send).is_some()
     }
 
     /// Sends the keep-alives that are due, or closes the link if it is silent. Returns the time of its expiry if that
@@ -221,12 +225,9 @@ impl Link {
             return None;
         }
         let send = |to| self.paths.with(|router| router.keep_alive(self.session, to));
-        let heartbeat_age = self.heartbeat_address().and_then(send);
-        // Unlike the number of packets, that of frames counts only what is authentic.
-        let stats = self.connection.stats();
-        let received = stats.frame_rx;
-        let frames = received.acks + received.ping + received.stream + received.datagram;
-        let verdict = self.activity.lock().check(frames, heartbeat_age, stats.path.rtt, now);
+        let heartbeat_age = self.heartbeat_address(now).and_then(send);
+        let rtt = self.connection.rtt();
+        let verdict = self.activity.lock().check(heartbeat_age, rtt, now);
         match verdict {
             Verdict::Alive => None,
             Verdict::Ping(expires_at) => {

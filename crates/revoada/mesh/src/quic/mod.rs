@@ -381,6 +381,10 @@ impl Mesh for QuicMesh {
         self.inner.closed_ports.since(address)
     }
 
+    async fn port_closed(&self) {
+        self.inner.closed_ports.added.notified().await;
+    }
+
     fn shut_down_at(&self, peer: MemberId) -> Option<Instant> {
         self.inner.find_peer(peer)?.shut_down_at()
     }

@@ -116,7 +116,6 @@ impl Paths {
                 }
                 Output::Heartbeat { from, kind, payload } => {
                     let queue = match kind {
-                        HeartbeatKind::KeepAlive => continue,
                         HeartbeatKind::Gossip => &self.inbox.gossip,
                         HeartbeatKind::Raft => &self.inbox.heartbeats,
                     };

@@ -20,6 +20,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use socket2::{MsgHdr, SockRef};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Maximum number of recorded addresses. Forged errors can name any address.
@@ -27,19 +28,26 @@ const CLOSED_PORTS_MAX: usize = 8_192;
 
 /// The addresses whose port is reported closed, with the time of the first report.
 #[derive(Debug, Default)]
-pub(super) struct ClosedPorts(Mutex<BTreeMap<SocketAddr, Instant>>);
+pub(super) struct ClosedPorts {
+    addresses: Mutex<BTreeMap<SocketAddr, Instant>>,
+    /// Notified of each new address.
+    pub added: Notify,
+}
 
 impl ClosedPorts {
     pub(crate) fn since(&self, address: SocketAddr) -> Option<Instant> {
-        self.0.lock().get(&canonical(address)).copied()
+        self.addresses.lock().get(&canonical(address)).copied()
     }
 
     pub(crate) fn insert(&self, address: SocketAddr) {
-        let mut closed = self.0.lock();
+        let mut closed = self.addresses.lock();
         if closed.len() == CLOSED_PORTS_MAX {
             closed.clear();
         }
-        closed.entry(canonical(address)).or_insert_with(Instant::now);
+        closed.entry(canonical(address)).or_insert_with(|| {
+            self.added.notify_one();
+            Instant::now()
+        });
     }
 }
 
@@ -176,7 +184,7 @@ impl AsyncUdpSocket for MeshSocket {
                 break count;
             }
         };
-        let mut closed = self.closed.0.lock();
+        let mut closed = self.closed.addresses.lock();
         for received in &meta[..count] {
             closed.remove(&canonical(received.addr));
         }

@@ -20,7 +20,7 @@ use crate::identity::Identity;
 /// A connection is closed after this long without a packet.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// QUIC's own timers on a direct link, which only back up [`super::keep_alive`] and refresh the round trip.
+/// QUIC's own timers on a direct link, which only back up [`super::keep_alive`] and find a path that passes only heartbeats.
 const DIRECT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const DIRECT_KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The acceptor waits longer, so that only one side of an idle connection sends keep-alives.

@@ -1,17 +1,17 @@
 //! Heartbeats: small messages that bypass QUIC, and so cause no acknowledgement, timer or keep-alive.
 //!
-//! Each one says whether its sender hears the receiver's heartbeats. A session carries them only while that is so in both
-//! directions, and only on the untranslated path of its QUIC connection. They then prove that this path works. An older
-//! release ignores them, so its sessions carry none.
+//! Each one echoes the last that its sender has received, which shows that the path works in both directions and gives its
+//! round trip. A session carries payloads only while prompt echoes arrive, and only on the untranslated path of its QUIC
+//! connection. An older release ignores heartbeats, so its sessions carry none.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::frame::OVERHEAD_BYTES;
-use super::message::{HeartbeatKind, Message, Priority};
+use super::message::{Echo, HeartbeatKind, Message};
 use super::probe::MTU_MIN;
 use super::session::Session;
 use super::{Output, Router, SessionId};
+use crate::mesh::HEARTBEAT_RTT_MAX;
 
 /// Maximum size of a heartbeat's payload, which takes two packets. It holds the gossip of 16 members.
 const PAYLOAD_BYTES_MAX: usize = 2_300;
@@ -19,14 +19,20 @@ const PAYLOAD_BYTES_MAX: usize = 2_300;
 const KEEP_ALIVE_AFTER: Duration = Duration::from_millis(950);
 /// Time for which a received heartbeat shows that the path works.
 const VALID_FOR: Duration = Duration::from_secs(2);
+/// Gossip needs the echo of a heartbeat that is younger than this. Unlike Raft, it does not repeat a lost message over
+/// QUIC, so this limits the loss to one exchange.
+const GOSSIP_CONFIRMED_WITHIN: Duration = Duration::from_millis(700);
 
 /// The times of a session's last heartbeats.
 #[derive(Default)]
 pub(super) struct Heartbeats {
     sent_at: Option<Duration>,
-    heard_at: Option<Duration>,
-    /// The arrival of the last one whose sender heard this member.
+    /// The peer's time in its last one, and the arrival of that.
+    heard: Option<(u64, Duration)>,
+    /// The arrival of the last prompt echo.
     mutual_at: Option<Duration>,
+    /// The sending time of the heartbeat that it confirmed.
+    confirmed_at: Option<Duration>,
 }
 
 fn is_within(at: Option<Duration>, time: Duration, now: Duration) -> bool {
@@ -56,7 +62,14 @@ impl Router {
         if payload.len() > PAYLOAD_BYTES_MAX || !is_within(session.heartbeats.mutual_at, VALID_FOR, self.now) {
             return None;
         }
-        self.emit_heartbeat(id, kind, payload)
+        if kind == HeartbeatKind::Gossip
+            && !is_within(session.heartbeats.confirmed_at, GOSSIP_CONFIRMED_WITHIN, self.now)
+        {
+            // Its echo lets the next exchange bypass QUIC again.
+            self.emit_heartbeat(id, None, &[]);
+            return None;
+        }
+        self.emit_heartbeat(id, Some(kind), payload)
     }
 
     /// Sends an empty heartbeat if one is due. Returns the time since heartbeats last showed that the path to `remote`
@@ -65,40 +78,47 @@ impl Router {
         let session = self.sessions.get(&id).filter(|session| session.shares_path(remote))?;
         let mutual_at = session.heartbeats.mutual_at;
         if !is_within(session.heartbeats.sent_at, KEEP_ALIVE_AFTER, self.now) {
-            self.emit_heartbeat(id, HeartbeatKind::KeepAlive, &[]);
+            self.emit_heartbeat(id, None, &[]);
         }
         Some(self.now - mutual_at?)
     }
 
-    fn emit_heartbeat(&mut self, id: SessionId, kind: HeartbeatKind, payload: &[u8]) -> Option<()> {
-        let session = self.sessions.get_mut(&id)?;
-        let route = session.route;
-        session.heartbeats.sent_at = Some(self.now);
-        let hears_peer = is_within(session.heartbeats.heard_at, VALID_FOR, self.now);
-        let content = Message::Heartbeat { kind, hears_peer }.encode(payload);
-        if content.len() + OVERHEAD_BYTES <= MTU_MIN {
-            return self.send_on(id, route, &content, Priority::Normal);
-        }
+    fn emit_heartbeat(&mut self, id: SessionId, kind: Option<HeartbeatKind>, payload: &[u8]) -> Option<()> {
+        let heartbeats = &mut self.sessions.get_mut(&id)?.heartbeats;
+        heartbeats.sent_at = Some(self.now);
+        let heard = heartbeats.heard.filter(|(_, at)| self.now < *at + VALID_FOR);
+        let message = Message::Heartbeat {
+            kind,
+            sent_ms: self.now.as_millis() as u64,
+            echo: heard.map(|(sent_ms, at)| Echo {
+                sent_ms,
+                held_ms: (self.now - at).as_millis() as u64,
+            }),
+        };
         // Measuring the MTU would take more packets than it saves.
-        let parts = session.fragments.split(&content, MTU_MIN);
-        parts
-            .iter()
-            .try_for_each(|part| self.send_on(id, route, part, Priority::Normal))
+        self.send_split(id, &message.encode(payload), MTU_MIN)
     }
 
     pub(super) fn on_heartbeat(
         &mut self,
         id: SessionId,
-        kind: HeartbeatKind,
-        hears_peer: bool,
+        kind: Option<HeartbeatKind>,
+        sent_ms: u64,
+        echo: Option<Echo>,
         payload: &[u8],
     ) -> Option<()> {
         let session = self.sessions.get_mut(&id)?;
-        session.heartbeats.heard_at = Some(self.now);
-        if hears_peer {
+        session.heartbeats.heard = Some((sent_ms, self.now));
+        if let Some(echo) = echo
+            && let Some(age) = self.now.checked_sub(Duration::from_millis(echo.sent_ms))
+            && age.saturating_sub(Duration::from_millis(echo.held_ms)) <= HEARTBEAT_RTT_MAX
+        {
             session.heartbeats.mutual_at = Some(self.now);
+            session.heartbeats.confirmed_at = Some(self.now - age);
         }
-        if kind != HeartbeatKind::KeepAlive && payload.len() <= PAYLOAD_BYTES_MAX {
+        if let Some(kind) = kind
+            && payload.len() <= PAYLOAD_BYTES_MAX
+        {
             self.outputs.push(Output::Heartbeat {
                 from: session.peer,
                 kind,

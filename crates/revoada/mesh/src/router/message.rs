@@ -54,17 +54,28 @@ pub(super) enum Message {
     },
     /// See [`super::heartbeat`].
     Heartbeat {
-        kind: HeartbeatKind,
-        hears_peer: bool,
+        /// `None` in a keep-alive.
+        kind: Option<HeartbeatKind>,
+        /// The time on the sender's clock.
+        sent_ms: u64,
+        echo: Option<Echo>,
     },
 }
 
 /// The payload of a [`Message::Heartbeat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HeartbeatKind {
-    KeepAlive,
     Gossip,
     Raft,
+}
+
+/// The confirmation of the peer's last heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Echo {
+    /// Its `sent_ms`.
+    pub sent_ms: u64,
+    /// The time since its arrival.
+    pub held_ms: u64,
 }
 
 /// The kind of a relayed packet. The relay has no key to any of them.
@@ -135,10 +146,11 @@ mod tests {
             [10, 3, 1, 0, 192, 0, 2, 1, 5]
         );
         let heartbeat = Message::Heartbeat {
-            kind: HeartbeatKind::Raft,
-            hears_peer: true,
+            kind: Some(HeartbeatKind::Raft),
+            sent_ms: 7,
+            echo: Some(Echo { sent_ms: 8, held_ms: 9 }),
         };
-        assert_eq!(heartbeat.encode(b"x"), [11, 2, 1, b'x']);
+        assert_eq!(heartbeat.encode(b"x"), [11, 1, 1, 7, 1, 8, 9, b'x']);
     }
 
     proptest! {

@@ -273,8 +273,8 @@ impl Router {
                 channel,
                 payload: payload.to_vec(),
             },
-            Message::Heartbeat { kind, hears_peer } if is_direct => {
-                return self.on_heartbeat(id, kind, hears_peer, payload);
+            Message::Heartbeat { kind, sent_ms, echo } if is_direct => {
+                return self.on_heartbeat(id, kind, sent_ms, echo, payload);
             }
             Message::Ping { nonce, to } => return self.on_ping(id, route, nonce, to, payload.len()),
             Message::Pong { nonce, from, to } => return self.on_pong(id, route, nonce, from, to),
@@ -318,11 +318,15 @@ impl Router {
     }
 
     fn send_within_mtu(&mut self, id: SessionId, content: &[u8]) -> Option<()> {
-        let bytes = content.len() + OVERHEAD_BYTES;
-        let mtu = self.mtu_for(id, bytes)?;
+        let mtu = self.mtu_for(id, content.len() + OVERHEAD_BYTES)?;
+        self.send_split(id, content, mtu)
+    }
+
+    /// Sends an encoded message on the session's current route, in frames of at most `mtu` bytes.
+    fn send_split(&mut self, id: SessionId, content: &[u8], mtu: usize) -> Option<()> {
         let session = self.sessions.get_mut(&id)?;
         let route = session.route;
-        if bytes <= mtu {
+        if content.len() + OVERHEAD_BYTES <= mtu {
             return self.send_on(id, route, content, Priority::Normal);
         }
         let parts = session.fragments.split(content, mtu);

@@ -4,19 +4,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
-use foundation::Wait;
+use foundation::{Wait, task};
 use revoada_mesh::{GossipDirectory, GossipTransport, Mesh, gossip_address};
 
 use crate::it::support::{DEADLINE, Member, Options, identity};
 
+const INTERVAL: Duration = Duration::from_millis(50);
+
 async fn gossip(member: &Member, seeds: &[u8]) -> ChitchatHandle {
     let directory = Arc::new(GossipDirectory::default());
     directory.set_members((1..=3).map(|n| identity(n).id()));
+    let paced = Arc::clone(&directory);
+    let allow_rounds = async move {
+        let mut ticks = tokio::time::interval(INTERVAL);
+        loop {
+            ticks.tick().await;
+            (1..=3).for_each(|n| paced.allow_round(identity(n).id()));
+        }
+    };
+    task::isolated("gossip rounds", allow_rounds).spawn();
     let own = gossip_address(member.id());
     let config = ChitchatConfig {
         chitchat_id: ChitchatId::new(member.id().to_string(), 1, own),
         cluster_id: "c".into(),
-        gossip_interval: Duration::from_millis(50),
+        gossip_interval: INTERVAL,
         listen_addr: own,
         seed_nodes: seeds
             .iter()

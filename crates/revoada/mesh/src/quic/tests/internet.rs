@@ -57,6 +57,11 @@ pub(crate) struct Site {
     uplink_free_at: Instant,
     /// True if the host neither sends nor understands frames, like an older release.
     pub is_old: bool,
+    /// True if a firewall drops the host's outgoing frames, or its other outgoing packets.
+    pub drops_frames: bool,
+    pub drops_quic: bool,
+    /// Added to the latency of outgoing packets.
+    pub delay: Duration,
     pub has_crashed: bool,
     pub sent_packets: usize,
     pub sent_frames: usize,
@@ -170,6 +175,9 @@ impl Internet {
             uplink_bytes_per_second: f64::INFINITY,
             uplink_free_at: Instant::now(),
             is_old: false,
+            drops_frames: false,
+            drops_quic: false,
+            delay: Duration::ZERO,
             has_crashed: false,
             sent_packets: 0,
             sent_frames: 0,
@@ -217,7 +225,11 @@ impl Wire for Socket {
             return;
         }
         let is_dropped = site.has_crashed || contents.len() > site.mtu || site.uplink_free_at > now + QUEUE;
-        if is_dropped || (site.is_old && is_frame(&contents)) {
+        let is_filtered = match is_frame(&contents) {
+            true => site.is_old || site.drops_frames,
+            false => site.drops_quic,
+        };
+        if is_dropped || is_filtered {
             return;
         }
         site.sent_packets += 1;
@@ -227,7 +239,10 @@ impl Wire for Socket {
         let (sender, from) = (self.index, site.translate(to, now));
         // One router lies between any two sites.
         if ttl > 2 || state.ignores_ttl {
-            let arriving = state.in_flight.entry(site.uplink_free_at + LATENCY).or_default();
+            let arriving = state
+                .in_flight
+                .entry(site.uplink_free_at + LATENCY + site.delay)
+                .or_default();
             arriving.push(Packet {
                 sender,
                 from,

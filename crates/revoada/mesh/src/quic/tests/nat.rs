@@ -555,3 +555,95 @@ async fn link_that_loses_only_its_frames_falls_back_to_quic() {
     assert!(!cluster.meshes[0].heartbeat_send(cluster.ids[1], b"x"));
     assert_eq!(echo(&mut stream, 1).await, 2 * LATENCY);
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_stream_survives_a_new_address_of_the_dialler() {
+    for (phase, drops_frames) in [(0, false), (1, true), (2, false), (3, true)] {
+        let cluster = Cluster::new(&[Public; 2]);
+        let mut stream = cluster.settled_stream().await;
+        sleep(4 * SECOND + SECOND * phase / 4).await;
+        let link = cluster.meshes[0].inner.connect(cluster.ids[1]).await.unwrap();
+        let dialler = usize::from(link.origin.dialled_by == cluster.ids[1]);
+        cluster.site(dialler).reconnect([198, 51, 100, 9].into());
+        cluster.site(dialler).drops_frames = drops_frames;
+        sleep(10 * SECOND).await;
+        assert_eq!(echo(&mut stream, 1).await, 2 * LATENCY, "phase {phase}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_that_loses_only_quic_refuses_heartbeats_and_closes() {
+    for blocked in 0..2 {
+        let cluster = Cluster::new(&[Public; 2]);
+        let mut stream = cluster.settled_stream().await;
+        sleep(4 * SECOND).await;
+        let beat = || cluster.meshes[0].heartbeat_send(cluster.ids[1], b"x");
+        assert!(beat());
+        cluster.site(blocked).drops_quic = true;
+        stream.write_all(b"x").await.unwrap();
+        for expected in [true, false] {
+            sleep(SECOND / 10).await;
+            assert_eq!(beat(), expected);
+        }
+        sleep(3 * SECOND).await;
+        assert_eq!(cluster.link(0, 1), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_of_frames_costs_gossip_one_exchange() {
+    for blocked in [&[0][..], &[1], &[0, 1]] {
+        let cluster = Cluster::new(&[Public; 2]);
+        cluster.settled_stream().await;
+        // Returns the numbers of failed exchanges, and of QUIC packets.
+        let exchange = async |count| {
+            let quic_packets = || {
+                let site = cluster.site(0);
+                site.sent_packets - site.sent_frames
+            };
+            let before = quic_packets();
+            let mut failed = 0;
+            for _ in 0..count {
+                let next = sleep(SECOND * 2 / 5);
+                for (from, to) in [(0, 1), (1, 0)] {
+                    let sending = cluster.meshes[from].gossip_send(cluster.ids[to], Bytes::from_static(b"x"));
+                    sending.await.unwrap();
+                    if timeout(2 * LATENCY, cluster.meshes[to].gossip_recv()).await.is_err() {
+                        failed += 1;
+                        break;
+                    }
+                }
+                next.await;
+            }
+            (failed, quic_packets() - before)
+        };
+        exchange(2).await;
+        assert_eq!(exchange(10).await, (0, 0));
+        blocked.iter().for_each(|n| cluster.site(*n).drops_frames = true);
+        assert_eq!(exchange(15).await.0, 1, "{blocked:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_ends_of_an_idle_link_follow_its_round_trip() {
+    let cluster = Cluster::new(&[Public; 2]);
+    cluster.settled_stream().await;
+    let rtts = || [cluster.link(0, 1), cluster.link(1, 0)].map(|link| link.unwrap().rtt);
+    cluster.site(0).delay = 18 * LATENCY;
+    sleep(15 * SECOND).await;
+    assert!(rtts().iter().all(|rtt| *rtt > 5 * LATENCY), "{:?}", rtts());
+    cluster.site(0).delay = Duration::ZERO;
+    sleep(120 * SECOND).await;
+    assert!(cluster.meshes[0].heartbeat_send(cluster.ids[1], b"x"), "{:?}", rtts());
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_port_is_signalled_once() {
+    let cluster = Cluster::new(&[Public; 2]);
+    cluster.settled_stream().await;
+    let is_signalled = async || timeout(2 * SECOND, cluster.meshes[0].port_closed()).await.is_ok();
+    assert!(!is_signalled().await);
+    cluster.site(1).has_crashed = true;
+    assert!(is_signalled().await && cluster.meshes[0].crashed_at(cluster.ids[1]).is_some());
+    assert!(!is_signalled().await);
+}
