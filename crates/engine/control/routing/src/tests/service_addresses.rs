@@ -5,7 +5,7 @@ use std::sync::Arc;
 use engenho_apimachinery::pod_grants;
 use engenho_apiserver::extension::Extensions;
 use engenho_apiserver::{Identity, Options, body, bootstrap, grants};
-use engenho_controller_testing::{World, until};
+use engenho_controller_testing::World;
 use serde_json::{Value, json};
 
 use crate::addresses::admission::{ServiceAddresses, missing_address_grants};
@@ -394,22 +394,45 @@ async fn tenant_gets_no_new_node_port_of_members_or_gateways() {
     }
 }
 
+/// Creates and establishes a CRD of Gateway API that accepts any fields.
+async fn serve_gateway_kind(world: &World, kind: &str, plural: &str, scope: &str) {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let name = format!("{plural}.{}", crate::api::GROUP);
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let crd = json!({
+        "metadata": {"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {
+            "group": crate::api::GROUP, "scope": scope, "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    let crd = world.create(CRDS, crd).await;
+    let conditions = ["NamesAccepted", "Established"].map(|name| json!({"type": name, "status": "True"}));
+    let status = json!({"status": {"acceptedNames": crd["spec"]["names"], "conditions": conditions}});
+    world.patch(&format!("{CRDS}/{name}/status"), status).await;
+}
+
 #[tokio::test]
 async fn node_ports_and_listeners_of_different_namespaces_stay_apart() {
+    const VERSION: &str = "gateway.networking.k8s.io/v1";
     const API: &str = "/apis/gateway.networking.k8s.io/v1";
     let world = cluster_with(|options| options.node_ports = 30_000..=30_003).await;
-    let hosts = super::one_member();
-    let term = super::lead(&world, &hosts, 1);
-    let class = format!("{API}/gatewayclasses/engenho");
-    until("the GatewayClass", || world.get(&class)).await;
+    serve_gateway_kind(&world, "GatewayClass", "gatewayclasses", "Cluster").await;
+    serve_gateway_kind(&world, "Gateway", "gateways", "Namespaced").await;
+    serve_gateway_kind(&world, "ListenerSet", "listenersets", "Namespaced").await;
+    let class = json!({"apiVersion": VERSION, "kind": "GatewayClass", "metadata": {"name": "engenho"},
+        "spec": {"controllerName": crate::names::CONTROLLER}});
+    world.create(&format!("{API}/gatewayclasses"), class).await;
     let gateway = |class: &str, port: u16| {
         let listeners = json!([{"name": "a", "port": port, "protocol": "HTTP"}]);
-        json!({"metadata": {"name": format!("g{port}")}, "spec": {"gatewayClassName": class, "listeners": listeners}})
+        json!({"apiVersion": VERSION, "kind": "Gateway", "metadata": {"name": format!("g{port}")},
+            "spec": {"gatewayClassName": class, "listeners": listeners}})
     };
     let gateways = format!("{API}/namespaces/bank/gateways");
     world.create(&gateways, gateway("engenho", 30_000)).await;
     world.create(&gateways, gateway("other", 30_002)).await;
     let mut set = gateway("engenho", 30_001);
+    set["kind"] = "ListenerSet".into();
     set["spec"] = json!({"parentRef": {"name": "g30000"}, "listeners": set["spec"]["listeners"]});
     world.create(&format!("{API}/namespaces/bank/listenersets"), set).await;
 
@@ -436,5 +459,4 @@ async fn node_ports_and_listeners_of_different_namespaces_stay_apart() {
         "{refusal}"
     );
     world.create(&gateways, gateway("other", 30_003)).await;
-    term.stop().await;
 }

@@ -145,13 +145,14 @@ async fn hold_on_a_lun_outlasts_its_node_its_volume_and_the_leader() {
     };
     use_lun("old").await;
     world.wait_for("/api/v1/nodes/old", "the first node", has_lun).await;
-    for collection in ["/api/v1/nodes", PODS, CLAIMS, VOLUMES] {
+    for collection in ["/api/v1/nodes", PODS, CLAIMS] {
         delete(&world, &format!("{collection}/old")).await;
     }
+    let old = format!("{VOLUMES}/old");
+    assert_eq!(world.send("DELETE", &old, Value::Null).await.0, 200);
     tokio::time::sleep(Duration::from_secs(10)).await;
     running.stop().await;
     // The protection controller does not run here.
-    let old = format!("{VOLUMES}/old");
     let mut finalizers = world.get(&old).await.expect("the volume")["metadata"]["finalizers"].take();
     let listed = finalizers.as_array_mut().expect("finalizers");
     listed.retain(|finalizer| finalizer != "kubernetes.io/pv-protection");
@@ -161,9 +162,11 @@ async fn hold_on_a_lun_outlasts_its_node_its_volume_and_the_leader() {
     let running = world.run(2, engenho_volumes::add);
     use_lun("new").await;
     event(&world, "FailedAttachVolume", "new").await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!has_lun(&world.get("/api/v1/nodes/new").await.expect("the node")));
     world.clock.0.fetch_add(360_000, Ordering::SeqCst);
     world.wait_for("/api/v1/nodes/new", "the second node", has_lun).await;
+    world.idle().await;
     assert!(world.get(&old).await.is_none());
 
     // Without its annotation, the finalizer would otherwise stay for ever.
