@@ -195,7 +195,7 @@ impl Volume {
         if !self.inbox.is_empty() {
             self.dispatch_pings();
         }
-        let is_suspendable = self.is_unused() && !self.has_caller();
+        let is_suspendable = self.is_suspendable();
         let mut driver = self.primary.lock();
         if is_suspendable {
             // That syncs the replica, so it has a thread of its own.

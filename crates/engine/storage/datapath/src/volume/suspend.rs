@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use engenho_replication::Phase;
 use parking_lot::MutexGuard;
 
+use super::primary::Driver;
 use super::repair::Scrub;
 use super::{Volume, replica};
 use crate::control::{Response, failed_to};
@@ -20,6 +21,13 @@ const LINGER: Duration = Duration::from_secs(3);
 
 /// The last time at which the volume was needed. The assignment's turn protects it.
 pub(super) struct NeededAt(pub Instant);
+
+/// The assignment's turn, the replica and the primary.
+type Locks<'a> = (
+    MutexGuard<'a, NeededAt>,
+    MutexGuard<'a, Option<replica::Machine>>,
+    MutexGuard<'a, Driver>,
+);
 
 impl Volume {
     pub(super) fn is_suspended(&self) -> bool {
@@ -60,32 +68,42 @@ impl Volume {
         Ok(())
     }
 
-    /// Suspends the volume if it is unused and has no work. The timer must leave it alone meanwhile.
-    pub(super) fn try_suspend(&self) {
-        let Some(needed_at) = self.assignment_turn.try_lock() else {
-            return;
-        };
-        if !self.is_unused() || needed_at.0.elapsed() < LINGER {
-            return;
+    /// Returns the locks for a suspension if the volume is unused and has no work. Never waits for a disk or a peer.
+    fn lock_if_suspendable(&self) -> Option<Locks<'_>> {
+        if !self.is_unused() {
+            return None;
         }
-        let Some(mut replica) = self.replica.try_lock() else {
-            return;
-        };
+        let needed_at = self.assignment_turn.try_lock()?;
+        // The record may have changed before the turn.
+        if !self.is_unused() || needed_at.0.elapsed() < LINGER {
+            return None;
+        }
+        let replica = self.replica.try_lock()?;
         let is_scrubbing = *self.scrub.lock() == Scrub::Running
             || self.record().pending_snapshot_scrub(&self.host.config.node).is_some();
         let is_copying = self.snapshot_copy.lock().has_work();
         if is_scrubbing || is_copying || !replica.as_ref().is_some_and(|machine| self.is_at_rest(machine)) {
+            return None;
+        }
+        let driver = self.primary.lock();
+        let is_idle =
+            driver.device.is_none() && driver.machine.is_idle() && self.inbox.is_empty() && !self.has_caller();
+        is_idle.then_some((needed_at, replica, driver))
+    }
+
+    pub(super) fn is_suspendable(&self) -> bool {
+        self.lock_if_suspendable().is_some()
+    }
+
+    /// Suspends the volume if it is still suspendable. The timer must leave it alone meanwhile.
+    pub(super) fn try_suspend(&self) {
+        let Some((_turn, mut replica, mut driver)) = self.lock_if_suspendable() else {
             return;
-        }
-        {
-            let mut driver = self.primary.lock();
-            if driver.device.is_some() || !driver.machine.is_idle() || !self.inbox.is_empty() || self.has_caller() {
-                return;
-            }
-            self.suspended.store(true, SeqCst);
-            driver.outgoing.clear();
-            self.count_as_copying(&mut driver, false);
-        }
+        };
+        self.suspended.store(true, SeqCst);
+        driver.outgoing.clear();
+        self.count_as_copying(&mut driver, false);
+        drop(driver);
         self.review_incoming();
         replica::suspend(&mut replica);
         MutexGuard::unlock_fair(replica);
