@@ -6,7 +6,6 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use foundation::task::Thread;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::buffers::Buffers;
@@ -75,9 +74,7 @@ impl Connection {
 
     fn spawn(self: &Arc<Self>, thread: u64) -> io::Result<()> {
         let reader = self.clone();
-        Thread::critical("block device")
-            .spawn(move || reader.run(thread))
-            .map(drop)
+        self.idle.threads.run(move || reader.run(thread))
     }
 
     /// Gives an idle device a thread again.

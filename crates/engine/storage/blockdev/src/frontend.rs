@@ -106,6 +106,9 @@ pub trait Frontend: Send + Sync {
     /// Continues on a new thread if the handler's current call has lasted `blocked_max`. Later calls overlap that one.
     fn unblock(&self, name: &str, blocked_max: Duration);
 
+    /// Returns the error of the first device thread that failed to start.
+    fn thread_failure(&self) -> Option<String>;
+
     /// Replaces [`Device::tag`] atomically. It only writes to memory.
     fn set_tag(&self, name: &str, tag: &[u8]) -> Result<(), Error>;
 

@@ -217,6 +217,10 @@ impl Frontend for FuseLoop {
         Ok(())
     }
 
+    fn thread_failure(&self) -> Option<String> {
+        self.idle.threads.first_failure()
+    }
+
     fn unblock(&self, name: &str, blocked_max: Duration) {
         if let Some(connection) = self.entry(name).ok().and_then(|entry| entry.connection) {
             connection.unblock(blocked_max);

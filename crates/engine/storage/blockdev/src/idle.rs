@@ -11,8 +11,9 @@ use parking_lot::Mutex;
 
 use crate::connection::Connection;
 use crate::os;
+use crate::threads::Threads;
 
-/// The pause after a device could not get a thread.
+/// The pause after a device could get neither a new thread nor a spare.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The devices without a thread.
@@ -21,6 +22,8 @@ pub(crate) struct IdleDevices {
     added: Mutex<Vec<Arc<Connection>>>,
     /// An eventfd that interrupts the thread's wait.
     waker: File,
+    /// The threads of the other devices.
+    pub threads: Arc<Threads>,
 }
 
 impl IdleDevices {
@@ -28,6 +31,7 @@ impl IdleDevices {
         let idle = Arc::new(Self {
             added: Mutex::default(),
             waker: os::eventfd()?,
+            threads: Threads::new("block device"),
         });
         let watcher = Arc::clone(&idle);
         Thread::critical("idle devices").spawn(move || watcher.watch())?;
@@ -46,8 +50,11 @@ impl IdleDevices {
             let _ = (&self.waker).read(&mut [0; 8]);
             connections.append(&mut self.added.lock());
             let descriptors = connections.iter().flat_map(|connection| connection.descriptors());
-            let is_ready = os::await_input(descriptors.chain([self.waker.as_fd()]));
-            let mut has_event = is_ready.as_chunks::<2>().0.iter().map(|[fuse, waker]| *fuse || *waker);
+            let descriptors = descriptors.chain([self.waker.as_fd()]);
+            let mut polled = Vec::from_iter(descriptors.map(|fd| os::poll_entry(fd, libc::POLLIN)));
+            os::poll_entries(&mut polled, None);
+            let pairs = polled.as_chunks::<2>().0.iter();
+            let mut has_event = pairs.map(|[fuse, waker]| fuse.revents != 0 || waker.revents != 0);
             let mut has_failed = false;
             connections.retain(|connection| {
                 let started = (has_event.next() == Some(true)).then(|| connection.resume().is_ok());

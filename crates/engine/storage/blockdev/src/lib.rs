@@ -31,6 +31,7 @@ mod server;
 mod shared;
 mod stalled;
 mod tether;
+mod threads;
 
 #[cfg(test)]
 #[path = "../tests/it/main.rs"]
@@ -47,3 +48,4 @@ pub use probe::{Lack, probe};
 pub use server::Keeper;
 pub use stalled::Stalled;
 pub use tether::Tether;
+pub use threads::Threads;

@@ -122,27 +122,24 @@ pub(crate) fn eventfd() -> io::Result<File> {
 
 /// Waits for the given events, and returns those of each descriptor. After a timeout or a signal, there are none.
 pub(crate) fn poll<const N: usize>(fds: [(BorrowedFd<'_>, i16); N], timeout: Option<Duration>) -> [i16; N] {
-    let mut fds = fds.map(|(fd, events)| libc::pollfd {
-        fd: fd.as_raw_fd(),
-        events,
-        revents: 0,
-    });
-    let timeout_ms = timeout.map_or(-1, |timeout| timeout.as_millis() as libc::c_int);
-    // SAFETY: the array has `N` entries.
-    unsafe { libc::poll(fds.as_mut_ptr(), N as libc::nfds_t, timeout_ms) };
+    let mut fds = fds.map(|(fd, events)| poll_entry(fd, events));
+    poll_entries(&mut fds, timeout);
     fds.map(|fd| fd.revents)
 }
 
-/// Waits until a descriptor has input or an error, and returns which do. After a signal, none does.
-pub(crate) fn await_input<'a>(fds: impl Iterator<Item = BorrowedFd<'a>>) -> Vec<bool> {
-    let mut fds = Vec::from_iter(fds.map(|fd| libc::pollfd {
+pub(crate) fn poll_entry(fd: BorrowedFd<'_>, events: i16) -> libc::pollfd {
+    libc::pollfd {
         fd: fd.as_raw_fd(),
-        events: libc::POLLIN,
+        events,
         revents: 0,
-    }));
-    // SAFETY: the vector has that many entries.
-    unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, -1) };
-    fds.iter().map(|fd| fd.revents != 0).collect()
+    }
+}
+
+/// [`poll`] for any number of descriptors, which must stay open meanwhile.
+pub(crate) fn poll_entries(fds: &mut [libc::pollfd], timeout: Option<Duration>) {
+    let timeout_ms = timeout.map_or(-1, |timeout| timeout.as_millis() as libc::c_int);
+    // SAFETY: the slice has that many entries.
+    unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, timeout_ms) };
 }
 
 /// The loop ioctls that take a number or nothing.

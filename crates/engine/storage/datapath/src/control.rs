@@ -92,9 +92,11 @@ pub struct Info {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// Changes with everything except the statistics, and with each start of the helper. It is never 0.
+    /// Changes with everything except the statistics and `thread_failure`, and with each start of the helper. It is never 0.
     pub revision: u64,
     pub volumes: BTreeMap<String, VolumeStatus>,
+    /// The error of a device's or a replica's thread that this process failed to start. The helper has no log.
+    pub thread_failure: Option<String>,
 }
 
 /// The state of one volume on this node.

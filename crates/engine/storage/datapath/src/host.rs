@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use engenho_blockdev::{Frontend, FuseLoop, Keeper};
+use engenho_blockdev::{Frontend, FuseLoop, Keeper, Threads};
 use engenho_peer_link::Identity;
 use engenho_replica_store::Store;
 use engenho_replication::MESSAGE_BYTES_MAX;
@@ -28,6 +28,7 @@ pub(crate) struct Host {
     pub frontend: Box<dyn Frontend>,
     pub revision: Revision,
     pub timer: Timer,
+    pub replica_threads: Arc<Threads>,
     /// The number of volumes that share the node's rate for resyncs and scrubs.
     pub copying: AtomicU64,
     /// Set once the stored volumes have started.
@@ -54,6 +55,7 @@ impl Host {
                 changed: Condvar::new(),
             },
             timer: Timer::default(),
+            replica_threads: Threads::new("volume replica"),
             copying: AtomicU64::new(0),
             registry: OnceLock::new(),
             config,

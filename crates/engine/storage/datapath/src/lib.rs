@@ -9,6 +9,7 @@
 //! | Device | One for a device in use | Submits requests to the primary, and runs fast local reads |
 //! | Idle devices | One | Starts the thread of a device at its next request |
 //! | Replica | One for a volume with work or snapshots | Runs the replica's requests in order, and copies or merges snapshots between them |
+//! | Spare | Up to four ended ones of devices, and four of replicas | Stand in while the host cannot start a thread |
 //! | View | One for a running backup of a file system | Reads its temporary snapshot |
 //! | Timer | One | Drives the timeouts, pings, resyncs and scrubs of all primaries |
 //! | Link | Two at each end, for a volume's remote replica | Read and write the connection |

@@ -57,6 +57,7 @@ async fn follow(agent: &Agent) -> Result<()> {
     release_hung_devices(agent).await;
     agent.info.send_replace(Some(client.ensure_running(&wanted).await?));
     let mut seen = 0;
+    let mut has_warned = false;
     let mut disk = agent.has_disk.subscribe();
     while config(agent) == started_with {
         let status = tokio::select! {
@@ -65,6 +66,14 @@ async fn follow(agent: &Agent) -> Result<()> {
         };
         let is_unused = status.volumes.is_empty() && agent.own_volumes().is_empty();
         seen = status.revision;
+        if let Some(error) = &status.thread_failure
+            && !std::mem::replace(&mut has_warned, true)
+        {
+            tracing::warn!(
+                error,
+                "failed to start a volume's thread, so I/O can wait; check the host's PID limits"
+            );
+        }
         // A missing disk fails every replica, and has a finding of its own.
         let has_disk = started_with.store == agent.options.directories.store;
         let problems = if has_disk { problems(&status) } else { Vec::new() };

@@ -118,7 +118,7 @@ impl Inbox {
         !state.closed
     }
 
-    /// Wakes or starts the replica's thread, if it has work. The timer repeats a start that fails.
+    /// Wakes or starts the replica's thread, if it has work. The timer repeats a start that finds no spare either.
     pub(crate) fn wake(&self) {
         let mut state = self.state.lock();
         if state.closed || !state.has_work() {

@@ -39,7 +39,7 @@ pub(crate) struct Volume {
     /// `None` until the store is open, and after the volume is retired.
     replica: Mutex<Option<replica::Machine>>,
     primary: Mutex<primary::Driver>,
-    /// Signals a new state of the device, or an earlier deadline.
+    /// Signals a new state of the device to the request that opens it.
     primary_changed: Condvar,
     incoming: Mutex<links::Incoming>,
     leases: Mutex<lease::Leases>,
@@ -91,7 +91,8 @@ impl Volume {
         let weak = Arc::downgrade(&volume);
         volume.inbox.start_threads_with(Box::new(move || {
             let volume = weak.upgrade().ok_or(io::ErrorKind::NotFound)?;
-            volume.spawn("volume replica", |volume| volume.run_replica())
+            let threads = Arc::clone(&volume.host.replica_threads);
+            threads.run(move || volume.run_replica())
         }));
         host.timer.add(&volume);
         if let Some(device) = device {
