@@ -283,24 +283,26 @@ impl Recovery {
         let is_new = binding.claim.metadata.uid.is_none();
         let repository = Arc::clone(&self.repository);
         let id = backup.id.clone();
-        let verified = blocking(move || {
-            // The claim is created before its data is read.
-            if is_new && !repository.damaged_among(std::slice::from_ref(&id))?.is_empty() {
-                repository.verify(&id)?;
-            }
-            Ok(())
-        });
+        // The claim is created before its data is read.
+        let is_suspect = blocking(move || Ok(is_new && !repository.damaged_among(&[id])?.is_empty()));
         let repository = Arc::clone(&self.repository);
         let id = backup.id.clone();
         let measured = blocking(move || Ok(usage_of(&repository.size(&id)?)));
         // Each of them waits for several round trips to the repository.
-        let (checked, verified, measured) =
-            tokio::join!(Box::pin(self.check_backup(&binding, backup)), verified, measured);
+        let (checked, is_suspect, measured) =
+            tokio::join!(Box::pin(self.check_backup(&binding, backup)), is_suspect, measured);
         checked?;
+        if is_suspect.map_err(unchanged)? {
+            // It reads all of the backup, so a refusal must not wait for it.
+            let repository = Arc::clone(&self.repository);
+            let id = backup.id.clone();
+            let verified = blocking(move || Ok(repository.verify(&id).map(drop)?));
+            verified.await.map_err(unchanged)?;
+        }
         let content = Content {
             repository: &self.repository,
             backup,
-            usage: verified.and(measured).map_err(unchanged)?,
+            usage: measured.map_err(unchanged)?,
         };
         let (volume, replaced) = match &lock {
             None => Box::pin(local.restore_directory(&mut binding, content, may_replace)).await?,
