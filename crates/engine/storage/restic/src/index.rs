@@ -107,13 +107,8 @@ impl Index {
     }
 }
 
-/// Returns an encrypted index file.
-pub(crate) fn encode(key: &MasterKey, packs: &[&Pack]) -> Result<Bytes> {
-    encode_compressed(key, packs, None)
-}
-
-/// As [`encode`], with a level of zstd if the repository allows compression.
-pub(crate) fn encode_compressed(key: &MasterKey, packs: &[&Pack], level: Option<i32>) -> Result<Bytes> {
+/// Returns an encrypted index file. `level` is that of zstd, if the repository allows compression.
+pub(crate) fn encode(key: &MasterKey, packs: &[&Pack], level: Option<i32>) -> Result<Bytes> {
     cipher::encrypt_compressed(key, &BTreeMap::from([("packs", packs)]), level)
 }
 

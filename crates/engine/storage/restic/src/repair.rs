@@ -134,7 +134,7 @@ impl Repository {
             }
         }
         for packs in index::split(&kept) {
-            let content = index::encode(&self.key, packs)?;
+            let content = index::encode(&self.key, packs, None)?;
             lock.lease.check()?;
             self.storage
                 .write(&file_name(FileType::Index, &hash(&content)), content)?;

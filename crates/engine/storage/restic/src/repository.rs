@@ -323,7 +323,7 @@ impl Repository {
         self.confirm_identity()?;
         let lock = Lock::acquire(self.storage.clone(), self.key.clone(), Access::Exclusive, wait)?;
         if self.storage.is_remote() {
-            let empty = index::encode(&self.key, &[])?;
+            let empty = index::encode(&self.key, &[], None)?;
             let name = file_name(FileType::Index, &hash(&empty));
             self.storage.write(&name, empty)?;
             self.storage.remove(&name)?;

@@ -209,7 +209,7 @@ impl<'a> Packer<'a> {
             return Ok(());
         }
         let packs = Vec::from_iter(&unindexed.packs);
-        let file = index::encode_compressed(&self.repository.key, &packs, self.level)?;
+        let file = index::encode(&self.repository.key, &packs, self.level)?;
         self.lease.check()?;
         let name = file_name(FileType::Index, &hash(&file));
         self.repository.storage.write(&name, file)?;

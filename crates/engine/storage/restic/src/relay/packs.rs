@@ -71,7 +71,8 @@ impl Packs {
             }
         }
         let all = Vec::from_iter(packs.shown.values());
-        let files = index::split(&all).map(|part| index::encode(client_key, part).map(|file| (hash(&file), file)));
+        let files =
+            index::split(&all).map(|part| index::encode(client_key, part, None).map(|file| (hash(&file), file)));
         let files = files.collect::<Result<_>>()?;
         packs.index_files = files;
         Ok(packs)

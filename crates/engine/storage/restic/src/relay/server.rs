@@ -354,7 +354,7 @@ impl Data {
         let lease = &self.lock.as_ref().ok_or(Error::LockLost)?.lease;
         let packs = Vec::from_iter(&self.unindexed);
         for part in index::split(&packs) {
-            let content = index::encode(&repository.key, part)?;
+            let content = index::encode(&repository.key, part, None)?;
             lease.check()?;
             repository
                 .storage
