@@ -61,9 +61,14 @@ pub(super) async fn measure(bench: &mut Bench<'_>, rclone: &Path, class: &str) -
     let page = until("the wiki serves", async || read_page(old.address).await).await?;
     progress("saving a recovery point");
     let kit = save(bench, &s3, scratch.path()).await?;
+    let directory = claim_directory(bench).await?;
     let cluster = &mut bench.testbed.cluster;
     cluster.kill_all().await?;
     bench.testbed.ground.power_off(&old)?;
+    // The hosts share this machine's file system, and a restore skips a claim whose directory it finds.
+    if let Some(directory) = directory {
+        std::fs::remove_dir_all(directory)?;
+    }
 
     progress("restoring it on an empty machine");
     let mut member = cluster.next_member();
@@ -107,6 +112,14 @@ async fn deploy(bench: &Bench<'_>, class: &str) -> anyhow::Result<()> {
         bench.create(&object).await?;
     }
     Ok(())
+}
+
+/// Returns the directory of the cluster's only claim, if it has a local-path volume.
+async fn claim_directory(bench: &Bench<'_>) -> anyhow::Result<Option<String>> {
+    let volumes = bench.api()?.get("/api/v1/persistentvolumes").await?.want(200)?.json()?;
+    let spec = &volumes["items"][0]["spec"];
+    let path = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str());
+    Ok(path.map(str::to_owned))
 }
 
 /// Sets the destination and makes a complete point. Returns the path of the kit.
