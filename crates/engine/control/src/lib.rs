@@ -11,7 +11,9 @@ mod scheduler;
 #[path = "../tests/it/main.rs"]
 mod it;
 
-pub use controllers::{ControllerSet, Controllers, Extension, FakeNodes, FindGrants, Settings, StandaloneControllers};
+pub use controllers::{
+    CompactionSamples, ControllerSet, Controllers, Extension, FakeNodes, FindGrants, Settings, StandaloneControllers,
+};
 pub use engenho_controller_runtime as runtime;
 pub use engenho_controller_runtime::{
     Capacity, ClusterHealth, ControlDeps, ControllerHealth, KubeletHealth, LastError, Machine, MemberInfo, Members,

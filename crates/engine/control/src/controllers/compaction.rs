@@ -1,38 +1,65 @@
 //! Periodic store compaction. Keeps five minutes of history unless configured otherwise, and writes nothing to an idle
 //! store.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engenho_controller_runtime::{ControlDeps, ControlError, Key, Reconciler, Requeue, Watches};
-use engenho_store::{COMPACTION_WINDOW, RevisionSamples, StoreClient, StoreError, WriteError};
+use engenho_store::{COMPACTION_WINDOW, RevisionSamples, Store, StoreClient, StoreError, WriteError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::Settings;
+
 /// Deadline of one proposal.
 const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Revision samples that outlast a term. A compaction needs samples from before the retention, so a cluster whose terms
+/// are shorter than that would otherwise never compact.
+#[derive(Debug, Clone, Default)]
+pub struct CompactionSamples(Arc<Mutex<Option<Sampled>>>);
+
+#[derive(Debug)]
+struct Sampled {
+    /// The samples do not apply to a store that replaces this one.
+    store: Weak<Store>,
+    begun: Instant,
+    samples: RevisionSamples,
+}
+
+impl CompactionSamples {
+    /// Records the store's revision, and returns the revision to compact at if a compaction is due.
+    fn observe(&self, store: &Arc<Store>, window: Duration) -> Option<u64> {
+        let mut sampled = self.0.lock();
+        sampled.take_if(|sampled| sampled.store.as_ptr() != Arc::as_ptr(store));
+        let Sampled { begun, samples, .. } = sampled.get_or_insert_with(|| Sampled {
+            store: Arc::downgrade(store),
+            begun: Instant::now(),
+            samples: RevisionSamples::default(),
+        });
+        samples.observe_within(begun.elapsed(), window, store.revision(), store.compacted())
+    }
+}
 
 /// Compacts the store.
 pub(crate) struct Compaction {
     store: StoreClient,
     term: u64,
     window: Duration,
-    begun: Instant,
-    samples: Mutex<RevisionSamples>,
+    samples: CompactionSamples,
 }
 
 impl Compaction {
-    pub(crate) fn new(deps: &ControlDeps, retention: Option<Duration>) -> Self {
-        Self::within(deps.store.clone(), deps.term, retention.unwrap_or(COMPACTION_WINDOW))
+    pub(crate) fn new(deps: &ControlDeps, settings: &Settings) -> Self {
+        Self::of_term(deps.store.clone(), deps.term, settings)
     }
 
-    fn within(store: StoreClient, term: u64, window: Duration) -> Self {
+    fn of_term(store: StoreClient, term: u64, settings: &Settings) -> Self {
         Self {
             store,
             term,
-            window,
-            begun: Instant::now(),
-            samples: Mutex::default(),
+            window: settings.retention.unwrap_or(COMPACTION_WINDOW),
+            samples: settings.compaction_samples.clone(),
         }
     }
 }
@@ -45,13 +72,7 @@ impl Reconciler for Compaction {
     }
 
     async fn reconcile(&self, _: &Key) -> Result<Requeue, ControlError> {
-        let (revision, compacted) = (self.store.store.revision(), self.store.store.compacted());
-        let now = self.begun.elapsed();
-        let due = self
-            .samples
-            .lock()
-            .observe_within(now, self.window, revision, compacted);
-        if let Some(at) = due {
+        if let Some(at) = self.samples.observe(&self.store.store, self.window) {
             match self.store.compact(at, Some(self.term), DEADLINE).await {
                 Ok(_) => tracing::debug!(revision = at, "compacted the store"),
                 // A client of the etcd API compacted first.
@@ -69,21 +90,48 @@ mod tests {
 
     use super::*;
 
+    fn retaining(window: Duration) -> Settings {
+        Settings {
+            retention: Some(window),
+            ..Settings::default()
+        }
+    }
+
+    async fn write(store: &StoreClient) {
+        let txn = Txn {
+            success: vec![Op::put("k", store.store.revision().to_string())],
+            ..Txn::default()
+        };
+        store.txn(txn, None, DEADLINE).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn terms_shorter_than_the_retention_still_compact() {
+        let settings = Settings::default();
+        // The second store must not be compacted by the first one's samples.
+        for _ in 0..2 {
+            let dir = tempfile::tempdir().unwrap();
+            let store = testing::client_with(StoreOptions::with_history(dir.path()));
+            for minute in 0..=8 {
+                assert_eq!(store.store.compaction(), 0, "before minute {minute}");
+                write(&store).await;
+                let compaction = Compaction::of_term(store.clone(), 1, &settings);
+                compaction.reconcile(&Key::new("", "")).await.unwrap();
+                tokio::time::advance(Duration::from_secs(60)).await;
+            }
+            assert_eq!(store.store.compaction(), store.store.revision() - 5);
+        }
+    }
+
     #[tokio::test]
     async fn a_busy_store_is_compacted_and_an_idle_one_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let store = testing::client_with(StoreOptions::with_history(dir.path()));
-        let compaction = Compaction::within(store.clone(), 1, Duration::from_millis(200));
+        let compaction = Compaction::of_term(store.clone(), 1, &retaining(Duration::from_millis(200)));
         let deadline = Instant::now() + Duration::from_secs(8);
-        let mut writes = 0;
         while store.store.compacted() < 2 {
             assert!(Instant::now() < deadline, "never compacted");
-            let txn = Txn {
-                success: vec![Op::put("k", format!("{writes}"))],
-                ..Txn::default()
-            };
-            store.txn(txn, None, DEADLINE).await.unwrap();
-            writes += 1;
+            write(&store).await;
             let Requeue::After(wait) = compaction.reconcile(&Key::new("", "")).await.unwrap() else {
                 panic!()
             };
@@ -92,7 +140,7 @@ mod tests {
         assert!(store.store.compacted() < store.store.revision());
 
         // The read index equals the log's length, so this checks that idle reconciles append nothing.
-        let compaction = Compaction::within(store.clone(), 1, Duration::from_millis(20));
+        let compaction = Compaction::of_term(store.clone(), 1, &retaining(Duration::from_millis(20)));
         store.compact(store.store.revision(), None, DEADLINE).await.unwrap();
         let before = store.linearizable(DEADLINE).await.unwrap();
         for _ in 0..50 {

@@ -30,6 +30,7 @@ use authentication::ClusterAuthenticationTrust;
 use bootstrap::Bootstrap;
 use clusterroles::ClusterRoles;
 use compaction::Compaction;
+pub use compaction::CompactionSamples;
 use crds::Crds;
 use event_ttl::EventTtl;
 pub use fake::FakeNodes;
@@ -79,6 +80,8 @@ pub struct Settings {
     pub without_local_path: bool,
     /// Retention of old revisions before compaction; `None` means five minutes.
     pub retention: Option<std::time::Duration>,
+    /// The revisions that this member saw as the leader.
+    pub compaction_samples: CompactionSamples,
     /// Lifetime of an Event after its last change; `None` means one hour.
     pub event_ttl: Option<std::time::Duration>,
     /// Number of terminated Pods to keep, or 0 for all; `None` means 12,500.
@@ -151,7 +154,7 @@ impl Controllers {
         if !settings.without_core_controllers {
             manager.add_reconciler(Nodes::new(deps));
         }
-        manager.add_reconciler(Compaction::new(deps, settings.retention));
+        manager.add_reconciler(Compaction::new(deps, settings));
         manager.add_reconciler(ApiServices::new(deps));
         manager.add_reconciler(Leases::new(deps));
         manager.add_reconciler(EventTtl::new(deps, settings.event_ttl));
@@ -208,7 +211,7 @@ impl Controllers {
             manager.add_reconciler(ClusterRoles::new(deps));
             manager.add_reconciler(Policies::new(deps));
         }
-        manager.add_reconciler(Compaction::new(deps, settings.retention));
+        manager.add_reconciler(Compaction::new(deps, settings));
         manager.add_reconciler(Crds::new(deps));
         manager.add_reconciler(ApiServices::new(deps));
         manager.add_reconciler(trust);
