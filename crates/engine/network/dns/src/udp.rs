@@ -4,7 +4,7 @@
 //! behind the member's other work. Only a query that waits for an upstream server becomes a task.
 
 use std::io;
-use std::net::{IpAddr, Shutdown, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use foundation::task::{self, Thread};
 use futures_util::FutureExt;
-use socket2::SockRef;
+use rustix::net::{RecvFlags, SendFlags, Shutdown};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -75,7 +75,7 @@ impl Socket {
     fn stop(&self) {
         self.is_stopped.store(true, Ordering::Release);
         // Linux reports ENOTCONN for an unconnected socket, but still ends its blocking reads.
-        let _ = SockRef::from(&self.udp).shutdown(Shutdown::Read);
+        let _ = rustix::net::shutdown(&self.udp, Shutdown::Read);
     }
 
     /// Serves until [`Self::stop`]. Returns the tasks of the forwarded queries, whose number the forwarders limit.
@@ -84,12 +84,12 @@ impl Socket {
         let mut buffer = [0; QUERY_BYTES_MAX];
         let mut response = Vec::new();
         loop {
-            let received = self.udp.recv_from(&mut buffer);
+            let received = receive(&self.udp, &mut buffer);
             if self.is_stopped.load(Ordering::Acquire) {
                 return forwarded;
             }
             let (query, client) = match received {
-                Ok((length, client)) if is_unicast(client) => (&buffer[..length], client),
+                Ok(Some((length, client))) if is_unicast(client) => (&buffer[..length], client),
                 Ok(_) => continue,
                 Err(error) => {
                     tracing::debug!(%error, "failed to receive a DNS query");
@@ -119,15 +119,37 @@ impl Socket {
 
     /// Drops the response if the send buffer is full, because waiting would delay every other client.
     fn send(&self, response: &[u8], client: SocketAddr) {
-        let flags = libc::MSG_DONTWAIT;
-        if let Err(error) = SockRef::from(&self.udp).send_to_with_flags(response, &client.into(), flags) {
+        if let Err(error) = rustix::net::sendto(&self.udp, response, SendFlags::DONTWAIT, &client) {
             tracing::debug!(%error, %client, "failed to send a DNS response");
         }
     }
+}
+
+/// Waits for a datagram, and returns its length and source. Returns `None` if the socket was shut down. That wake-up
+/// has no source, at which `UdpSocket::recv_from` can panic.
+fn receive(udp: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
+    let (length, _, source) = rustix::net::recvfrom(udp, buffer, RecvFlags::empty())?;
+    Ok(source.and_then(|source| Some((length, source.try_into().ok()?))))
 }
 
 /// Returns whether a response to this source would reach one other socket.
 fn is_unicast(client: SocketAddr) -> bool {
     let ip = client.ip();
     client.port() != 0 && !ip.is_unspecified() && !ip.is_multicast() && ip != IpAddr::from([u8::MAX; 4])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receive_ends_without_a_source_after_a_query_and_a_shutdown() {
+        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = udp.local_addr().unwrap();
+        let mut buffer = [0; 16];
+        udp.send_to(b"query", address).unwrap();
+        assert_eq!(receive(&udp, &mut buffer).unwrap(), Some((5, address)));
+        let _ = rustix::net::shutdown(&udp, Shutdown::Read);
+        assert_eq!(receive(&udp, &mut buffer).unwrap(), None);
+    }
 }
