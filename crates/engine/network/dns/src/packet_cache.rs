@@ -195,7 +195,8 @@ mod tests {
 
     #[test]
     fn any_change_of_the_revision_invalidates_a_response() {
-        let (now, reply) = (Instant::now(), reply(Source::Local, 5, 1));
+        let now = Instant::now();
+        let reply = reply(Source::Local, 5, 1);
         let changes: [fn(&mut Revision); 3] = [|it| it.serial += 1, |it| it.is_complete = false, |it| it.settings += 1];
         for change in changes {
             let mut cache = PacketCache::default();
@@ -210,7 +211,9 @@ mod tests {
 
     #[test]
     fn each_name_rotates_through_its_addresses() {
-        let (mut cache, now, reply) = (PacketCache::default(), Instant::now(), reply(Source::Local, 5, 2));
+        let mut cache = PacketCache::default();
+        let now = Instant::now();
+        let reply = reply(Source::Local, 5, 2);
         let mut firsts = Vec::new();
         for _ in 0..6 {
             firsts.extend(ask(&mut cache, b"01one", FIRST, now, &reply).map(|response| response[2]));
@@ -235,7 +238,9 @@ mod tests {
 
     #[test]
     fn size_is_bounded() {
-        let (mut cache, now, reply) = (PacketCache::default(), Instant::now(), reply(Source::Local, 5, 1));
+        let mut cache = PacketCache::default();
+        let now = Instant::now();
+        let reply = reply(Source::Local, 5, 1);
         for number in 0..1000 {
             ask(&mut cache, format!("{number:4000}").as_bytes(), FIRST, now, &reply);
         }
