@@ -10,6 +10,10 @@ use rustix::io::Errno;
 
 /// The coarsest resolution of a file system's timestamps. A second change within it may not show.
 const RESOLUTION_MAX: Duration = Duration::from_secs(2);
+/// Time after which every version changes. The cache misses what another host writes to a network file system.
+const VERSION_LIFETIME: Duration = Duration::from_secs(30);
+/// Attempts of a lookup. One also fails if any mount of the host changes meanwhile.
+const ATTEMPTS_MAX: usize = 3;
 
 /// Looks up `path`, and follows symlinks.
 ///
@@ -17,7 +21,10 @@ const RESOLUTION_MAX: Duration = Duration::from_secs(2);
 /// `NOENT` if it is missing. After any other error, only a call that may block can tell. Kernels before 5.12 always fail.
 pub fn lookup(path: &Path) -> Result<Statx, Errno> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let file = rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED)?;
+    let open = || rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED);
+    let mut attempts = std::iter::repeat_with(open).take(ATTEMPTS_MAX);
+    let settled = attempts.find(|opened| !matches!(opened, Err(Errno::AGAIN)));
+    let file = settled.ok_or(Errno::AGAIN)??;
     let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
     let wanted = StatxFlags::BASIC_STATS | StatxFlags::BTIME;
     rustix::fs::statx(&file, "", flags, wanted)
@@ -29,6 +36,8 @@ pub struct Version {
     device: (u32, u32),
     inode: u64,
     changed: (i64, u32),
+    /// The time of the lookup, in units of [`VERSION_LIFETIME`].
+    period: u64,
 }
 
 impl Version {
@@ -49,6 +58,7 @@ impl Version {
             device: (stat.stx_dev_major, stat.stx_dev_minor),
             inode: stat.stx_ino,
             changed: (stat.stx_ctime.tv_sec, stat.stx_ctime.tv_nsec),
+            period: now_s / VERSION_LIFETIME.as_secs(),
         })
     }
 }
@@ -71,6 +81,8 @@ mod tests {
         let settled = || Version::at(dir.path(), created_s + 3600);
         let empty = settled();
         assert!(empty.is_some() && empty == settled() && empty != Some(Version::default()));
+        let later = Version::at(dir.path(), created_s + 3600 + VERSION_LIFETIME.as_secs());
+        assert!(later.is_some() && later != empty);
         let changes = || {
             fs::remove_file(dir.path().join("file")).ok();
             fs::write(dir.path().join("file"), "").unwrap();
