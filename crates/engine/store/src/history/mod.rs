@@ -569,10 +569,12 @@ impl Shared {
     fn write_during(
         &self,
         disk: &HistoryDb,
-        long: impl FnOnce() -> Result<(), HistoryError> + Send,
+        long: impl Fn() -> Result<(), HistoryError> + Sync,
     ) -> Result<(), HistoryError> {
         std::thread::scope(|scope| {
-            let long = scope.spawn(long);
+            let Ok(long) = std::thread::Builder::new().spawn_scoped(scope, &long) else {
+                return long();
+            };
             while !long.is_finished() {
                 let (batch, generation) = {
                     let queue = self.queue.lock();
