@@ -12,7 +12,7 @@ x-settings: &settings
   ENGENHO_STOP_TIMEOUT: 60s
 
 x-member: &member
-  image: ${ENGENHO_IMAGE:-localhost/engenho:0.4.0}
+  image: ${ENGENHO_IMAGE:-localhost/engenho:0.5.0}
   pull_policy: never
   privileged: true
   # podman's default of 2048 would be the limit of all pods together.
