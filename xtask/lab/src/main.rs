@@ -7,5 +7,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // mimalloc has turned them off, which compilers and the servers under test would inherit.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
     xtask_lab::main()
 }
