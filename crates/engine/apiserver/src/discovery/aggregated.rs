@@ -7,7 +7,6 @@ use std::sync::Arc;
 use engenho_apimachinery::json::{flag, int, items, text};
 use engenho_apimachinery::storage_key;
 use engenho_catalog::Catalog;
-use engenho_catalog::catalog::version_order;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -119,17 +118,20 @@ impl Aggregator {
         if !unchanged {
             let found = storage.list(storage_key::API_SERVICES)?;
             let mut all = BTreeMap::new();
+            let mut builtin_priorities: BTreeMap<String, i64> = BTreeMap::new();
             for kv in &found.kvs {
                 let object = parse_stored(&storage.open(kv)?.bytes)?;
-                let remote = RemoteApiService::read(&object);
-                let own = |of: &RemoteApiService| of.group.is_empty() || self.builtin.group(&of.group).is_some();
-                if let Some(remote) = remote.filter(|remote| !own(remote)) {
+                let group = text(&object["spec"]["group"]);
+                if group.is_empty() || self.builtin.group(group).is_some() {
+                    let priority = builtin_priorities.entry(group.to_owned()).or_default();
+                    *priority = int(&object["spec"]["groupPriorityMinimum"]).max(*priority);
+                } else if let Some(remote) = RemoteApiService::read(&object) {
                     all.insert((remote.group.clone(), remote.version.clone()), Arc::new(remote));
                 }
             }
             // Keep the cached discovery documents unless an APIService has really changed.
-            if state.remotes.all != all {
-                state.remotes = Arc::new(RemoteApiServices::new(all));
+            if state.remotes.all != all || state.remotes.builtin_priorities != builtin_priorities {
+                state.remotes = Arc::new(RemoteApiServices::new(all, builtin_priorities));
             }
             state
                 .change_detector
@@ -147,6 +149,8 @@ pub(crate) type Key = (String, String);
 pub(crate) struct RemoteApiServices {
     /// By group and version.
     pub all: BTreeMap<Key, Arc<RemoteApiService>>,
+    /// The priority of each built-in group that has an APIService.
+    pub builtin_priorities: BTreeMap<String, i64>,
     /// Aggregated discovery document of each group version, with its fetch time in Unix milliseconds.
     pub discovered: Mutex<BTreeMap<Key, (u64, Value)>>,
     /// OpenAPI v3 paths of each group version, with their fetch time in Unix milliseconds.
@@ -155,8 +159,12 @@ pub(crate) struct RemoteApiServices {
 
 impl RemoteApiServices {
     /// Creates the set with empty document caches.
-    pub(crate) fn new(all: BTreeMap<Key, Arc<RemoteApiService>>) -> Self {
-        Self { all, ..Self::default() }
+    pub(crate) fn new(all: BTreeMap<Key, Arc<RemoteApiService>>, builtin_priorities: BTreeMap<String, i64>) -> Self {
+        Self {
+            all,
+            builtin_priorities,
+            ..Self::default()
+        }
     }
 
     /// Returns whether there are no remote APIServices.
@@ -181,14 +189,9 @@ impl RemoteApiServices {
         self.of_path(path.strip_prefix("/openapi/v3")?)
     }
 
-    /// Returns the versions of a group, preferred version first.
-    pub(crate) fn versions(&self, group: &str) -> Vec<&Arc<RemoteApiService>> {
-        let mut versions: Vec<_> = self.all.values().filter(|remote| remote.group == group).collect();
-        versions.sort_by(|a, b| {
-            let by_priority = b.version_priority.cmp(&a.version_priority);
-            by_priority.then_with(|| version_order(&a.version, &b.version))
-        });
-        versions
+    /// Returns the versions of a group.
+    pub(crate) fn versions(&self, group: &str) -> impl Iterator<Item = &Arc<RemoteApiService>> {
+        self.all.values().filter(move |remote| remote.group == group)
     }
 
     /// Returns the groups and their priorities, highest priority first.

@@ -1,10 +1,12 @@
 //! Merging of the discovery and OpenAPI v3 documents of aggregated API servers into the local ones.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engenho_apimachinery::json::{flag, items, text, texts};
+use engenho_apimachinery::json::{flag, items, items_mut, text, texts};
 use engenho_catalog::Catalog;
+use engenho_catalog::catalog::version_order;
 use futures_util::future::join_all;
 use http::header;
 use serde_json::{Value, json};
@@ -17,57 +19,60 @@ use crate::discovery::aggregated::{Key, RemoteApiService, RemoteApiServices};
 const CACHE_TTL_MS: u64 = 30_000;
 /// Group priority of CRDs.
 const CUSTOM_PRIORITY: i64 = 1_000;
+/// Version priority of CRDs.
+const CUSTOM_VERSION_PRIORITY: i64 = 100;
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
-/// Inserts the aggregated groups into the local list, ordered by priority.
+/// Inserts the aggregated groups into the local list, ordered by priority. `make` gets the local group of that name.
 fn merge(
     builtin: &Catalog,
     remotes: &RemoteApiServices,
     own: &mut Vec<Value>,
     name_of: fn(&Value) -> &str,
-    make: impl Fn(&str, Option<&mut Value>) -> Option<Value>,
+    make: impl Fn(&str, Option<Value>) -> Value,
 ) {
+    let mut priorities = remotes.builtin_priorities.clone();
+    let custom = own.iter().map(name_of).filter(|name| builtin.group(name).is_none());
+    priorities.extend(custom.map(|name| (name.to_owned(), CUSTOM_PRIORITY)));
     for (priority, name) in remotes.groups() {
-        let have = own.iter_mut().find(|group| name_of(group) == name);
-        let Some(made) = make(name, have) else { continue };
+        let priority = priorities.get(name).map_or(priority, |local| priority.max(*local));
+        priorities.insert(name.to_owned(), priority);
+        let have = own.iter().position(|group| name_of(group) == name);
+        let made = make(name, have.map(|at| own.remove(at)));
+        // A built-in group without an APIService has no priority, and keeps its place.
         let after = |group: &Value| {
-            let other = name_of(group);
-            if builtin.group(other).is_some() {
-                return false;
-            }
-            let rank = remotes
-                .all
-                .values()
-                .filter(|remote| remote.group == other)
-                .map(|remote| remote.group_priority);
-            let rank = rank.max().unwrap_or(CUSTOM_PRIORITY);
-            (std::cmp::Reverse(rank), other) > (std::cmp::Reverse(priority), name)
+            let other = priorities.get_key_value(name_of(group));
+            other.is_some_and(|(other, rank)| (Reverse(*rank), other.as_str()) > (Reverse(priority), name))
         };
         let at = own.iter().position(after).unwrap_or(own.len());
         own.insert(at, made);
     }
 }
 
-fn reference(remote: &RemoteApiService) -> Value {
-    json!({"groupVersion": remote.api_version(), "version": remote.version})
+/// Returns the local versions of a group together with its aggregated ones, preferred version first.
+fn merged_versions(
+    remotes: &RemoteApiServices,
+    group: &str,
+    local: &Value,
+    describe: impl Fn(&RemoteApiService) -> Value,
+) -> Vec<Value> {
+    let mut versions = BTreeMap::new();
+    for version in items(local) {
+        versions.insert(text(&version["version"]), (CUSTOM_VERSION_PRIORITY, version.clone()));
+    }
+    for remote in remotes.versions(group) {
+        versions.insert(remote.version.as_str(), (remote.version_priority, describe(remote)));
+    }
+    let mut versions = Vec::from_iter(versions);
+    versions.sort_by(|(a, (of_a, _)), (b, (of_b, _))| of_b.cmp(of_a).then_with(|| version_order(a, b)));
+    versions.into_iter().map(|(_, (_, version))| version).collect()
 }
 
-fn group_of(remotes: &RemoteApiServices, name: &str, own: Option<&mut Value>) -> Option<Value> {
-    let versions = remotes.versions(name);
-    let first = reference(versions.first()?);
-    let listed = versions.iter().map(|remote| reference(remote));
-    match own {
-        None => Some(json!({"name": name, "versions": listed.collect::<Vec<_>>(), "preferredVersion": first})),
-        Some(own) => {
-            let have = own["versions"].as_array_mut()?;
-            for version in listed {
-                if !have.contains(&version) {
-                    have.push(version);
-                }
-            }
-            None
-        }
-    }
+fn group_of(remotes: &RemoteApiServices, name: &str, own: Option<Value>) -> Value {
+    let reference =
+        |remote: &RemoteApiService| json!({"groupVersion": remote.api_version(), "version": remote.version});
+    let versions = merged_versions(remotes, name, &own.unwrap_or_default()["versions"], reference);
+    json!({"name": name, "versions": versions, "preferredVersion": versions.first()})
 }
 
 /// Returns `/apis` with the aggregated groups added.
@@ -86,9 +91,8 @@ pub(crate) fn groups(builtin: &Catalog, remotes: &RemoteApiServices, own: &Bytes
 
 /// Returns `/apis/GROUP`; `None` unless the group has aggregated versions.
 pub(crate) fn group(remotes: &RemoteApiServices, name: &str, own: Option<&Bytes>) -> Option<Bytes> {
-    let mut have = own.and_then(|own| serde_json::from_slice::<Value>(own).ok());
-    let made = group_of(remotes, name, have.as_mut());
-    let mut document = made.or(have.filter(|_| !remotes.versions(name).is_empty()))?;
+    remotes.versions(name).next()?;
+    let mut document = group_of(remotes, name, own.and_then(|own| serde_json::from_slice(own).ok()));
     document["kind"] = "APIGroup".into();
     document["apiVersion"] = "v1".into();
     Some(document.to_string().into())
@@ -103,23 +107,10 @@ pub(crate) async fn groups_aggregated(server: &ServerState, remotes: &RemoteApiS
         (key.clone(), version)
     });
     let read: BTreeMap<Key, Value> = join_all(read).await.into_iter().collect();
-    let versions = |name: &str| {
-        let versions = remotes.versions(name).into_iter();
-        let found = versions.filter_map(|remote| read.get(&(remote.group.clone(), remote.version.clone())));
-        found.cloned().collect::<Vec<Value>>()
-    };
-    let make = |name: &str, own: Option<&mut Value>| match own {
-        None => Some(json!({"metadata": {"name": name, "creationTimestamp": null}, "versions": versions(name)})),
-        Some(own) => {
-            let have = own["versions"].as_array_mut()?;
-            for version in versions(name) {
-                match have.iter_mut().find(|one| one["version"] == version["version"]) {
-                    Some(one) => *one = version,
-                    None => have.push(version),
-                }
-            }
-            None
-        }
+    let describe = |remote: &RemoteApiService| read[&(remote.group.clone(), remote.version.clone())].clone();
+    let make = |name: &str, own: Option<Value>| {
+        let versions = merged_versions(remotes, name, &own.unwrap_or_default()["versions"], describe);
+        json!({"metadata": {"name": name, "creationTimestamp": null}, "versions": versions})
     };
     merge(
         server.builtin(),
@@ -168,6 +159,7 @@ async fn discover(server: &ServerState, remote: &RemoteApiService) -> Option<Val
                 .find(|version| version["version"] == remote.version.as_str())?
                 .clone();
             version["freshness"] = "Current".into();
+            add_response_kinds(&mut version, "resources");
             return Some(version);
         }
     }
@@ -177,6 +169,20 @@ async fn discover(server: &ServerState, remote: &RemoteApiService) -> Option<Val
         .ok()
         .filter(|_| response.status().is_success())?;
     Some(json!({"version": remote.version, "resources": resources(remote, &list), "freshness": "Current"}))
+}
+
+/// Gives an empty `responseKind` to the resources and subresources that have none, on which client-go 0.26 panics.
+fn add_response_kinds(parent: &mut Value, list: &str) {
+    for entry in items_mut(parent, list).filter(|entry| entry.is_object()) {
+        if entry["responseKind"].is_null() {
+            entry["responseKind"] = no_kind();
+        }
+        add_response_kinds(entry, "subresources");
+    }
+}
+
+fn no_kind() -> Value {
+    json!({"group": "", "version": "", "kind": ""})
 }
 
 /// Converts a legacy APIResourceList to the resources of aggregated discovery.
@@ -197,36 +203,36 @@ fn resources(remote: &RemoteApiService, list: &Value) -> Vec<Value> {
             to[key] = from[key].clone();
         }
     };
+    let scope = |of: &Value| {
+        if flag(&of["namespaced"]) {
+            "Namespaced"
+        } else {
+            "Cluster"
+        }
+    };
+    let listed = items(&list["resources"]);
     let mut made: Vec<Value> = Vec::new();
-    for one in items(&list["resources"]) {
-        let (name, part) = match text(&one["name"]).split_once('/') {
-            Some((name, part)) => (name, Some(part)),
-            None => (text(&one["name"]), None),
+    for one in listed.iter().filter(|one| !text(&one["name"]).contains('/')) {
+        let mut entry = json!({"resource": text(&one["name"]), "responseKind": kind(one), "scope": scope(one),
+            "singularResource": text(&one["singularName"]), "verbs": one["verbs"]});
+        copy(one, &mut entry, "shortNames");
+        copy(one, &mut entry, "categories");
+        made.push(entry);
+    }
+    for one in listed {
+        let Some((name, part)) = text(&one["name"]).split_once('/') else {
+            continue;
         };
-        let mut entry = json!({"responseKind": kind(one), "verbs": one["verbs"]});
-        match part {
-            None => {
-                entry["resource"] = name.into();
-                entry["scope"] = if flag(&one["namespaced"]) {
-                    "Namespaced"
-                } else {
-                    "Cluster"
-                }
-                .into();
-                entry["singularResource"] = text(&one["singularName"]).into();
-                copy(one, &mut entry, "shortNames");
-                copy(one, &mut entry, "categories");
-                made.push(entry);
-            }
-            Some(part) => {
-                entry["subresource"] = part.into();
-                if let Some(of) = made.iter_mut().find(|of| of["resource"] == name) {
-                    match of["subresources"].as_array_mut() {
-                        Some(parts) => parts.push(entry),
-                        None => of["subresources"] = json!([entry]),
-                    }
-                }
-            }
+        // The custom metrics API lists only subresources. Clients skip a parent whose kind is empty.
+        let at = made.iter().position(|of| of["resource"] == name).unwrap_or_else(|| {
+            made.push(json!({"resource": name, "responseKind": no_kind(), "scope": scope(one),
+                "singularResource": "", "verbs": null}));
+            made.len() - 1
+        });
+        let entry = json!({"subresource": part, "responseKind": kind(one), "verbs": one["verbs"]});
+        match made[at]["subresources"].as_array_mut() {
+            Some(parts) => parts.push(entry),
+            None => made[at]["subresources"] = json!([entry]),
         }
     }
     made
@@ -303,11 +309,15 @@ mod tests {
             remote("a.example", "v1beta1", 100, 10),
             remote("a.example", "v1", 100, 20),
             remote("z.example", "v1", 2_000, 10),
-            remote("m.example", "v2", 1_000, 10),
+            remote("m.example", "v2", 10, 10),
+            remote("x.example", "v1alpha1", 17_500, 101),
         ];
-        let remotes = RemoteApiServices::new(all.into_iter().collect());
-        let own = json!({"groups": [{"name": "apps"}, {"name": "b.example"}, {"name": "m.example",
-            "versions": [{"groupVersion": "m.example/v1", "version": "v1"}]}]});
+        let builtin = [("apps".to_owned(), 17_800), ("batch".to_owned(), 17_400)];
+        let remotes = RemoteApiServices::new(all.into_iter().collect(), builtin.into());
+        let custom =
+            |name: &str| json!({"name": name, "versions": [{"groupVersion": format!("{name}/v1"), "version": "v1"}]});
+        let own = json!({"groups": [{"name": "apiregistration.k8s.io"}, {"name": "apps"}, {"name": "batch"},
+            custom("b.example"), custom("m.example"), custom("x.example")]});
         let list: Value = serde_json::from_slice(
             &groups(
                 Catalog::for_version(KubernetesVersion::V1_34),
@@ -321,9 +331,11 @@ mod tests {
             .iter()
             .map(|group| text(&group["name"]))
             .collect();
-        assert_eq!(names, ["apps", "z.example", "b.example", "m.example", "a.example"]);
-        assert_eq!(list["groups"][4]["preferredVersion"]["version"], "v1");
-        assert_eq!(list["groups"][3]["versions"][1]["version"], "v2");
+        assert_eq!(names[..4], ["apiregistration.k8s.io", "apps", "x.example", "batch"]);
+        assert_eq!(names[4..], ["z.example", "b.example", "m.example", "a.example"]);
+        assert_eq!(list["groups"][2]["preferredVersion"]["version"], "v1alpha1");
+        assert_eq!(list["groups"][7]["preferredVersion"]["version"], "v1");
+        assert_eq!(list["groups"][6]["versions"][1]["version"], "v2");
         assert!(remotes.of_path("/apis/a.example/v1/namespaces/x/y").is_some());
         assert!(remotes.of_path("/apis/a.example").is_none());
         assert!(remotes.of_schema("/openapi/v3/apis/a.example/v1").is_some());
@@ -341,5 +353,29 @@ mod tests {
             "responseKind": kind, "verbs": ["get"],
             "subresources": [{"subresource": "status", "responseKind": kind, "verbs": ["update"]}]}]);
         assert_eq!(Value::from(resources(&remote, &list)), wanted);
+    }
+
+    #[test]
+    fn subresources_are_listed_without_their_parent_and_before_it() {
+        let (_, remote) = remote("a.example", "v1", 1, 1);
+        let entry = |name: &str| json!({"name": name, "namespaced": true, "kind": "Value", "verbs": ["get"]});
+        let list = json!({"resources": (["pods/requests", "dogs/age", "pods/errors", "dogs"].map(entry))});
+        let made = resources(&remote, &list);
+        assert_eq!(made.len(), 2);
+        assert_eq!(made[0]["subresources"][0]["subresource"], "age");
+        assert_eq!(made[1]["resource"], "pods");
+        assert_eq!(made[1]["scope"], "Namespaced");
+        assert_eq!(made[1]["responseKind"], no_kind());
+        assert_eq!(made[1]["subresources"][1]["subresource"], "errors");
+    }
+
+    #[test]
+    fn missing_response_kinds_become_empty() {
+        let kind = json!({"kind": "Dog"});
+        let mut version = json!({"resources": [{"subresources": [{}, {"responseKind": kind}]}, 7]});
+        add_response_kinds(&mut version, "resources");
+        let subresources = json!([{"responseKind": no_kind()}, {"responseKind": kind}]);
+        let wanted = json!([{"responseKind": no_kind(), "subresources": subresources}, 7]);
+        assert_eq!(version["resources"], wanted);
     }
 }
