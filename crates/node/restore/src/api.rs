@@ -125,11 +125,11 @@ impl Cluster {
         gone.await.map_err(|error| conflict(error.to_string()).into())
     }
 
-    /// Passes a write through authorization, admission and validation, and stores nothing.
-    pub(crate) async fn dry_run(&self, method: Method, path: &str, object: &Value) -> Result<(), Error> {
+    /// Passes a write through authorization, admission and validation, and returns the object without storing it.
+    pub(crate) async fn dry_run(&self, method: Method, path: &str, object: &Value) -> Result<Value, Error> {
         let path = format!("{path}?dryRun=All");
         let response = self.send(method, &path, Some(json(object)), REQUEST_TIMEOUT);
-        response.await.map(drop)
+        decode(&response.await?)
     }
 }
 

@@ -538,15 +538,18 @@ impl<'a> Planner<'a> {
             .await;
     }
 
-    /// Finds out whether a replacement changes an immutable field. The present object is deleted only if the API server
-    /// would accept the new one.
+    /// Finds out whether a replacement changes anything, or an immutable field. The present object is deleted only if the
+    /// API server would accept the new one.
     async fn try_replacement(&self, step: &mut Step, owners: &Owners) {
         let path = step.kind.path(&self.target, &step.name);
         let collection = step.kind.collection(&self.target);
         // Each further round follows the release of one of a Service's addresses.
         while let Some((update, _)) = step.present().and_then(|live| step.update(live, owners)) {
-            let trial = self.cluster.dry_run(Method::PUT, &path, &update).await.err();
-            let refusal = match trial.as_ref().and_then(|error| error.status()) {
+            let error = match self.cluster.dry_run(Method::PUT, &path, &update).await {
+                Ok(result) => return step.limit_to(&result),
+                Err(error) => error,
+            };
+            let refusal = match error.status() {
                 Some(refusal) if refusal.code == 422 => refusal,
                 Some(refusal) if refusal.code == 403 => return step.notes.push("admission may refuse it".to_owned()),
                 _ => return,

@@ -129,6 +129,20 @@ impl Step {
         self.suspends = self.writes() && self.kind.group == "batch" && hold_job(&mut self.desired.clone());
     }
 
+    /// Drops the differences that the `result` of the replacement's dry run lacks. The API server fills in defaults that
+    /// the earlier object did not have yet, such as those of a later Kubernetes version or of a changed CRD.
+    pub(crate) fn limit_to(&mut self, result: &Value) {
+        let Some(live) = self.present() else { return };
+        let changed = changed_fields(&clean(&self.kind, live), &clean(&self.kind, result));
+        let is_within = |inner: &str, outer: &str| format!("{inner}.").starts_with(&format!("{outer}."));
+        self.fields
+            .retain(|field| changed.iter().any(|it| is_within(it, field) || is_within(field, it)));
+        if self.fields.is_empty() {
+            self.action = Action::Keep;
+            self.suspends = false;
+        }
+    }
+
     /// Returns the object to create.
     pub(crate) fn creation(&self, owners: &Owners) -> Value {
         let mut object = self.desired.clone();

@@ -358,3 +358,27 @@ fn volume_is_never_bound_to_a_deleted_claim() {
     assert_eq!(update(&old, &live).unwrap()["spec"], live["spec"]);
     assert!(step(&old, Some(&live), "shop").recreation_obstacle().is_some());
 }
+
+#[test]
+fn differences_that_defaults_undo_are_not_planned() {
+    let spec = json!({"replicas": 1, "updateStrategy": {"rollingUpdate": {"partition": 0}}});
+    let old = object("apps/v1", "StatefulSet", "db", json!({"spec": spec}));
+    let defaulted = with(
+        &old,
+        json!({"spec": {"updateStrategy": {"rollingUpdate": {"maxUnavailable": 1}}}}),
+    );
+    let tried = |live: &Value| {
+        let mut step = step(&old, Some(live), "shop");
+        assert!(step.fields.contains(&"spec.updateStrategy".to_owned()));
+        step.limit_to(&defaulted);
+        (step.action, step.fields.join(","))
+    };
+    assert_eq!(tried(&defaulted), (Action::Keep, String::new()));
+    let scaled = with(&defaulted, json!({"spec": {"replicas": 3}}));
+    assert_eq!(tried(&scaled), (Action::Replace, "spec.replicas".to_owned()));
+    let edited = with(
+        &old,
+        json!({"spec": {"updateStrategy": {"rollingUpdate": {"maxUnavailable": 2}}}}),
+    );
+    assert_eq!(tried(&edited), (Action::Replace, "spec.updateStrategy".to_owned()));
+}
