@@ -14,20 +14,26 @@ use crate::syncer::TableSyncer;
 
 /// Minimum interval between cleanups. It is well below the second after which a client retransmits a SYN.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The same if frontends were only added. Few clients know an address long before its rule exists, so this still precedes
+/// their first retransmission.
+const NEW_FRONTEND_PAUSE: Duration = Duration::from_millis(500);
 
 /// The schedule of cleanups. The first after a quiet time runs at once.
 #[derive(Debug, Default)]
 pub(crate) struct Cleanup {
     last: Option<Instant>,
-    is_deferred: bool,
+    deferred_until: Option<Instant>,
 }
 
 impl Cleanup {
     /// Deletes the wrong entries, unless that must wait. Returns the number of UDP flows among them. Blocking.
     pub(crate) fn run(&mut self, services: &mut Services, syncer: &mut TableSyncer) -> u64 {
-        let is_needed =
-            services.has_stale_flows() || Version::ALL.iter().any(|version| has_new_frontend(syncer, *version));
-        if !self.is_due(is_needed, Instant::now()) {
+        let has_grown = Version::ALL.iter().any(|version| has_new_frontend(syncer, *version));
+        let pause = match services.has_stale_flows() {
+            true => Some(PAUSE),
+            false => has_grown.then_some(NEW_FRONTEND_PAUSE),
+        };
+        if !self.is_due(pause, Instant::now()) {
             return 0;
         }
         match delete_unanswered_connections(services, syncer) {
@@ -41,9 +47,11 @@ impl Cleanup {
             .unwrap_or_default()
     }
 
-    fn is_due(&mut self, is_needed: bool, now: Instant) -> bool {
-        self.is_deferred = is_needed && self.last.is_some_and(|last| now < last + PAUSE);
-        let is_due = is_needed && !self.is_deferred;
+    /// `pause` is the time that must have passed since the last cleanup, or `None` if none is needed.
+    fn is_due(&mut self, pause: Option<Duration>, now: Instant) -> bool {
+        let earliest = self.last.zip(pause).map(|(last, pause)| last + pause);
+        self.deferred_until = earliest.filter(|earliest| now < *earliest);
+        let is_due = pause.is_some() && self.deferred_until.is_none();
         if is_due {
             self.last = Some(now);
         }
@@ -52,8 +60,7 @@ impl Cleanup {
 
     /// Returns the delay until a deferred cleanup is due.
     pub(crate) fn due_in(&self, now: Instant) -> Option<Duration> {
-        let last = self.last.filter(|_| self.is_deferred)?;
-        Some((last + PAUSE).saturating_duration_since(now))
+        Some(self.deferred_until?.saturating_duration_since(now))
     }
 }
 
@@ -128,13 +135,24 @@ mod tests {
     fn first_cleanup_runs_at_once_and_a_burst_shares_the_next() {
         let mut cleanup = Cleanup::default();
         let start = Instant::now();
-        assert!(!cleanup.is_due(false, start));
-        assert!(cleanup.is_due(true, start));
+        assert!(!cleanup.is_due(None, start));
+        assert!(cleanup.is_due(Some(PAUSE), start));
         assert_eq!(cleanup.due_in(start), None);
-        assert!(!cleanup.is_due(true, start + PAUSE / 4));
-        assert!(!cleanup.is_due(true, start + PAUSE / 2));
+        assert!(!cleanup.is_due(Some(PAUSE), start + PAUSE / 4));
+        assert!(!cleanup.is_due(Some(PAUSE), start + PAUSE / 2));
         assert_eq!(cleanup.due_in(start + PAUSE / 2), Some(PAUSE / 2));
-        assert!(cleanup.is_due(true, start + PAUSE));
+        assert!(cleanup.is_due(Some(PAUSE), start + PAUSE));
         assert_eq!(cleanup.due_in(start + PAUSE), None);
+    }
+
+    #[test]
+    fn stale_flows_do_not_wait_as_long_as_new_frontends() {
+        let mut cleanup = Cleanup::default();
+        let start = Instant::now();
+        assert!(cleanup.is_due(Some(NEW_FRONTEND_PAUSE), start));
+        assert!(!cleanup.is_due(Some(NEW_FRONTEND_PAUSE), start + PAUSE));
+        assert_eq!(cleanup.due_in(start), Some(NEW_FRONTEND_PAUSE));
+        assert!(cleanup.is_due(Some(PAUSE), start + PAUSE));
+        assert_eq!(cleanup.due_in(start), None);
     }
 }
