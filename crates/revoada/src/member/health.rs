@@ -1,6 +1,6 @@
 //! Collection of this member's evidence for the [health model](revoada_core::health), and publication of the verdicts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,5 +147,42 @@ impl Shared {
         if after.is_empty() && !before.is_empty() {
             tracing::info!("this member is healthy again");
         }
+    }
+}
+
+/// Returns whether the leader has a network fault and a sound replica, and most voters have a network fault too. Their
+/// findings then come and go at different times, and leadership would follow them from voter to voter.
+pub(super) fn shares_network_fault(verdicts: &Verdicts, leader: &MemberId, voters: &BTreeSet<MemberId>) -> bool {
+    let is_faulty = |id: &MemberId| verdicts.of(id).iter().any(|verdict| verdict.cause().is_network());
+    let faulty = voters.iter().copied().filter(is_faulty).collect();
+    is_faulty(leader) && verdicts.can_serve(leader) && is_majority(voters, &faulty)
+}
+
+#[cfg(test)]
+mod tests {
+    use revoada_core::health::{Cause, Finding};
+    use revoada_core::view::Liveness;
+
+    use super::*;
+
+    /// The first of the voters leads.
+    fn is_shared(causes: [&[Cause]; 3]) -> bool {
+        let ids = [1, 2, 3].map(|n| MemberId([n; 32]));
+        let reports = causes.map(|causes| Report {
+            findings: causes.iter().map(|cause| Finding::new(*cause, "")).collect(),
+            ..Report::default()
+        });
+        let subjects = [0, 1, 2].map(|at| Subject::new(ids[at], true, Liveness::Alive { since_ms: 0 }, &reports[at]));
+        shares_network_fault(&Verdicts::default().judge(&subjects, 0), &ids[0], &ids.into())
+    }
+
+    #[test]
+    fn leader_stays_only_for_a_network_fault_that_most_voters_share() {
+        use Cause::{DiskStalled, NetworkFlapping, NetworkLossy};
+        assert!(is_shared([&[NetworkFlapping], &[NetworkLossy], &[]]));
+        assert!(!is_shared([&[NetworkFlapping], &[], &[]]));
+        assert!(!is_shared([&[NetworkFlapping], &[DiskStalled], &[]]));
+        assert!(!is_shared([&[NetworkFlapping, DiskStalled], &[NetworkFlapping], &[]]));
+        assert!(!is_shared([&[], &[NetworkFlapping], &[NetworkFlapping]]));
     }
 }

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::Shared;
+use super::health::shares_network_fault;
 use super::transition_span::TransitionSpan;
 use crate::membership::MembershipView;
 use crate::raft::replica::Replica;
@@ -187,7 +188,9 @@ async fn reconcile_roles(
     let mut view = view(shared, replica, membership);
     cooling.apply(&mut view, membership.state());
     let verdicts = shared.verdicts();
-    let hand_over = verdicts.hand_over(&view, policy, shared.is_log_slow());
+    let is_slow = shared.is_log_slow();
+    let is_futile = !is_slow && shares_network_fault(&verdicts, &view.leader, &view.raft.voters);
+    let hand_over = verdicts.hand_over(&view, policy, is_slow).filter(|_| !is_futile);
     verdicts.apply(&mut view);
     let decisions = hand_over.map_or_else(|| plan(&view, links, policy), |it| vec![it]);
     if let Some(hand_over @ Decision::TransferLeadership { .. }) = decisions.first() {
