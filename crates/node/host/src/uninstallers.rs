@@ -77,8 +77,10 @@ impl Kind {
     }
 }
 
-/// Returns the programs whose file names are wanted, by name. Of several with one name, the first directory's counts.
-fn programs(root: &Path, is_wanted: &dyn Fn(&str) -> bool) -> BTreeMap<String, PathBuf> {
+/// Returns the uninstallers' programs and the killall scripts, by name. Of several with one name, the first directory's
+/// counts.
+fn programs(root: &Path) -> BTreeMap<String, PathBuf> {
+    let is_wanted = |name: &str| KILLALL_SCRIPTS.contains(&name) || KINDS.iter().any(|kind| kind.is_program(name));
     let dirs = PROGRAM_DIRS.iter().filter_map(|dir| root.join(dir).read_dir().ok());
     let mut found = BTreeMap::new();
     for entry in dirs.flatten().flatten() {
@@ -132,26 +134,27 @@ pub struct Uninstaller {
 impl Uninstaller {
     /// Returns the uninstallers in the file system at `root`. Blocking.
     pub fn find(root: &Path) -> Vec<Self> {
+        Self::among(root, &programs(root))
+    }
+
+    fn among(root: &Path, programs: &BTreeMap<String, PathBuf>) -> Vec<Self> {
         let installed = Vec::from_iter(
             KINDS
                 .iter()
                 .filter(|kind| kind.sign.is_none_or(|sign| root.join(sign).exists())),
         );
         let kind_of = |name: &str| installed.iter().copied().find(|kind| kind.is_program(name));
-        let describe = |(name, program): (String, PathBuf)| {
-            let kind = kind_of(&name)?;
+        let describe = |(name, program): (&String, &PathBuf)| {
+            let kind = kind_of(name)?;
             let dirs = kind.deletes.iter().map(|dir| root.join(dir.trim_start_matches('/')));
             let resolved = dirs.filter_map(|dir| dir.canonicalize().ok()).collect();
             Some(Self {
                 kind,
-                program,
+                program: program.clone(),
                 resolved,
             })
         };
-        programs(root, &|name| kind_of(name).is_some())
-            .into_iter()
-            .filter_map(describe)
-            .collect()
+        programs.iter().filter_map(describe).collect()
     }
 
     /// Returns the name that users know.
@@ -272,7 +275,7 @@ fn danger(message: String, remedy: &str) -> Finding {
 }
 
 /// Like [`guard`], for the scripts that stop the source's pods.
-fn guard_killall(root: &Path, mark: &Path, data: &MemberData) -> Vec<Finding> {
+fn guard_killall(mut scripts: BTreeMap<String, PathBuf>, mark: &Path, data: &MemberData) -> Vec<Finding> {
     let is_harmful = data.kubelet.as_ref().is_some_and(|dir| dir.starts_with(KUBELET));
     let warning = |(name, script): (String, PathBuf)| {
         let remedy = "stop the member and run `engenho reset` first";
@@ -284,7 +287,7 @@ fn guard_killall(root: &Path, mark: &Path, data: &MemberData) -> Vec<Finding> {
             )
         })
     };
-    let scripts = programs(root, &|name| KILLALL_SCRIPTS.contains(&name));
+    scripts.retain(|name, _| KILLALL_SCRIPTS.contains(&name.as_str()));
     scripts.into_iter().filter_map(warning).collect()
 }
 
@@ -301,7 +304,8 @@ pub fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<Finding> {
             )
         })
     };
-    let found = Uninstaller::find(root);
+    let programs = programs(root);
+    let found = Uninstaller::among(root, &programs);
     // The uninstaller may have a name or a directory of the user's choice.
     let is_unclaimed = |volume: &&PathBuf| !found.iter().any(|uninstaller| uninstaller.deletes(volume));
     let other = data.volumes.iter().filter(is_unclaimed).find_map(|volume| {
@@ -315,7 +319,7 @@ pub fn guard(root: &Path, mark: &Path, data: &MemberData) -> Vec<Finding> {
         .into_iter()
         .filter_map(warning)
         .chain(other)
-        .chain(guard_killall(root, mark, data))
+        .chain(guard_killall(programs, mark, data))
         .collect()
 }
 
