@@ -282,9 +282,15 @@ pub async fn run_local(
     let mut health = member.watch_health();
     let mut opening_since = None;
     let quota = StoreQuota::default();
+    let mut peer_states = member.watch_peer_states();
+    let mut views = member.watch_membership_view();
+    views.mark_changed();
     loop {
         let (now, hold) = (*phase.borrow_and_update(), local.hold());
-        if now != ReplicaPhase::None {
+        let has_news = peer_states.has_changed().unwrap_or(false) || views.has_changed().unwrap_or(false);
+        if now != ReplicaPhase::None && has_news {
+            peer_states.mark_unchanged();
+            views.mark_unchanged();
             quota.set(config.store_quota.unwrap_or_else(|| default_quota(&member)));
         }
         let opening = now == ReplicaPhase::Opening;
