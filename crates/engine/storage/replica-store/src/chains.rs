@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
 
 use engenho_replication::SnapshotReport;
 
@@ -234,6 +234,14 @@ impl Chains {
 impl SharedChains {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Chains> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, Chains>> {
+        match self.0.try_lock() {
+            Ok(chains) => Some(chains),
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
     }
 
     /// Runs an operation on a snapshot, which may have been deleted or given up since the last one.

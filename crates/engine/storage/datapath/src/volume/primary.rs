@@ -180,6 +180,7 @@ impl Volume {
         }
         self.review_snapshot_scrub();
         self.review_snapshot_copies();
+        self.review_snapshot_losses();
         self.host.frontend.unblock(&self.name, BLOCKED_MAX);
         self.review_incoming();
         self.advance(|driver| {

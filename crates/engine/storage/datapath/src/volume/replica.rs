@@ -178,6 +178,14 @@ impl Volume {
         }
     }
 
+    /// Has the replica's thread report a snapshot whose space another volume has taken. Never waits for a disk.
+    pub(super) fn review_snapshot_losses(&self) {
+        let replica = self.replica.try_lock();
+        if replica.is_some_and(|replica| replica.as_ref().is_some_and(|machine| machine.disk().is_disturbed())) {
+            self.inbox.request_apply();
+        }
+    }
+
     /// Shortens the comparison of the replicas in the next process.
     pub(crate) fn clear_spare_marks(&self) {
         if let Some(machine) = self.replica.lock().as_mut() {
@@ -235,7 +243,7 @@ impl Volume {
             if is_commit {
                 machine.disk().start_writeback();
             }
-            if machine.disk().has_news() {
+            if machine.disk().has_news() || machine.disk().is_disturbed() {
                 self.inbox.request_apply();
             }
             return;

@@ -11,7 +11,7 @@ use engenho_replication::{Decision, ReplicaState, Seed};
 use crate::cluster::{Cluster, MIB, block_on, run};
 use crate::workload::{assert_holds, pattern, write};
 
-fn allow_layers(cluster: &Cluster, volume: &str) {
+pub(crate) fn allow_layers(cluster: &Cluster, volume: &str) {
     let mut options = VolumeOptions::default();
     (options.allows_layers, options.has_file_system) = (true, true);
     for node in cluster.record(volume).in_sync() {

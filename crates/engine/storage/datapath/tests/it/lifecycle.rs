@@ -8,6 +8,7 @@ use foundation::Wait;
 use nix::sys::signal::Signal::{SIGKILL, SIGSTOP};
 
 use crate::cluster::{Cluster, HANG, await_exit, block_on, run, signal};
+use crate::copy_on_write::allow_layers;
 use crate::workload::{Writer, assert_holds, write};
 
 #[test]
@@ -49,12 +50,19 @@ fn idle_volume_has_no_thread_and_serves_its_next_request() {
         let mut names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
         !names.any(|name| ["volume replica", "block device"].contains(&name.trim()))
     };
+    allow_layers(&cluster, "v");
+    write(&devices[0], 0, 3).unwrap();
+    cluster.wish("v").snapshots.insert("s".into());
+    let holders = |cluster: &Cluster| cluster.record("v").snapshots.get("s").map(|it| it.holders.len());
+    cluster.until("the snapshot", |cluster| holders(cluster) == Some(1));
     write(&devices[0], 0, 1).unwrap();
     cluster.until("the end of the threads", has_no_thread);
     write(&devices[1], 0, 2).unwrap();
     assert_holds(&devices[0], 0, 1);
     assert_holds(&devices[1], 0, 2);
     cluster.until("the second end of the threads", has_no_thread);
+    assert!(block_on(cluster.nodes["a"].client.reclaim(1)).unwrap());
+    cluster.until("the report of the loss", |cluster| holders(cluster) == Some(0));
     cluster.close("v", "a");
     assert!(cluster.status("v", "a").device.is_none());
 }

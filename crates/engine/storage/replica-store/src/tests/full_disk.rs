@@ -117,12 +117,14 @@ fn snapshots_keep_their_space_until_a_volume_needs_it() {
         disk.take_snapshot(&round.to_string(), 1).unwrap();
     }
     assert_eq!(snapshot_ids(&mut disk).len(), 5, "the empty neighbour needs no space");
+    assert!(!disk.needs_review() && !disk.is_disturbed());
 
     for offset in 0..17 {
         put(&mut neighbour, offset * MIB, &vec![1; MIB as usize]).unwrap();
     }
-    assert!(disk.needs_review());
+    assert!(disk.needs_review() && disk.is_disturbed());
     disk.review();
+    assert!(!disk.is_disturbed());
     assert!(disk.work() && disk.lost_snapshots()[0].1.contains("full"));
     assert_eq!(snapshot_ids(&mut disk), ["3", "4", "5"], "the oldest are given up");
     assert_eq!(snapshot_ids(&mut neighbour), ["small"]);

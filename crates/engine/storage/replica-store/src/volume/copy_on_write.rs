@@ -51,13 +51,19 @@ impl VolumeDisk {
 
     /// Returns true while [`Self::review`] should be called about once a second.
     pub fn needs_review(&self) -> bool {
-        // Another volume may take the space of a snapshot at any time.
-        let has_layers = |chain: &mut Chain| !chain.is_empty() || !chain.losses.is_empty();
+        let is_watched = |chain: &mut Chain| chain.find_fallback().is_some() || !chain.losses.is_empty();
         self.has_spare_marks()
             || self.is_merge_paused
             || !self.jobs.is_empty()
             || self.views.values().any(Result::is_ok)
-            || self.chains.lock().all().any(has_layers)
+            || self.chains.lock().all().any(is_watched)
+    }
+
+    /// Returns true if a snapshot was given up, and the volume has yet to notice. Another volume can take its space at
+    /// any time. It never waits: while the snapshots are in use, it returns false.
+    pub fn is_disturbed(&self) -> bool {
+        let chains = self.chains.try_lock();
+        chains.is_some_and(|mut chains| chains.all().any(|chain| !chain.losses.is_empty()))
     }
 
     /// Gives up the temporary copies if the disk is nearly full, because they may have borrowed the space of other
