@@ -3,7 +3,10 @@
 //! A checksum is the block's CRC-32C, XORed with that of zeros so that a hole in one file matches a hole in the other.
 
 use std::ops::Range;
+use std::panic::resume_unwind;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
 
 use bytes::Bytes;
 use engenho_replication::{IO_BYTES_MAX, REGION_BYTES, Regions, VOLUME_BYTES_MAX};
@@ -16,6 +19,7 @@ use crate::writeback::Writeback;
 pub(crate) const BLOCK_BYTES: u64 = engenho_replication::BLOCK_BYTES;
 pub(crate) const SUM_BYTES: u64 = 4;
 const CRC_OF_ZEROS: u32 = 0x98f9_4189;
+const CHECKSUM_THREADS_MAX: usize = 4;
 
 /// Returns the regions that a range of bytes touches.
 pub(crate) fn regions_of(range: &Range<u64>) -> Range<u64> {
@@ -223,6 +227,33 @@ impl Image {
 
     /// Computes the checksums of a stale region from its data.
     pub(crate) fn refresh(&mut self, region: u64) -> Result<()> {
+        self.store_checksums(region).map(|()| self.stale.remove(region))
+    }
+
+    /// Computes the checksums of all regions that have data, on several cores.
+    pub(crate) fn store_all_checksums(&self) -> Result<()> {
+        let regions = self.allocated()?;
+        let queue = Mutex::new(regions.iter());
+        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let work = || std::iter::from_fn(next).try_for_each(|region| self.store_checksums(region));
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        thread::scope(|scope| {
+            // The other threads do the work of one that cannot start.
+            let start = |_| {
+                thread::Builder::new()
+                    .name("checksums".into())
+                    .spawn_scoped(scope, work)
+                    .ok()
+            };
+            let helpers = Vec::from_iter((1..cores.min(CHECKSUM_THREADS_MAX)).filter_map(start));
+            work()?;
+            helpers
+                .into_iter()
+                .try_for_each(|helper| helper.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })
+    }
+
+    fn store_checksums(&self, region: u64) -> Result<()> {
         let blocks = self.region(region);
         if self
             .data
@@ -230,12 +261,10 @@ impl Image {
             .is_some_and(|offset| offset < blocks.end)
         {
             self.sums
-                .write(sums_of(&blocks).start, &checksums(&self.data.read(blocks)?))?;
+                .write(sums_of(&blocks).start, &checksums(&self.data.read(blocks)?))
         } else {
-            self.sums.punch(sums_of(&blocks))?;
+            self.sums.punch(sums_of(&blocks))
         }
-        self.stale.remove(region);
-        Ok(())
     }
 
     /// Changes a range, which may have any alignment.

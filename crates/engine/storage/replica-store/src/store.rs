@@ -241,9 +241,9 @@ impl Store {
         check_size(size_bytes)?;
         let staging = Staging::new(imports.join(format!(".{id}")))?;
         fs::rename(image, staging.path().join(IMAGE)).context("move", image)?;
-        let mut image = Image::open(staging.path(), size_bytes, Access::Write)?;
+        let image = Image::open(staging.path(), size_bytes, Access::Write)?;
         image.extend(size_bytes)?;
-        image.allocated()?.iter().try_for_each(|region| image.refresh(region))?;
+        image.store_all_checksums()?;
         snapshot::publish(&image, staging, 0, &target)
     }
 

@@ -94,3 +94,19 @@ fn exported_image_can_be_imported_as_a_seed() {
     host.store.delete_import("r").unwrap();
     assert_eq!(restored.read(MIB, 3).unwrap(), "old");
 }
+
+#[test]
+fn import_has_the_checksums_of_all_regions() {
+    let host = Host::new();
+    let image = host.store.restore_directory().unwrap().join("i");
+    let content = Vec::from_iter((1..=8).map(|region| vec![region; MIB as usize])).concat();
+    fs::write(&image, &content).unwrap();
+    host.store.import_snapshot("v", &image).unwrap();
+    let seed = Seed {
+        volume: String::new(),
+        snapshot: "v".into(),
+    };
+    let mut disk = host.store.open("v").unwrap();
+    disk.create(8 * MIB, Some(&seed), b"").unwrap();
+    assert!(disk.read(0, 8 * MIB).unwrap() == content);
+}
