@@ -19,6 +19,8 @@ use crate::windows::Windows;
 
 /// Maximum length of one request, unless a single blob is longer.
 const REQUEST_BYTES_MAX: usize = 10 << 20;
+/// Maximum size of a request's content. One thread decodes it, and a well compressed pack can hold most of a backup.
+const REQUEST_PLAIN_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Maximum length of the unwanted data between two blobs of a request, as in restic.
 const GAP_BYTES_MAX: usize = 1 << 20;
 
@@ -36,6 +38,7 @@ struct Request<'a> {
     pack: Id,
     range: Range<usize>,
     blobs: Vec<&'a Blob>,
+    plain_bytes: usize,
 }
 
 impl Reader {
@@ -184,15 +187,18 @@ fn coalesce<'a>(blobs: impl Iterator<Item = (Id, &'a Blob)>) -> Vec<Request<'a>>
             Some(last)
                 if last.pack == pack
                     && range.start <= last.range.end + GAP_BYTES_MAX
-                    && range.end <= last.range.start + REQUEST_BYTES_MAX =>
+                    && range.end <= last.range.start + REQUEST_BYTES_MAX
+                    && last.plain_bytes + blob.plain_bytes() <= REQUEST_PLAIN_BYTES_MAX =>
             {
                 last.range.end = last.range.end.max(range.end);
                 last.blobs.push(blob);
+                last.plain_bytes += blob.plain_bytes();
             }
             _ => requests.push(Request {
                 pack,
                 range,
                 blobs: vec![blob],
+                plain_bytes: blob.plain_bytes(),
             }),
         }
     }
@@ -203,4 +209,28 @@ pub(crate) fn subtree(node: &Node) -> Result<Id> {
     node.subtree
         .map(|tree| tree.into_inner())
         .ok_or_else(|| Error::Format(format!("the directory {:?} has no tree", node.name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use super::*;
+
+    #[test]
+    fn well_compressed_pack_is_read_in_several_requests() {
+        let blobs_per_request = |plain_bytes: u32| {
+            let blobs = [0, 1, 2, 3, 4].map(|position| Blob {
+                id: Id::default(),
+                kind: BlobType::Data,
+                offset: position * 1000,
+                length: 1000,
+                uncompressed_length: NonZeroU32::new(plain_bytes),
+            });
+            let requests = coalesce(blobs.iter().map(|blob| (Id::default(), blob)));
+            Vec::from_iter(requests.iter().map(|request| request.blobs.len()))
+        };
+        assert_eq!(blobs_per_request(2000), [5]);
+        assert_eq!(blobs_per_request(8 << 20), [2, 2, 1]);
+    }
 }
