@@ -15,6 +15,8 @@ pub(super) const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavail
 pub(super) struct Faults {
     /// A fault of the disk or the container runtime.
     pub not_ready: Option<Finding>,
+    /// A fault of the network, unless most members share it and no healthy Node remains. Load balancers such as MetalLB
+    /// leave out each Node with its condition.
     pub network: Option<Finding>,
     /// True if the member has a fault, and a healthy Node could take its new pods.
     pub has_alternative: bool,
@@ -52,7 +54,7 @@ impl Faults {
         let attracts_pods = has_alternative && kubelet.is_some_and(|kubelet| kubelet.not_ready.is_none());
         Self {
             not_ready: disk.or_else(|| finding(|cause| cause == Cause::RuntimeFailed).filter(|_| attracts_pods)),
-            network: finding(Cause::is_network),
+            network: finding(Cause::is_network).filter(|_| has_alternative || !health.verdicts.is_widespread()),
             has_alternative,
             is_unknown: health.silent.contains(&member.member_id),
         }

@@ -579,9 +579,10 @@ fn network_condition_and_taint_of_another_writer_are_kept() {
 fn network_taint_is_left_out_if_no_other_node_takes_pods() {
     let (mut three, cause) = (Three::new(), Cause::NetworkBlocked);
     assert_eq!(taints(&three.with(&[("n1", cause), ("n2", cause)])), [NETWORK_TAINT]);
-    let all = three.with(&[("n1", cause), ("n2", cause), ("n3", cause)]);
-    assert_eq!(condition(&all, "NetworkUnavailable")["status"], "True");
-    assert!(three.1.iter().all(|node| taints(node).is_empty()));
+    three.with(&[("n1", cause), ("n2", cause), ("n3", cause)]);
+    for node in &three.1 {
+        assert!(taints(node).is_empty() && !node["status"].to_string().contains("NetworkUnavailable"));
+    }
 
     three.1[2]["spec"]["unschedulable"] = true.into();
     three.with(&[]);
