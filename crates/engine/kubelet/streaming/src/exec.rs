@@ -100,7 +100,7 @@ pub(crate) async fn serve(
     };
     match offer {
         CommandProtocol::Spdy(version) => {
-            let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
+            let (reader, sink) = spdy::split(TokioIo::new(upgraded));
             let work = |opened| async move {
                 let collecting = collect(opened, streams, version);
                 match tokio::time::timeout(limits.creation, collecting).await {
@@ -109,7 +109,7 @@ pub(crate) async fn serve(
                     Err(_) => tracing::debug!("timed out waiting for client to create streams"),
                 }
             };
-            spdy::serve(reader, writer, limits, work).await;
+            spdy::serve(reader, sink, limits, work).await;
         }
         CommandProtocol::WebSocket(channels) => {
             let wanted = streams.names(true);

@@ -46,11 +46,11 @@ pub(crate) enum Outgoing {
 }
 
 impl Outgoing {
-    /// Returns the payload, which is empty for a control message.
-    pub(crate) fn data(&self) -> &[u8] {
+    /// Returns the payload, or `None` for a control message.
+    pub(crate) fn data(&self) -> Option<&Bytes> {
         match self {
-            Self::Data(_, data) => data,
-            _ => &[],
+            Self::Data(_, data) => Some(data),
+            _ => None,
         }
     }
 }

@@ -43,14 +43,14 @@ pub(crate) async fn serve(
     let target = Arc::new(Target { pod, runtime });
     match offer {
         PortForwardProtocol::Spdy => {
-            let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
+            let (reader, sink) = spdy::split(TokioIo::new(upgraded));
             let work = |opened| StreamPairs::new(target, limits).serve(opened);
-            spdy::serve(reader, writer, limits, work).await;
+            spdy::serve(reader, sink, limits, work).await;
         }
         PortForwardProtocol::Tunnel => {
-            let (reader, writer) = websocket::tunnel(websocket::open(upgraded).await);
+            let (reader, sink) = websocket::tunnel(websocket::open(upgraded).await);
             let work = |opened| StreamPairs::new(target, limits).serve(opened);
-            spdy::serve(reader, writer, limits, work).await;
+            spdy::serve(reader, sink, limits, work).await;
         }
         PortForwardProtocol::WebSocket(channels, ports) => {
             // Channels alternate: data of the first port, its errors, data of the second port, and so on.

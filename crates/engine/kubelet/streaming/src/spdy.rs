@@ -5,8 +5,10 @@ use std::future::Future;
 
 use bytes::{Bytes, BytesMut};
 use engenho_cri::spdy::{self, Decoder, Encoder, Frame, Headers, Reason};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use futures_util::{Sink, SinkExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::mpsc;
+use tokio_util::codec::{BytesCodec, FramedWrite};
 use tokio_util::task::TaskTracker;
 
 use crate::Limits;
@@ -41,10 +43,16 @@ impl Opened {
     }
 }
 
+/// Splits a connection without a tunnel into the halves that [`serve`] takes.
+pub(crate) fn split(connection: impl AsyncRead + AsyncWrite) -> (impl AsyncRead + Unpin, impl Sink<Bytes> + Unpin) {
+    let (reader, writer) = tokio::io::split(connection);
+    (reader, FramedWrite::new(writer, BytesCodec::new()))
+}
+
 /// Runs `work` on the streams that the client opens, until it finishes or the client disconnects.
 pub(crate) async fn serve<F: Future<Output = ()>>(
     mut reader: impl AsyncRead + Unpin,
-    writer: impl AsyncWrite + Unpin,
+    sink: impl Sink<Bytes> + Unpin,
     limits: Limits,
     work: impl FnOnce(mpsc::Receiver<Opened>) -> F,
 ) {
@@ -62,7 +70,7 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
         out: out.clone(),
     };
     let reading = incoming.read(&mut reader, &activity);
-    let writing = write(writer, outgoing, &activity);
+    let writing = write(sink, outgoing, &activity);
     let ending = tokio::select! {
         ending = mux::run(work(streams), reading, writing, out, &inputs, &activity) => ending,
         () = activity.none_for(limits.idle) => return tracing::debug!("closing idle SPDY connection"),
@@ -177,61 +185,64 @@ fn send_window_update(out: &mpsc::Sender<Outgoing>, stream: u32, taken: u32) -> 
 #[derive(Default)]
 struct Framer {
     encoder: Encoder,
-    /// Frames that have not been written.
-    frames: BytesMut,
+    /// Control frames and the headers of data frames.
+    control: BytesMut,
     /// The last accepted stream.
     last: u32,
 }
 
 impl Framer {
-    /// Appends the frames of `messages`, and returns whether they end the connection.
+    /// Appends the frames of `messages` to `pieces`, and returns whether they end the connection. Payloads are not copied.
     ///
     /// Adjacent chunks of a stream share a frame, because kubectl passes each frame through three goroutines.
-    fn encode(&mut self, messages: &[Outgoing]) -> bool {
-        let frames = &mut self.frames;
+    fn encode(&mut self, messages: &[Outgoing], pieces: &mut Vec<Bytes>) -> bool {
+        let control = &mut self.control;
         let is_same_stream = |one: &Outgoing, other: &Outgoing| matches!((one, other), (Outgoing::Data(one, _), Outgoing::Data(other, _)) if one == other);
         for run in messages.chunk_by(is_same_stream) {
+            let chunks = run.iter().filter_map(Outgoing::data);
             match run[0] {
                 Outgoing::Accept(stream) => {
                     self.last = stream;
-                    self.encoder.accept(stream, frames);
+                    self.encoder.accept(stream, control);
                 }
                 Outgoing::Data(stream, _) => {
-                    let chunks = run.iter().map(Outgoing::data);
-                    spdy::data_header(stream, chunks.clone().map(<[u8]>::len).sum(), false, frames);
-                    chunks.for_each(|chunk| frames.extend_from_slice(chunk));
+                    spdy::data_header(stream, chunks.clone().map(Bytes::len).sum(), false, control)
                 }
-                Outgoing::End(stream) => spdy::data(stream, &[], true, frames),
-                Outgoing::Reset(stream, reason) => spdy::reset(stream, reason, frames),
-                Outgoing::Pong(id) => spdy::ping(id, frames),
-                Outgoing::WindowUpdate(stream, bytes) => spdy::window(stream, bytes, frames),
-                Outgoing::Finish => {
-                    spdy::go_away(self.last, frames);
-                    return true;
-                }
+                Outgoing::End(stream) => spdy::data(stream, &[], true, control),
+                Outgoing::Reset(stream, reason) => spdy::reset(stream, reason, control),
+                Outgoing::Pong(id) => spdy::ping(id, control),
+                Outgoing::WindowUpdate(stream, bytes) => spdy::window(stream, bytes, control),
+                Outgoing::Finish => spdy::go_away(self.last, control),
+            }
+            pieces.push(control.split().freeze());
+            pieces.extend(chunks.cloned());
+            if run[0] == Outgoing::Finish {
+                return true;
             }
         }
         false
     }
 }
 
-async fn write(mut writer: impl AsyncWrite + Unpin, mut outgoing: mpsc::Receiver<Outgoing>, activity: &Activity) {
+async fn write(mut sink: impl Sink<Bytes> + Unpin, mut outgoing: mpsc::Receiver<Outgoing>, activity: &Activity) {
     let mut framer = Framer::default();
     let mut batch = Vec::new();
+    let mut pieces = Vec::new();
     while outgoing.recv_many(&mut batch, BATCH_MAX).await > 0 {
-        let is_finished = framer.encode(&batch);
+        let is_finished = framer.encode(&batch, &mut pieces);
         batch.clear();
-        let written = async {
-            writer.write_all_buf(&mut framer.frames).await?;
-            writer.flush().await
-        };
-        if written.await.is_err() {
+        for piece in pieces.drain(..) {
+            if sink.feed(piece).await.is_err() {
+                return;
+            }
+        }
+        if sink.flush().await.is_err() {
             return;
         }
         activity.note();
         if is_finished {
             // The client either reads to EOF or has disconnected.
-            let _ = writer.shutdown().await;
+            let _ = sink.close().await;
             return;
         }
     }
@@ -248,7 +259,7 @@ mod tests {
     fn only_adjacent_chunks_of_one_stream_share_a_frame() {
         let chunk = |stream, text: &'static str| Outgoing::Data(stream, text.into());
         let mut framer = Framer::default();
-        assert!(framer.encode(&[
+        let messages = [
             chunk(1, "a"),
             chunk(1, "b"),
             chunk(3, "c"),
@@ -256,9 +267,12 @@ mod tests {
             Outgoing::End(1),
             Outgoing::Finish,
             Outgoing::Pong(1),
-        ]));
+        ];
+        let mut pieces = Vec::new();
+        assert!(framer.encode(&messages, &mut pieces));
+        let mut written = BytesMut::from(&pieces.concat()[..]);
         let mut decoder = Decoder::default();
-        let frames = Vec::from_iter(std::iter::from_fn(|| decoder.next(&mut framer.frames).unwrap()));
+        let frames = Vec::from_iter(std::iter::from_fn(|| decoder.next(&mut written).unwrap()));
         let data = |stream, text: &'static str| Frame::Data {
             stream,
             data: text.into(),
@@ -277,7 +291,7 @@ mod tests {
         let (out, outgoing) = mpsc::channel(OUT_MAX);
         let activity = Activity::new();
         let mut source = tokio::io::repeat(7).take(SOURCE_BYTES);
-        let mut writing = std::pin::pin!(write(near, outgoing, &activity));
+        let mut writing = std::pin::pin!(write(split(near).1, outgoing, &activity));
         let output = Output::new(1, out);
         let both = futures_util::future::join(output.send_all(&mut source), writing.as_mut());
         assert!(

@@ -8,17 +8,17 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::stream::{SplitSink, SplitStream};
-use futures_util::{SinkExt, StreamExt, future};
+use futures_util::{Sink, SinkExt, StreamExt, future};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
-use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
+use tokio_util::io::StreamReader;
 use tokio_util::task::TaskTracker;
 
 use crate::Limits;
@@ -207,8 +207,8 @@ fn encode(channels: Channels, number: u32, data: &[u8]) -> Message {
     Message::Binary(bytes.freeze())
 }
 
-/// Exposes a WebSocket's binary messages as a byte stream.
-pub(crate) fn tunnel(socket: Socket) -> (impl AsyncRead + Unpin + Send, impl AsyncWrite + Unpin + Send) {
+/// Exposes a WebSocket's binary messages as a byte stream and a sink.
+pub(crate) fn tunnel(socket: Socket) -> (impl AsyncRead + Unpin + Send, impl Sink<Bytes> + Unpin + Send) {
     let (sink, stream) = socket.split();
     let bytes = stream.filter_map(|message| {
         future::ready(match message {
@@ -222,8 +222,7 @@ pub(crate) fn tunnel(socket: Socket) -> (impl AsyncRead + Unpin + Send, impl Asy
         })
     });
     let messages = sink.with(|bytes: Bytes| future::ready(Ok::<_, Error>(Message::Binary(bytes))));
-    let writer = SinkWriter::new(CopyToBytes::new(messages.sink_map_err(io::Error::other)));
-    (StreamReader::new(bytes), writer)
+    (StreamReader::new(bytes), messages)
 }
 
 #[cfg(test)]
