@@ -36,6 +36,9 @@ struct State {
 impl ReadBatcher {
     /// Returns the index that must be applied before a read that starts now.
     pub(crate) async fn index(&self, shared: &Arc<Shared>, deadline: Duration) -> Result<u64, ReadError> {
+        if let Some(index) = shared.running().and_then(|replica| replica.sole_voter_index()) {
+            return Ok(index);
+        }
         let (tx, rx) = oneshot::channel();
         let start = {
             let mut state = self.state.lock();

@@ -50,6 +50,14 @@ struct LeaderClaim {
     configs: Vec<BTreeSet<MemberId>>,
 }
 
+impl LeaderClaim {
+    /// Returns the commit index, if `me` is the only voter.
+    fn sole_voter_index(&self, me: MemberId) -> Option<u64> {
+        let is_alone = self.configs.iter().all(|voters| voters.iter().eq([&me]));
+        is_alone.then_some(self.index)
+    }
+}
+
 /// Leader lease: the last quorum confirmation stays valid while no other leader can have been elected (Ongaro's thesis,
 /// 6.4.1). After a message from its leader, a voter neither campaigns nor votes for at least the minimum election
 /// timeout.
@@ -187,6 +195,17 @@ impl Replica {
         tokio::time::timeout(deadline, confirming)
             .await
             .unwrap_or(Err(ReadIndexError::NoMajority))
+    }
+
+    /// Returns the last confirmed index, if this replica was then the only voter and its log still ends there.
+    ///
+    /// Another leader needs a configuration entry, which is in this log before any peer can have it. The read therefore
+    /// needs no round trip to the Raft task, and no assumption about clocks.
+    pub(crate) fn sole_voter_index(&self) -> Option<u64> {
+        let index = self.network.lease.last.lock().as_ref()?.0.sole_voter_index(self.me)?;
+        let status = self.status();
+        let is_leading = status.is_leader && status.failure.is_none() && self.gate().check().is_ok();
+        (is_leading && self.store.last_index() == Some(index)).then_some(index)
     }
 
     async fn confirm(&self) -> Result<u64, ReadIndexError> {

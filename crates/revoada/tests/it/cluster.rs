@@ -1,5 +1,7 @@
 //! Cluster lifecycle tests: join, promotion, failure, replacement and recovery.
 
+use foundation::Wait;
+use futures_util::FutureExt as _;
 use revoada::member::Departure;
 use revoada_core::Role;
 use revoada_core::chain::verify_bundle;
@@ -7,6 +9,8 @@ use revoada_core::consensus::Consensus;
 use tokio::test;
 
 use crate::it::harness::{Node, key, wait};
+
+const READ_DEADLINE: std::time::Duration = std::time::Duration::from_secs(20);
 
 pub(crate) fn voters(status: &revoada::Status) -> usize {
     status
@@ -40,6 +44,11 @@ async fn single_member_serves_writes_across_a_restart() {
     })
     .await;
     assert_eq!(status.members.len(), 1);
+    let consensus = node.member.consensus();
+    let is_immediate = || matches!(consensus.read_index(READ_DEADLINE).now_or_never(), Some(Ok(_)));
+    let reading = Wait::new("a read without the Raft task", READ_DEADLINE);
+    reading.until_true(is_immediate).await.unwrap();
+    drop(consensus);
     node.member.shutdown().await;
     node.mesh.shutdown().await;
     let again = Node::restart(root.path(), 1, "127.0.0.1:0", Vec::new()).await;
@@ -151,6 +160,8 @@ async fn recovery_from_quorum_loss_fences_the_old_voters() {
         survivor.put("lost").await,
         Err(revoada_core::consensus::ProposeError::NoQuorum { .. })
     ));
+    // The survivor was once the only voter, and then read without a confirmation.
+    assert!(survivor.member.consensus().read_index(READ_DEADLINE).await.is_err());
     assert_eq!(survivor.local_list().unwrap(), ["before"]);
 
     let epoch = survivor.member.recover(false).await.unwrap();
