@@ -24,6 +24,10 @@ use crate::segment::{self, ActiveSegment};
 /// Retry interval while the disk is full.
 const SPACE_POLL: Duration = Duration::from_millis(250);
 
+/// Unit in which small frames fill the space ahead of them with zeros. The first write to a preallocated block also
+/// changes the file's metadata, which doubles the time of its fsync.
+const ZEROED_BYTES: u64 = 32 << 10;
+
 pub(crate) struct Writer {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -177,6 +181,9 @@ impl Writer {
         }
         let (seq, pos) = (self.active.segment.seq, self.active.pos);
         frame::seal(&mut self.buffer, seq, pos);
+        let frame_bytes = self.buffer.len();
+        self.buffer
+            .resize(padded_bytes(pos, frame_bytes as u64, self.active.capacity) as usize, 0);
         let segment = self.active.segment.clone();
         segment
             .file
@@ -191,7 +198,7 @@ impl Writer {
             segment.file.sync_data().map_err(Poisoned::new("sync", &segment.path))?;
         }
         let took = started.elapsed();
-        self.active.pos = frame::align(pos as usize + self.buffer.len()) as u64;
+        self.active.pos = frame::align(pos as usize + frame_bytes) as u64;
         self.wrote = true;
         self.note_durable(batch);
 
@@ -350,9 +357,43 @@ impl Writer {
     }
 }
 
+/// Returns the length of the write of a frame at `pos`, with the zeros that follow it. See [`ZEROED_BYTES`].
+fn padded_bytes(pos: u64, frame_bytes: u64, capacity: u64) -> u64 {
+    let last_unit = (pos + frame_bytes) / ZEROED_BYTES;
+    if frame_bytes >= ZEROED_BYTES || last_unit == pos / ZEROED_BYTES {
+        return frame_bytes;
+    }
+    let end = capacity.min((last_unit + 1) * ZEROED_BYTES);
+    frame_bytes.max(end.saturating_sub(pos))
+}
+
 fn report(done: Completion, result: io::Result<()>) {
     // A panic in one callback must not prevent the remaining callbacks from running.
     if catch_unwind(AssertUnwindSafe(move || done(result))).is_err() {
         tracing::error!("WAL completion callback panicked");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_frame_that_enters_a_unit_is_padded() {
+        const UNIT: u64 = ZEROED_BYTES;
+        for (pos, frame_bytes, capacity, written) in [
+            (UNIT + 8, 100, 4 * UNIT, 100),
+            (UNIT - 8, 100, 4 * UNIT, UNIT + 8),
+            (UNIT - 8, 8, 4 * UNIT, UNIT + 8),
+            (UNIT - 8, 100, UNIT + 200, 208),
+            (UNIT - 8, 8, UNIT, 8),
+            (UNIT - 8, UNIT, 4 * UNIT, UNIT),
+        ] {
+            assert_eq!(
+                padded_bytes(pos, frame_bytes, capacity),
+                written,
+                "{frame_bytes} bytes at {pos}"
+            );
+        }
     }
 }
