@@ -23,7 +23,7 @@ use crate::output::{CommandError, clean, print};
     engenho kubeconfig --merge\n  \
     engenho kubeconfig --out admin.kubeconfig --server https://api.example.org:6443\n  \
     engenho kubeconfig --user ana --group developers --out ana.kubeconfig\n\n\
-    A kubeconfig expires after the member's --certificate-lifetime (30 days by default).")]
+    A kubeconfig expires after the cluster's certificate-lifetime (30 days by default).")]
 pub struct KubeconfigArgs {
     /// API server URL to write into the kubeconfig [default: that of --api-vip, or else this member's]
     #[arg(long, value_name = "URL")]
