@@ -183,21 +183,16 @@ fn documents_and_flake_build_the_features_of_the_packages() {
     );
     assert!(between("flake.nix", "fileset.unions [", "]").contains("./.cargo"));
 
-    // `cargo install --git` ignores this table, so the documented command must set what it gives the binary.
+    // `cargo install --git` ignores this table, so nothing in it may change the binary.
     let config = text(".cargo/config.toml");
     let table = config.split_once("[env]\n").unwrap().1.lines();
     let variables = table
         .take_while(|line| !line.starts_with('['))
         .filter(|line| !line.starts_with('#'));
-    let settings: Vec<_> = variables
+    let names = variables
         .filter_map(|line| line.split_once(" = "))
-        .filter(|(name, _)| *name != "MALLOC_CONF")
-        .map(|(name, value)| {
-            let name = name.trim_start_matches("HOST_").trim_start_matches("TARGET_");
-            format!("{name}={} ", value.trim_matches('"'))
-        })
-        .collect();
-    assert!(!settings.is_empty());
+        .map(|(name, _)| name);
+    assert_eq!(Vec::from_iter(names), ["MALLOC_CONF"]);
 
     let pages = fs::read_dir(xtask::workspace().join("docs")).unwrap();
     let pages = pages.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
@@ -215,12 +210,7 @@ fn documents_and_flake_build_the_features_of_the_packages() {
             }
             if is_install {
                 installs += 1;
-                let is_complete = line.contains("--locked") && settings.iter().all(|setting| line.contains(setting));
-                assert!(
-                    is_complete,
-                    "{}: {line} needs --locked and {settings:?}",
-                    page.display()
-                );
+                assert!(line.contains("--locked"), "{}: {line} needs --locked", page.display());
             }
         }
     }
