@@ -25,6 +25,8 @@ use crate::commands::Command;
 
 /// Polling interval. A file is loaded only after two polls agree, so that a half-written file is skipped.
 const INTERVAL: Duration = Duration::from_millis(300);
+/// Period of the polls on the shared timer while every file is loaded. With the second poll, a change applies within 1 s.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of polls after which an invalid configuration file is retried, because the error may be in a file that it
 /// refers to.
 const POLLS_PER_RETRY: u32 = 10;
@@ -145,8 +147,12 @@ impl Reloader {
         }
         loop {
             let has_files = seen.iter().any(Option::is_some);
+            let poll = match seen == loaded && errors.is_empty() {
+                true => foundation::tick::next(IDLE_INTERVAL),
+                false => tokio::time::sleep(INTERVAL),
+            };
             let is_hangup = tokio::select! {
-                () = tokio::time::sleep(INTERVAL), if has_files => false,
+                () = poll, if has_files => false,
                 _ = self.source.hangups.recv() => true,
                 _ = overlays.changed() => false,
             };
