@@ -58,7 +58,8 @@ pub struct KeysStatus {
     /// True if an expelled member may have a key that is still valid. The leader rotates it.
     #[serde(default)]
     pub exposed: bool,
-    /// Replicas that have not applied the rotation's latest step. The next step waits for them.
+    /// Replicas that have not applied the rotation's latest step. The next step waits for them. Also this member, until
+    /// it has renewed its admin kubeconfig.
     pub waiting_for: Vec<String>,
     /// Other live members that have not applied the latest step.
     pub behind: Vec<String>,

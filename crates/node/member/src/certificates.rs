@@ -20,10 +20,11 @@ use revoada::{Member, mesh_call};
 use revoada_core::env::Clock;
 use revoada_core::{Class, MemberId};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::announce::OwnAddresses;
-use super::keys::{KeyStore, replicas};
+use super::keys::{ClusterInfo, KeyStore, replicas};
 use super::os::OsClock;
 use super::settings::ClusterSettings;
 
@@ -75,8 +76,6 @@ pub struct Certificates {
     serving: Mutex<Option<ServingState>>,
     /// Server URL in the admin kubeconfig, and the `notBefore` of its certificate in Unix milliseconds.
     admin: Mutex<Option<(String, u64)>>,
-    /// Trust bundle in the admin kubeconfig; empty if the bundle's first CA did not sign the certificate.
-    admin_bundle: Mutex<String>,
     /// Renewal time of the admin certificate, set when [`Certificates::refresh`] has replaced both certificates.
     refreshed: Mutex<Option<u64>>,
     failures: AtomicU64,
@@ -115,7 +114,6 @@ impl Certificates {
             kubeconfig_path,
             files_dir: None,
             admin: Mutex::default(),
-            admin_bundle: Mutex::default(),
             refreshed: Mutex::default(),
             failures: AtomicU64::default(),
             serving: Mutex::new(None),
@@ -299,6 +297,7 @@ impl Certificates {
         Box::pin(async move {
             if is_node(member) {
                 *self.admin.lock() = None;
+                self.key_store.set_kubeconfig_bundle(None);
                 // A file from the member's time as a control member holds a revoked certificate.
                 let _ = std::fs::remove_file(&self.kubeconfig_path);
                 return Ok(u64::MAX);
@@ -306,7 +305,8 @@ impl Certificates {
             let kubeconfig = self.kubeconfig(member, None, &ClientSubject::admin()).await?;
             kubeconfig.write(&self.kubeconfig_path)?;
             *self.admin.lock() = Some((kubeconfig.server.clone(), kubeconfig.client.not_before_ms()));
-            *self.admin_bundle.lock() = bundle_of(&kubeconfig.client, &kubeconfig.authority_pem);
+            let bundle = bundle_of(&kubeconfig.client, &kubeconfig.authority_pem);
+            self.key_store.set_kubeconfig_bundle(Some(bundle));
             if let Some(dir) = &self.files_dir {
                 std::fs::create_dir_all(dir)?;
                 write_private(&dir.join("ca.crt"), kubeconfig.authority_pem.as_bytes())?;
@@ -384,7 +384,7 @@ impl Certificates {
             info.as_ref()
                 .is_some_and(|info| info.authority_certificate_pem != bundle)
         };
-        let is_admin_old = is_old(&self.admin_bundle.lock());
+        let is_admin_old = self.key_store.is_kubeconfig_outdated();
         let is_wrong = |serving: &ServingState| {
             !serving.issued.serves(&names)
                 || now_ms < serving.issued.not_before_ms()
@@ -395,6 +395,11 @@ impl Certificates {
         self.serving.lock().as_ref().is_some_and(is_wrong)
             || (self.admin.lock().as_ref())
                 .is_some_and(|(server, since_ms)| *server != api_url || now_ms < *since_ms || is_admin_old)
+    }
+
+    /// Subscribes to the changes of the cluster's CAs, which make the certificates outdated.
+    pub fn watch_authorities(&self) -> watch::Receiver<Option<Arc<ClusterInfo>>> {
+        self.key_store.info()
     }
 
     /// Replaces the serving certificate and the admin kubeconfig.

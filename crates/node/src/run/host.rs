@@ -129,8 +129,13 @@ impl HostMonitor {
         clock.jump(OsClock.unix_ms());
         let mut huge_pages = engenho_pods::huge_pages();
         let mut rounds = 0_u32;
+        let mut authorities = certificates.watch_authorities();
         loop {
-            member.tick(INTERVAL).await;
+            tokio::select! {
+                () = member.tick(INTERVAL) => {}
+                // A rotation without a grace period drops the old CA at once.
+                Ok(()) = authorities.changed() => {}
+            }
             rounds = rounds.wrapping_add(1);
             let now_ms = OsClock.unix_ms();
             let mut has_changed = clock.jump(now_ms) > CLOCK_STEP_MAX;

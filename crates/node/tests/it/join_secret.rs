@@ -107,6 +107,8 @@ fn machines_with_one_secret_form_one_cluster() {
         founder.cli(&["ticket"]).await?.ok()?;
         second.kill().await?;
         let expelled = founder.cli(&["expel", &second.name, "-o", "json"]).await?.ok()?;
+        let renewed = engenho_harness::ApiClient::from_kubeconfig(&founder.kubeconfig())?;
+        renewed.get("/api/v1/secrets").await?.want(200)?;
         let expelled: Value = serde_json::from_str(&expelled)?;
         assert_eq!(expelled["revokedJoinSecrets"], serde_json::json!([id]));
         assert_eq!(

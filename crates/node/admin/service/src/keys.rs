@@ -16,10 +16,16 @@ use super::access::reason;
 pub(crate) async fn status(member: &Member, rotator: &Rotator) -> Result<KeysStatus> {
     member.require_control()?;
     let (key_store, rotations) = (rotator.key_store(), member.membership_view().state().rotations());
-    let behind = match rotations.latest {
+    let mut behind = match rotations.latest {
         Some(_) => rotator.behind(rotations.version).await,
         None => LaggingMembers::default(),
     };
+    // A command that waits for the rotation leaves its user with a kubeconfig that works.
+    let me = member.id();
+    if behind.others.contains(&me) && !behind.replicas.contains(&me) {
+        behind.others.retain(|id| *id != me);
+        behind.replicas.push(me);
+    }
     let info = key_store.info().borrow().clone();
     let bundle = info
         .context("this member has not received the cluster's CA yet: try again when a replica is reachable")?

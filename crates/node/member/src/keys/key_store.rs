@@ -42,6 +42,8 @@ pub struct KeyStore {
     may_have_passphrases: AtomicBool,
     /// See [`Self::set_history_version`].
     history_version: Mutex<Option<KeyVersion>>,
+    /// See [`Self::set_kubeconfig_bundle`].
+    kubeconfig_bundle: Mutex<Option<String>>,
 }
 
 impl KeyStore {
@@ -75,6 +77,7 @@ impl KeyStore {
             info: watch::Sender::new(None),
             may_have_passphrases: AtomicBool::new(true),
             history_version: Mutex::default(),
+            kubeconfig_bundle: Mutex::default(),
         };
         if let Some(keys) = keys.filter(|keys| keys.clone().open().is_ok()) {
             key_store.save(keys)?;
@@ -118,6 +121,19 @@ impl KeyStore {
     pub(crate) fn is_reencrypting(&self) -> bool {
         let version = *self.history_version.lock();
         version.is_some() && version != self.version()
+    }
+
+    /// Records the trust bundle in this member's admin kubeconfig, or `None` if there is no such file. It is empty if the
+    /// bundle's first CA did not sign the certificate.
+    pub(crate) fn set_kubeconfig_bundle(&self, bundle: Option<String>) {
+        *self.kubeconfig_bundle.lock() = bundle;
+    }
+
+    /// Returns whether the admin kubeconfig has yet to follow a step of a CA rotation.
+    pub(crate) fn is_kubeconfig_outdated(&self) -> bool {
+        let info = self.info.borrow().clone();
+        let bundle = self.kubeconfig_bundle.lock();
+        (bundle.as_ref().zip(info)).is_some_and(|(bundle, info)| *bundle != info.authority_certificate_pem)
     }
 
     /// Subscribes to the public part, which is `None` until it is known.

@@ -40,6 +40,9 @@ struct KeyVersionReply {
     /// True until the replica's history needs no earlier key.
     #[serde(default)]
     is_reencrypting: bool,
+    /// True until the member's admin kubeconfig is of this version.
+    #[serde(default)]
+    is_renewing: bool,
 }
 
 impl KeyVersionReply {
@@ -50,6 +53,7 @@ impl KeyVersionReply {
             version,
             has_keys,
             is_reencrypting: key_store.is_reencrypting(),
+            is_renewing: key_store.is_kubeconfig_outdated(),
         }
     }
 }
@@ -67,7 +71,8 @@ pub struct LaggingMembers {
     /// Live replicas, and also dead voters if the voters with the keys are not a majority. The next phase waits for
     /// these members.
     pub replicas: Vec<MemberId>,
-    /// Other live members.
+    /// Other live members, and those that have yet to renew their admin kubeconfig. The next phase waits only briefly
+    /// for these.
     pub others: Vec<MemberId>,
 }
 
@@ -131,6 +136,9 @@ impl Rotator {
             let (mut behind, mut holders) = (LaggingMembers::default(), 0);
             for (id, held) in live.into_iter().zip(answers) {
                 let held = held.filter(|held| held.version.is_some_and(|own| own.reaches(&version)));
+                if held.as_ref().is_some_and(|held| held.is_renewing) {
+                    behind.others.push(id);
+                }
                 match (held, replicas.contains(&id)) {
                     (
                         Some(KeyVersionReply {
