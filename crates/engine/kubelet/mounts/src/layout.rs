@@ -29,10 +29,6 @@ impl Layout {
         Self { root }
     }
 
-    pub(crate) fn root(&self) -> &Path {
-        &self.root
-    }
-
     /// Returns the path that stands for a `hostPath`, which differs in the kubelet directory of another distribution.
     pub(crate) fn host_path(&self, path: &Path) -> PathBuf {
         engenho_apimachinery::distributions::with_kubelet_root(path, &self.root)

@@ -7,9 +7,7 @@ use std::path::Path;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
-use rustix::mount::{
-    MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, mount_remount, unmount,
-};
+use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
 
 use crate::{VolumeError, mountinfo};
 
@@ -113,26 +111,6 @@ fn restrictions(path: &Path) -> rustix::io::Result<MountFlags> {
         flags.set(flag, found.contains(status));
     }
     Ok(flags)
-}
-
-/// Makes the mount that holds `path` shared, if the path leads below `root`, which is canonical. It need not exist yet.
-///
-/// Upstream's kubelet binds its directory onto itself instead. That would cover the mounts of running pods, which could
-/// then not be unmounted, and would keep their devices busy.
-pub(crate) fn share_below(root: &Path, path: &Path) -> Result<(), VolumeError> {
-    let existing = path.ancestors().find_map(|above| above.canonicalize().ok());
-    let Some(path) = existing.filter(|path| path.starts_with(root)) else {
-        return Ok(());
-    };
-    let mounts = mountinfo::read()?;
-    match path.ancestors().find_map(|above| mountinfo::at(&mounts, above)) {
-        Some(holder) if !holder.is_shared => {
-            let point = &holder.point;
-            tracing::info!(mount = %point.display(), "making a mount shared for Bidirectional propagation");
-            mount_change(point, MountPropagationFlags::SHARED).map_err(VolumeError::os("share the mount", point))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Unmounts `target`. Succeeds if nothing is mounted there.

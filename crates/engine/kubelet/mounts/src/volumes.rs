@@ -27,7 +27,7 @@ use crate::pod::PodState;
 use crate::pod_volumes::{HostVolume, PodVolumes, VolumeStats};
 use crate::sub_path::{self, SubPath};
 use crate::tree::remove_tree;
-use crate::{VolumeError, mounting, pods, refresh, stats, teardown};
+use crate::{VolumeError, pods, refresh, stats, teardown};
 
 /// Mode of the kubelet root and its direct children, as upstream creates them.
 const DIR_MODE: u32 = 0o750;
@@ -213,16 +213,6 @@ impl Volumes {
             sub_path::prepare(&pod, &volume, mount)
         })
         .await
-    }
-
-    /// Prepares a host path in the kubelet's directory for `Bidirectional` propagation, which needs a shared mount. A host
-    /// without systemd has none. Does nothing for another path.
-    ///
-    /// # Errors
-    /// The mount's propagation cannot be changed.
-    pub async fn share(&self, host_path: PathBuf) -> Result<(), VolumeError> {
-        let layout = self.inner.layout.clone();
-        blocking(move || mounting::share_below(layout.root(), &host_path)).await
     }
 
     /// Stops refreshing the files of a pod that no longer exists in the API. Its containers keep the last contents while they

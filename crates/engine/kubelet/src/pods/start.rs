@@ -247,12 +247,6 @@ impl ContainerStarter {
             self.recorder
                 .container(pod, &input.spec.path, Kind::Warning, disk_state::REASON, message);
         }
-        for mount in &config.mounts {
-            if mount.propagation() == v1::MountPropagation::PropagationBidirectional {
-                let shared = self.volumes.share(PathBuf::from(&mount.host_path)).await;
-                shared.map_err(StartError::config)?;
-            }
-        }
         kubelet_root::mirror(&mut config.mounts, self.pods_dir.parent().unwrap_or(&self.pods_dir));
         let is_unallocated = gpus::are_named(&config) && allocations.is_empty() && config.cdi_devices.is_empty();
         let withhold = |way: String| {

@@ -4,12 +4,10 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
-use engenho_features::KubernetesVersion;
 use engenho_mounts::{SubPath, VolumeError};
 use serde_json::json;
 
-use crate::it::api::FakeApi;
-use crate::it::{Fixture, isolated, mounts_below, pod, run};
+use crate::it::{Fixture, isolated, mounts_below, pod};
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o7777
@@ -218,30 +216,6 @@ fn new_sub_path_has_the_mode_of_its_volume() {
         let made = world.volumes.sub_path("u1", &ready.volumes["v"], mount).await.unwrap();
         assert_eq!((mode(&made), fs::metadata(&made).unwrap().gid()), (0o3777, 123));
         world.volumes.tear_down("u1").await.unwrap();
-        world.end().await;
-    });
-}
-
-#[test]
-fn only_a_path_in_the_kubelet_directory_makes_its_mount_shared() {
-    isolated(async {
-        let dir = tempfile::tempdir().unwrap();
-        let top = dir.path().canonicalize().unwrap();
-        run("mount", &["-t", "tmpfs", "host"], &top);
-        let world = Fixture::at(FakeApi::default(), KubernetesVersion::V1_37, dir);
-        let shared = || {
-            let mounts = foundation::mountinfo::read().unwrap().into_iter();
-            Vec::from_iter(mounts.filter(|mount| mount.is_shared).map(|mount| mount.point))
-        };
-        symlink(&top, world.path("agent/out")).unwrap();
-        for outside in ["other", "agent/out/other"] {
-            world.volumes.share(world.path(outside)).await.unwrap();
-            assert!(shared().is_empty(), "{outside}");
-        }
-        world.volumes.share(world.path("agent/plugins/new")).await.unwrap();
-        assert_eq!(shared(), std::slice::from_ref(&top));
-        assert_eq!(mounts_below(&top).len(), 1);
-        run("umount", &["--lazy"], &top);
         world.end().await;
     });
 }
