@@ -58,6 +58,7 @@ impl Connection {
     /// Sends a request's head, and returns the head of the final response. [`Self::poll_frame`] reads its body.
     pub(crate) async fn send(&mut self, request: &Request<Upload>) -> io::Result<Response<()>> {
         let is_last = self.encode(request);
+        requeue().await;
         // After a failed write, the backend's refusal may still be readable. Otherwise the read fails too.
         let is_sent = self.stream.write_all(&self.buffer).await.is_ok() && self.stream.flush().await.is_ok();
         self.buffer.clear();
@@ -155,4 +156,19 @@ impl Connection {
         let reading = pin!(tokio::task::unconstrained(self.stream.read_u8()));
         reading.poll(&mut Context::from_waker(waker)).is_pending()
     }
+}
+
+/// Moves the task to the end of the run queue, so that a busy worker routes all ready requests and then writes them in a
+/// row. That takes less CPU time and fewer context switches than alternating. `tokio::task::yield_now` would also poll for
+/// I/O, at the cost of a system call.
+async fn requeue() {
+    let mut is_requeued = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut is_requeued, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
