@@ -14,7 +14,7 @@ use super::{Member, Shared};
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Interval between the probes that write a block. With its journal, ext4 writes 20 kB for one.
-const WRITE_INTERVAL: Duration = Duration::from_secs(240);
+const WRITE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum duration of the probe before an exit, and the time in which gossip spreads its error.
 const FINAL_PROBE_DEADLINE: Duration = Duration::from_secs(2);
