@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::pod::Owner;
@@ -51,6 +51,16 @@ pub(crate) fn bounded(text: &str) -> String {
     }
 }
 
+/// Returns the Unix time since which the pod has its sandbox: the maximum if it has none, and the minimum if unknown.
+fn sandbox_since_ms(status: &PodStatus) -> i64 {
+    let mut conditions = status.conditions.iter().flatten();
+    match conditions.find(|condition| condition.type_ == "PodReadyToStartContainers") {
+        Some(condition) if condition.status == "True" => unix_ms(condition.last_transition_time.as_ref()),
+        Some(_) => i64::MAX,
+        None => i64::MIN,
+    }
+}
+
 impl Symptom {
     pub(crate) fn of(pod: &Pod, owner: Owner) -> Option<Self> {
         let status = pod
@@ -69,7 +79,10 @@ impl Symptom {
             _ => {}
         }
         let containers = status.init_container_statuses.iter().chain(&status.container_statuses);
-        let symptoms = containers.flatten().filter_map(Self::of_container);
+        let sandbox_since_ms = sandbox_since_ms(status);
+        let symptoms = containers
+            .flatten()
+            .filter_map(|it| Self::of_container(it, sandbox_since_ms));
         if let Some(symptom) = symptoms.min_by_key(|symptom| std::cmp::Reverse(symptom.during_ms.end)) {
             return Some(symptom);
         }
@@ -93,7 +106,7 @@ impl Symptom {
         Some(of_pod(Fault::NotReady, condition.message.as_ref(), from_ms))
     }
 
-    fn of_container(status: &ContainerStatus) -> Option<Self> {
+    fn of_container(status: &ContainerStatus, sandbox_since_ms: i64) -> Option<Self> {
         let state = status.state.as_ref()?;
         let symptom = |fault, detail: &str, during_ms| Self {
             fault,
@@ -125,6 +138,8 @@ impl Symptom {
         let during_ms = match &state.running {
             _ if reason == "CrashLoopBackOff" => ALWAYS,
             _ if status.restart_count < 2 || !is_short => return None,
+            // A run that ended with an earlier sandbox was stopped by a shutdown or a power cut, and did not crash.
+            _ if ended_ms <= sandbox_since_ms => return None,
             Some(running) => i64::MIN..unix_ms(running.started_at.as_ref()).saturating_add(STABLE_MS),
             // An init container that has succeeded at last is ready.
             None if last.exit_code == 0 && status.ready => return None,

@@ -55,6 +55,28 @@ fn crash_loop_is_one_problem_through_all_its_states_and_ends_after_a_minute() {
 }
 
 #[test]
+fn restarts_of_the_machine_are_no_crash_loop() {
+    let running = json!({"running": {"startedAt": at(10)}});
+    let stopped = json!({"terminated": {"exitCode": 143, "startedAt": at(10), "finishedAt": at(11)}});
+    let backing_off = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+    for (state, has_sandbox, since_s, is_crash_loop) in [
+        (&running, "True", 9, false),
+        (&stopped, "False", 11, false),
+        (&running, "True", 0, true),
+        (&stopped, "True", 9, true),
+        (&backing_off, "False", 9, true),
+    ] {
+        let mut pod = with_container("web-1", 2, state.clone());
+        pod["status"]["conditions"] =
+            json!([{"type": "PodReadyToStartContainers", "status": has_sandbox, "lastTransitionTime": at(since_s)}]);
+        let mut world = World::new("vvv");
+        world.add(pod.clone());
+        let expected = Vec::from_iter(is_crash_loop.then_some("CrashLoop deployment/shop/web"));
+        assert_eq!(world.problems(20), expected, "{pod}");
+    }
+}
+
+#[test]
 fn waiting_pod_is_a_problem_after_its_grace_period() {
     let waiting = |reason: &str| with_container("web-1", 0, json!({"waiting": {"reason": reason}}));
     let lacking = |condition: &str, reason: &str| {
