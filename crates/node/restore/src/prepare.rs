@@ -399,15 +399,8 @@ impl<'a> Planner<'a> {
             None if is_hidden && !earlier.items.is_empty() => return Ok(()),
             None => "did not exist",
         };
-        let time = foundation::human::rfc3339(earlier.source.time_ms() / 1000 * 1000);
-        let moment = match earlier.source {
-            Source::RecoveryPoint { .. } => format!("in the recovery point of {time}"),
-            _ => format!("at {time}"),
-        };
-        Err(refused(format!(
-            "{} {state} {moment}: run `engenho history` to find another time for --at",
-            self.title()
-        )))
+        let is_tenant = self.selector().namespace.is_some() && !self.rights(NAMESPACES).create;
+        Err(earlier.lacks(&format!("{} {state}", self.title()), is_tenant))
     }
 
     /// Returns the earlier objects that a restore handles, and the resources whose earlier state is known.

@@ -69,6 +69,26 @@ impl Earlier {
         let created = metadata.and_then(|it| it["creationTimestamp"].as_str()?.parse::<jiff::Timestamp>().ok());
         created.map_or(0, |created| created.as_millisecond().unsigned_abs())
     }
+
+    /// Returns the error for a subject that cannot be restored from this moment. `state` is a clause without the time.
+    pub(crate) fn lacks(&self, state: &str, is_tenant: bool) -> anyhow::Error {
+        let time = foundation::human::rfc3339(self.source.time_ms() / 1000 * 1000);
+        let moment = match self.source {
+            Source::RecoveryPoint { .. } => format!("in the recovery point of {time}"),
+            _ => format!("at {time}"),
+        };
+        // The server does not tell a tenant whether an earlier namespace of that name had the objects.
+        let (or_hidden, or_ask) = match is_tenant && self.items.is_empty() {
+            true => (
+                ", or the namespace was deleted since, which hides that state from you",
+                ", or ask an administrator to restore it",
+            ),
+            false => ("", ""),
+        };
+        refused(format!(
+            "{state} {moment}{or_hidden}: run `engenho history` to find another time for --at{or_ask}"
+        ))
+    }
 }
 
 /// The moment that a command asks for.
@@ -215,5 +235,24 @@ pub(crate) async fn require_history(cluster: &Cluster, selector: &Selector) -> R
             "the objects that this restore replaces could not be kept, because {why}"
         ))),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tenant_is_told_that_an_earlier_namespace_is_hidden() {
+        let earlier = Earlier {
+            source: Source::RecoveryPoint { time_ms: 1500 },
+            items: Vec::new(),
+            withheld: Vec::new(),
+        };
+        let text = |is_tenant| earlier.lacks("shop did not exist", is_tenant).to_string();
+        let start = "shop did not exist in the recovery point of 1970-01-01T00:00:01Z";
+        assert!(text(false).starts_with(&format!("{start}: run ")), "{}", text(false));
+        assert!(text(true).starts_with(&format!("{start}, or the namespace was deleted since")));
+        assert!(text(true).ends_with("ask an administrator to restore it"));
     }
 }

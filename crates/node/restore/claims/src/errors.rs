@@ -5,9 +5,15 @@ use foundation::failure::{Failure, FailureKind};
 
 /// Returns an error with the exit code that fits a failed request. `action` completes "failed to".
 pub fn failure(action: &str, error: &Error) -> anyhow::Error {
+    let message = message(error);
+    // Admission and quotas answer with 403 too, and only the authorizer's wording tells them apart.
+    let advice = match error.code() == Some(403) && message.contains("is forbidden: User ") {
+        true => ": ask an administrator for that right, or to run the command",
+        false => "",
+    };
     Failure {
         kind: failure_kind(error),
-        message: format!("failed to {action}: {}", message(error)),
+        message: format!("failed to {action}: {message}{advice}"),
     }
     .into()
 }
@@ -50,5 +56,12 @@ mod tests {
                 (kind, "failed to list: no: run this")
             );
         }
+    }
+
+    #[test]
+    fn denial_by_rbac_names_the_way_out() {
+        let body = br#"{"reason": "Forbidden", "message": "pods is forbidden: User \"bob\" cannot list them"}"#;
+        let text = failure("list", &Status::from_response(403, body).into()).to_string();
+        assert!(text.contains("cannot list them: ask an administrator"), "{text}");
     }
 }
