@@ -189,7 +189,9 @@ impl Command {
 
 /// Runs the command. An error that has no hint of its own gets one that fits the command.
 pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
-    let fallback = cli.command.profile().hint;
+    let Profile {
+        scope, hint: fallback, ..
+    } = cli.command.profile();
     let help = format!("see `{} --help`", cli.invoked());
     if matches!(
         cli.command,
@@ -226,10 +228,17 @@ pub fn execute(mut cli: Cli) -> Result<(), CommandError> {
         Some(hint) if error.kind != FailureKind::Usage => error.or_hint(hint),
         _ => error.or_hint(help),
     });
-    match missing_sudo {
+    let result = match missing_sudo {
         Some(missing_sudo) => result.map_err(|error| missing_sudo.explain(error)),
         None => result,
-    }
+    };
+    result.map_err(|mut error| {
+        // A tenant has neither a member nor sudo, and `$KUBECONFIG` alone does not select a cluster.
+        if error.lacks_member && scope == Scope::Cluster {
+            error.hint += "; to use the cluster's API instead, pass --kubeconfig FILE";
+        }
+        error
+    })
 }
 
 #[cfg(test)]
@@ -278,6 +287,17 @@ mod tests {
             );
             assert_eq!(error.exit_code(), 1);
         }
+    }
+
+    #[test]
+    fn missing_member_suggests_a_kubeconfig_if_the_command_takes_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let hint = |line: &[&str]| {
+            let line = [line, &["--data-dir", dir.path().to_str().unwrap()]].concat();
+            run(&line).unwrap_err().hint
+        };
+        assert!(hint(&["status"]).contains("--kubeconfig"));
+        assert!(!hint(&["recover", "--yes"]).contains("--kubeconfig"));
     }
 
     #[test]
