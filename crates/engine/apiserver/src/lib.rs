@@ -85,7 +85,7 @@ pub use listener::{
     Anonymous, ClientRoots, Connection, FrontProxy, Listener, ListenerDeps, ListenerOptions, Passthrough,
     PeerCertificate, Revocations, RootsError, ServeOptions, send_as, serve_corked, serve_stream,
 };
-pub use metrics::ListenerMetrics;
+pub use metrics::{ConfigLoads, ListenerMetrics};
 pub use outbound::ProxyCertificate;
 pub use protocol::body::{Body, BoxError};
 pub use protocol::identity::{Peer, identity_from_headers, identity_to_headers};

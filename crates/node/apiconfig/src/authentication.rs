@@ -6,15 +6,15 @@ use std::sync::Arc;
 use anyhow::{Result, anyhow, ensure};
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::{
-    Anonymous, ClientRoots, FrontProxy, JwksFetches, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings,
-    WebhookTokens,
+    Anonymous, ClientRoots, ConfigLoads, FrontProxy, JwksFetches, OidcTokens, TokenAuthenticator, TokenError,
+    WebhookSettings, WebhookTokens,
 };
 use engenho_authn::Accepted;
 use engenho_authn::structured::{AnonymousConfig, AuthenticationConfig};
 use engenho_authz::TokenTable;
 use engenho_member::os::OsClock;
 use foundation::input;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::sync::watch;
@@ -45,23 +45,27 @@ pub struct AuthenticationFiles {
 
 /// A chain of token authenticators that can be replaced while requests are being served.
 #[derive(Default)]
-pub struct Authenticators(RwLock<Vec<Arc<dyn TokenAuthenticator>>>);
+pub struct Authenticators {
+    chain: RwLock<Vec<Arc<dyn TokenAuthenticator>>>,
+    /// Set if they come from the AuthenticationConfiguration.
+    loads: Option<Arc<ConfigLoads>>,
+}
 
 impl Authenticators {
     /// Returns true if none is configured.
     pub fn is_empty(&self) -> bool {
-        self.0.read().is_empty()
+        self.chain.read().is_empty()
     }
 
     fn replace(&self, all: Vec<Arc<dyn TokenAuthenticator>>) {
-        *self.0.write() = all;
+        *self.chain.write() = all;
     }
 }
 
 #[async_trait::async_trait]
 impl TokenAuthenticator for Authenticators {
     async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<Accepted, TokenError> {
-        let all = self.0.read().clone();
+        let all = self.chain.read().clone();
         for authenticator in all {
             // An authenticator returns `Unknown` for the tokens of other issuers.
             match authenticator.authenticate(token, audiences).await {
@@ -73,7 +77,11 @@ impl TokenAuthenticator for Authenticators {
     }
 
     fn jwks_fetches(&self) -> Vec<JwksFetches> {
-        self.0.read().iter().flat_map(|one| one.jwks_fetches()).collect()
+        self.chain.read().iter().flat_map(|one| one.jwks_fetches()).collect()
+    }
+
+    fn config_loads(&self) -> Option<&ConfigLoads> {
+        self.loads.as_deref()
     }
 }
 
@@ -84,6 +92,9 @@ pub struct Authentication {
     providers: Arc<Authenticators>,
     /// The authenticators in `providers`, from which a reload takes over.
     oidc: RwLock<Vec<Arc<OidcTokens>>>,
+    loads: Arc<ConfigLoads>,
+    /// The content of the last load of `providers`, and whether it succeeded. Repeating that is no further reload.
+    last_load: Mutex<(String, bool)>,
     webhook: Arc<Authenticators>,
     /// Request header authentication, if it is configured.
     pub front_proxy: Option<FrontProxy>,
@@ -98,10 +109,16 @@ pub struct Authentication {
 impl Authentication {
     /// Loads all authentication files, for a cluster with this service account issuer.
     pub fn read(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>, issuer: &str) -> Result<Self> {
+        let loads = Arc::<ConfigLoads>::default();
         let all = Self {
             tokens: Arc::default(),
-            providers: Arc::default(),
+            providers: Arc::new(Authenticators {
+                loads: Some(Arc::clone(&loads)),
+                ..Authenticators::default()
+            }),
             oidc: RwLock::default(),
+            loads,
+            last_load: Mutex::default(),
             webhook: Arc::default(),
             front_proxy: front_proxy(files)?,
             anonymous: watch::Sender::new(Anonymous::Everywhere),
@@ -129,36 +146,44 @@ impl Authentication {
     }
 
     /// Loads the AuthenticationConfiguration without contacting its issuers, which may run in this cluster.
-    pub fn load_providers(&self, files: &AuthenticationFiles) -> Result<()> {
-        let (oidc, anonymous) = self.read_providers(files)?;
+    fn load_providers(&self, files: &AuthenticationFiles) -> Result<()> {
+        let loaded = read_config(files).and_then(|text| Ok((self.parse_providers(&text)?, text)));
+        let ((oidc, anonymous), text) = loaded.map_err(|error| providers_error(files, &error))?;
         self.set_providers(oidc, anonymous);
+        self.loads.activate(&text);
+        *self.last_load.lock() = (text, true);
         Ok(())
     }
 
     /// Replaces the AuthenticationConfiguration if every new issuer serves its keys, so that a wrong URL or CA locks
-    /// nobody out.
+    /// nobody out. An unchanged file has no effect.
     pub async fn reload_providers(&self, files: &AuthenticationFiles) -> Result<()> {
-        let (oidc, anonymous) = self.read_providers(files)?;
+        let (text, result) = match read_config(files) {
+            Ok(text) if *self.last_load.lock() == (text.clone(), true) => return Ok(()),
+            Ok(text) => (text.clone(), self.replace_providers(&text).await),
+            Err(error) => (String::new(), Err(error)),
+        };
+        let load = (text, result.is_ok());
+        if std::mem::replace(&mut *self.last_load.lock(), load.clone()) != load {
+            let active = result.is_ok().then_some(load.0.as_str());
+            self.loads.record_reload(active, foundation::clock::now_ms());
+        }
+        result.map_err(|error| providers_error(files, &error))
+    }
+
+    async fn replace_providers(&self, text: &str) -> Result<()> {
+        let (oidc, anonymous) = self.parse_providers(text)?;
         let previous = self.oidc.read().clone();
-        if let Some(path) = &files.config {
-            for provider in &oidc {
-                let taken = provider.take_over(&previous).await;
-                taken.map_err(|error| providers_error(path, &error.into()))?;
-            }
+        for provider in &oidc {
+            provider.take_over(&previous).await?;
         }
         self.set_providers(oidc, anonymous);
         Ok(())
     }
 
-    fn read_providers(&self, files: &AuthenticationFiles) -> Result<(Vec<Arc<OidcTokens>>, Option<AnonymousConfig>)> {
-        let read = |path: &PathBuf| {
-            let failed = |error: anyhow::Error| providers_error(path, &error);
-            let text = file::read_text(path).map_err(failed)?;
-            let parsed = (!file::is_blank(&text))
-                .then(|| AuthenticationConfig::parse(&text, std::slice::from_ref(&self.issuer)));
-            parsed.transpose().map_err(|error| failed(error.into()))
-        };
-        let parsed = files.config.as_ref().map(read).transpose()?.flatten();
+    fn parse_providers(&self, text: &str) -> Result<(Vec<Arc<OidcTokens>>, Option<AnonymousConfig>)> {
+        let parse = || AuthenticationConfig::parse(text, std::slice::from_ref(&self.issuer));
+        let parsed = (!file::is_blank(text)).then(parse).transpose()?;
         let (jwt, anonymous) = parsed.map(|parsed| (parsed.jwt, parsed.anonymous)).unwrap_or_default();
         let provider = |jwt| Arc::new(OidcTokens::new(jwt, Arc::clone(&self.outbound), Arc::new(OsClock)));
         Ok((jwt.into_iter().map(provider).collect(), anonymous))
@@ -202,7 +227,13 @@ impl Authentication {
     }
 }
 
-fn providers_error(path: &Path, error: &anyhow::Error) -> anyhow::Error {
+/// Returns the text of the AuthenticationConfiguration, which is empty if none is given.
+fn read_config(files: &AuthenticationFiles) -> Result<String> {
+    files.config.as_deref().map_or(Ok(String::new()), file::read_text)
+}
+
+fn providers_error(files: &AuthenticationFiles, error: &anyhow::Error) -> anyhow::Error {
+    let path = files.config.as_deref().unwrap_or(Path::new(""));
     file::load_error("authentication configuration", path, "--authentication-config", error)
 }
 
@@ -215,6 +246,7 @@ fn front_proxy(files: &AuthenticationFiles) -> Result<Option<FrontProxy>> {
     Ok(Some(FrontProxy {
         roots: Arc::new(roots),
         allowed_names: files.front_proxy_names.clone(),
+        reads_uid: true,
     }))
 }
 

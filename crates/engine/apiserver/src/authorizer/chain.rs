@@ -56,8 +56,6 @@ pub struct AuthorizerChain {
 
 struct Configured {
     deps: WebhookDeps,
-    /// Server name, hashed for the metric label `apiserver_id_hash`.
-    server: String,
     /// Authorizer types that a reloaded configuration must keep.
     required: BTreeSet<&'static str>,
     loaded: Mutex<Loaded>,
@@ -78,7 +76,7 @@ impl Default for AuthorizerChain {
         };
         Self {
             links: RwLock::new([link("node", Kind::Node), link("rbac", Kind::Rbac)].into()),
-            metrics: Arc::default(),
+            metrics: Arc::new(AuthorizerMetrics::new("")),
             configured: None,
         }
     }
@@ -98,17 +96,15 @@ impl AuthorizerChain {
     ) -> Result<Self, String> {
         let none = BTreeSet::new();
         let config = parse(text, files, &none)?;
-        let metrics = Arc::<AuthorizerMetrics>::default();
-        let now_ms = deps.clock.unix_ms();
+        let metrics = Arc::new(AuthorizerMetrics::new(server));
         let required = config.required_types();
         let (links, config) = build(config, files, &deps, &metrics)?;
-        metrics.reloaded(server, Some(text), now_ms);
+        metrics.loads.activate(text);
         Ok(Self {
             links: RwLock::new(links),
             metrics,
             configured: Some(Configured {
                 deps,
-                server: server.to_owned(),
                 required,
                 loaded: Mutex::new(Loaded {
                     text: text.to_owned(),
@@ -143,11 +139,11 @@ impl AuthorizerChain {
             Ok(Some((links, config))) => {
                 *self.links.write() = links;
                 loaded.config = config;
-                self.metrics.reloaded(&configured.server, Some(text), now_ms);
+                self.metrics.loads.record_reload(Some(text), now_ms);
                 Ok(true)
             }
             Err(error) => {
-                self.metrics.reloaded(&configured.server, None, now_ms);
+                self.metrics.loads.record_reload(None, now_ms);
                 Err(error)
             }
         }
@@ -157,7 +153,7 @@ impl AuthorizerChain {
     pub fn unreadable(&self) {
         if let Some(configured) = &self.configured {
             let now_ms = configured.deps.clock.unix_ms();
-            self.metrics.reloaded(&configured.server, None, now_ms);
+            self.metrics.loads.record_reload(None, now_ms);
         }
     }
 

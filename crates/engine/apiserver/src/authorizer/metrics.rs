@@ -1,12 +1,9 @@
 //! Authorization metrics, with upstream's names.
 
-use std::collections::BTreeMap;
-
-use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramVec, IntCounterVec, Registry};
 
-use crate::metrics::{Family, Kind, RegistryBuilder, hash_label};
+use crate::metrics::{ConfigFamilies, ConfigLoads, Family, Kind, RegistryBuilder, hash_label};
 
 /// Buckets of webhook latency, in seconds.
 const WEBHOOK_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
@@ -25,23 +22,14 @@ pub(super) struct AuthorizerMetrics {
     condition_errors: IntCounterVec,
     exclusions: IntCounterVec,
     condition_durations: HistogramVec,
-    reloads: IntCounterVec,
-    loaded: Mutex<Loaded>,
-}
-
-/// State of the loaded configuration.
-#[derive(Default)]
-struct Loaded {
-    /// Hash of the configuration.
-    configuration: String,
+    /// Loads of the AuthorizationConfiguration.
+    pub loads: ConfigLoads,
     /// Hash of the server name.
     server: String,
-    /// Unix time of the last reload in seconds, by status.
-    last: BTreeMap<&'static str, f64>,
 }
 
-impl Default for AuthorizerMetrics {
-    fn default() -> Self {
+impl AuthorizerMetrics {
+    pub(crate) fn new(server: &str) -> Self {
         let builder = RegistryBuilder(Registry::new());
         Self {
             decisions: builder.counters(
@@ -81,18 +69,12 @@ impl Default for AuthorizerMetrics {
                 &["name", "type"],
                 &CONDITION_BUCKETS,
             ),
-            reloads: builder.counters(
-                "apiserver_authorization_config_controller_automatic_reloads_total",
-                "Number of loads of the authorization configuration, by status",
-                &["apiserver_id_hash", "status"],
-            ),
             registry: builder.0,
-            loaded: Mutex::default(),
+            loads: ConfigLoads::default(),
+            server: hash_label(server.as_bytes()),
         }
     }
-}
 
-impl AuthorizerMetrics {
     /// Counts an allow or deny decision.
     pub(crate) fn decided(&self, kind: &str, name: &str, decision: &str) {
         self.decisions.with_label_values(&[decision, name, kind]).inc();
@@ -120,47 +102,29 @@ impl AuthorizerMetrics {
         }
     }
 
-    /// Records a reload. `configuration` is the new configuration, or `None` if the reload failed.
-    pub(crate) fn reloaded(&self, server: &str, configuration: Option<&str>, unix_ms: u64) {
-        let status = if configuration.is_some() { "success" } else { "failure" };
-        let mut loaded = self.loaded.lock();
-        loaded.server = hash(server);
-        loaded.last.insert(status, unix_ms as f64 / 1000.0);
-        if let Some(configuration) = configuration {
-            loaded.configuration = hash(configuration);
-        }
-        self.reloads.with_label_values(&[loaded.server.as_str(), status]).inc();
-    }
-
     /// Returns all metric families that have samples.
     pub(crate) fn gather(&self) -> Vec<MetricFamily> {
-        let loaded = self.loaded.lock();
-        let mut last = Family::new(
-            Kind::Gauge,
-            "apiserver_authorization_config_controller_automatic_reload_last_timestamp_seconds",
-            "Unix time of the last load of the authorization configuration, by status",
-        );
-        for (status, seconds) in &loaded.last {
-            last.value(&[("apiserver_id_hash", &loaded.server), ("status", status)], *seconds);
-        }
-        let mut info = Family::new(
-            Kind::Gauge,
-            "apiserver_authorization_config_controller_last_config_info",
-            "Hash of the active authorization configuration",
-        );
-        if !loaded.last.is_empty() {
-            let labels = [("apiserver_id_hash", &*loaded.server), ("hash", &loaded.configuration)];
-            info.value(&labels, 1.0);
-        }
+        let families = ConfigFamilies {
+            reloads: Family::new(
+                Kind::Counter,
+                "apiserver_authorization_config_controller_automatic_reloads_total",
+                "Number of reloads of the authorization configuration, by status",
+            ),
+            last_reload: Family::new(
+                Kind::Gauge,
+                "apiserver_authorization_config_controller_automatic_reload_last_timestamp_seconds",
+                "Unix time of the last reload of the authorization configuration, by status",
+            ),
+            active: Family::new(
+                Kind::Gauge,
+                "apiserver_authorization_config_controller_last_config_info",
+                "Hash of the active authorization configuration",
+            ),
+        };
         let mut all = self.registry.gather();
-        all.extend([last, info].into_iter().filter_map(Family::done));
+        all.extend(self.loads.gather(&self.server, families));
         all
     }
-}
-
-/// Hashes a label value, as upstream does for values that may be sensitive.
-fn hash(text: &str) -> String {
-    hash_label(text.as_bytes())
 }
 
 #[cfg(test)]
@@ -171,15 +135,15 @@ mod tests {
 
     #[test]
     fn metrics_have_upstream_names_and_labels() {
-        let metrics = AuthorizerMetrics::default();
+        let metrics = AuthorizerMetrics::new("n1");
         assert!(metrics.gather().is_empty());
         metrics.decided("Webhook", "hook", "denied");
         metrics.called("hook", "success", 0.02);
         metrics.matched("hook", Ok(false), 0.002);
-        metrics.reloaded("n1", Some("text"), 1_500);
-        metrics.reloaded("n1", None, 2_000);
+        metrics.loads.record_reload(Some("text"), 1_500);
+        metrics.loads.record_reload(None, 2_000);
         let out = TextEncoder::new().encode_to_string(&metrics.gather()).expect("text");
-        let server = hash("n1");
+        let server = hash_label(b"n1");
         let prefix = "apiserver_authorization";
         for expected in [
             format!("# TYPE {prefix}_decisions_total counter"),
@@ -196,7 +160,7 @@ mod tests {
             ),
             format!(
                 "{prefix}_config_controller_last_config_info{{apiserver_id_hash=\"{server}\",hash=\"{}\"}} 1",
-                hash("text")
+                hash_label(b"text")
             ),
         ] {
             assert!(out.lines().any(|line| line == expected), "{expected}\n{out}");

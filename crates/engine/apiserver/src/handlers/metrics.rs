@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 use prometheus::proto::MetricFamily;
 
 use crate::context::ServerState;
-use crate::metrics::{Family, Kind, hash_label};
+use crate::metrics::{ConfigFamilies, Family, Kind, hash_label};
 use crate::protocol::body::Body;
 use crate::protocol::respond;
 
@@ -22,6 +22,7 @@ pub(super) fn handle(server: &ServerState) -> Response<Body> {
     }
     families.extend(server.deps.authorizer.metrics());
     families.extend(server.flowcontrol.families());
+    families.extend(authentication_config(server));
     families.extend(key_sets(server));
     families.extend(stored(server));
     families.extend(build_info(server));
@@ -50,7 +51,40 @@ pub(super) fn slis(server: &ServerState) -> Response<Body> {
     )
 }
 
-/// Returns the JWKS metrics of the JWT authenticators. The server's identity is its advertised address.
+/// Returns the label `apiserver_id_hash` of authentication metrics. The server's identity is its advertised address.
+fn id_hash(server: &ServerState) -> String {
+    let address = server.deps.options.addresses.first();
+    address.map_or_else(String::new, |own| hash_label(own.server_address.as_bytes()))
+}
+
+/// Returns the metrics of the AuthenticationConfiguration's loads.
+fn authentication_config(server: &ServerState) -> Vec<MetricFamily> {
+    let families = ConfigFamilies {
+        reloads: Family::new(
+            Kind::Counter,
+            "apiserver_authentication_config_controller_automatic_reloads_total",
+            "Number of reloads of the authentication configuration, by status",
+        ),
+        last_reload: Family::new(
+            Kind::Gauge,
+            "apiserver_authentication_config_controller_automatic_reload_last_timestamp_seconds",
+            "Unix time of the last reload of the authentication configuration, by status",
+        ),
+        active: Family::new(
+            Kind::Gauge,
+            "apiserver_authentication_config_controller_last_config_info",
+            "Hash of the active authentication configuration",
+        ),
+    };
+    let loads = server
+        .deps
+        .further_tokens
+        .iter()
+        .find_map(|tokens| tokens.config_loads());
+    loads.map_or_else(Vec::new, |loads| loads.gather(&id_hash(server), families))
+}
+
+/// Returns the JWKS metrics of the JWT authenticators.
 fn key_sets(server: &ServerState) -> Vec<MetricFamily> {
     if !server
         .features()
@@ -68,10 +102,7 @@ fn key_sets(server: &ServerState) -> Vec<MetricFamily> {
         "apiserver_authentication_jwt_authenticator_jwks_fetch_last_key_set_info",
         "Always 1, with the hash of an issuer's last fetched JWKS as a label",
     );
-    let address = server.deps.options.addresses.first();
-    let id = address
-        .map(|own| hash_label(own.server_address.as_bytes()))
-        .unwrap_or_default();
+    let id = id_hash(server);
     for fetches in server
         .deps
         .further_tokens

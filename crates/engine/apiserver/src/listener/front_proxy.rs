@@ -21,6 +21,8 @@ pub struct FrontProxy {
     pub roots: Arc<ClientRoots>,
     /// Allowed common names. Empty allows any.
     pub allowed_names: Vec<String>,
+    /// Whether `X-Remote-Uid` is trusted too.
+    pub reads_uid: bool,
 }
 
 impl FrontProxy {
@@ -41,7 +43,11 @@ impl FrontProxy {
                 proxy.user
             ));
         }
-        named(headers)
+        let mut identity = named(headers)?;
+        if let Some(identity) = identity.as_mut().filter(|_| !self.reads_uid) {
+            identity.uid.clear();
+        }
+        Ok(identity)
     }
 }
 

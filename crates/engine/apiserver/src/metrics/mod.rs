@@ -2,6 +2,7 @@
 //!
 //! Client-controlled labels have bounded cardinality: a request for an unknown resource is counted with empty labels.
 
+mod config_loads;
 mod families;
 mod flow;
 mod impersonation;
@@ -18,6 +19,8 @@ use prometheus::{
     Encoder, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
+pub(crate) use config_loads::ConfigFamilies;
+pub use config_loads::ConfigLoads;
 pub(crate) use families::{Family, Kind, hash_label};
 pub(crate) use flow::{FlowMetrics, families as flow_families};
 pub(crate) use listener::AuthnResult;

@@ -9,6 +9,7 @@ use http::{HeaderMap, header};
 
 pub use self::oidc::{IssuerError, OidcTokens};
 pub use self::webhook::{WebhookSettings, WebhookTokens};
+use crate::metrics::ConfigLoads;
 
 /// Failure to authenticate a bearer token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +41,11 @@ pub trait TokenAuthenticator: Send + Sync + 'static {
     /// Returns the JWKS fetches of the OIDC providers behind this authenticator, for `/metrics`.
     fn jwks_fetches(&self) -> Vec<JwksFetches> {
         Vec::new()
+    }
+
+    /// Returns the loads of the AuthenticationConfiguration that this authenticator comes from, for `/metrics`.
+    fn config_loads(&self) -> Option<&ConfigLoads> {
+        None
     }
 }
 

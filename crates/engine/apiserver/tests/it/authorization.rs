@@ -314,7 +314,7 @@ async fn configuration_is_reloaded_unless_it_is_invalid() {
     use engenho_apiserver::Authorizer as _;
     let metrics = StoreAuthorizer::new(world.store.clone(), chain, Features::V1_34).metrics();
     let metrics = prometheus::TextEncoder::new().encode_to_string(&metrics).expect("text");
-    for (status, count) in [("success", 2), ("failure", 1)] {
+    for (status, count) in [("success", 1), ("failure", 1)] {
         let end = format!("status=\"{status}\"}} {count}");
         let name = "apiserver_authorization_config_controller_automatic_reloads_total";
         assert!(

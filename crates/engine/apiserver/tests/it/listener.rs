@@ -407,6 +407,7 @@ async fn front_proxy_headers_are_trusted_only_from_allowed_proxies() {
     let front_proxy = FrontProxy {
         roots: Arc::new(ClientRoots::new([proxies.der.as_ref()]).expect("roots")),
         allowed_names: vec!["front".into()],
+        reads_uid: false,
     };
     let nowhere = Anonymous::Paths(["/livez".to_owned()].into());
     let (listener, authority) = listener_with(Arc::new(Forwarding), Some(front_proxy), nowhere, Observers::default());
@@ -418,6 +419,7 @@ async fn front_proxy_headers_are_trusted_only_from_allowed_proxies() {
     };
     let jane = [
         ("x-remote-user", "jane"),
+        ("x-remote-uid", "7"),
         ("x-remote-group", "ops"),
         ("x-remote-extra-a", "b"),
     ];

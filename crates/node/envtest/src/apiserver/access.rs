@@ -13,18 +13,21 @@ use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::{Anonymous, AuthorizerChain, JwksFetches, TokenAuthenticator, TokenError};
 use engenho_authn::Accepted;
 use engenho_authn::structured::AuthenticationConfig;
-use foundation::file;
+use foundation::{file, task};
 use serde_json::{Value, json};
 
 use super::credentials::Bundle;
 use crate::flags::{Flags, invalid};
 
 const API_VERSION: &str = "apiserver.config.k8s.io/v1";
+const UID_HEADER: &str = "X-Remote-Uid";
+/// Interval at which the configuration files are read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const OIDC_ALGORITHMS: [&str; 8] = ["RS256", "RS384", "RS512", "ES256", "ES384", "PS256", "PS384", "PS512"];
 
 /// The authenticators and authorizers.
 pub(super) struct Access {
-    pub authentication: Authentication,
+    pub authentication: Arc<Authentication>,
     /// The OIDC and webhook authenticators.
     pub further_tokens: Vec<Arc<dyn TokenAuthenticator>>,
     pub anonymous: Anonymous,
@@ -34,7 +37,7 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// Reads the flags. Generated files go into `dir`.
+    /// Reads the flags, and starts reloading the configuration files that they name. Generated files go into `dir`.
     pub(crate) fn of(flags: &Flags, dir: &Path, issuer: &str, outbound: &Arc<dyn Outbound>) -> Result<Self> {
         let mut files = AuthenticationFiles {
             tokens: flags.path("token-auth-file"),
@@ -47,16 +50,23 @@ impl Access {
             front_proxy_ca: flags.path("requestheader-client-ca-file"),
             ..AuthenticationFiles::default()
         };
+        let reads_uid = match flags.text("requestheader-uid-headers") {
+            Some(other) if !other.eq_ignore_ascii_case(UID_HEADER) => {
+                return Err(invalid("requestheader-uid-headers", other, &"expected X-Remote-Uid"));
+            }
+            given => given.is_some(),
+        };
         let mut published = BTreeMap::new();
         if let Some(bundle) = Bundle::of(flags, "requestheader-client-ca-file")? {
             let names = flags.list("requestheader-allowed-names");
             let lists = [
                 ("allowed-names", names.clone()),
                 ("username-headers", vec!["X-Remote-User"]),
-                ("uid-headers", vec!["X-Remote-Uid"]),
                 ("group-headers", vec!["X-Remote-Group"]),
                 ("extra-headers-prefix", vec!["X-Remote-Extra-"]),
             ];
+            let uid = reads_uid.then(|| ("uid-headers", vec![UID_HEADER]));
+            let lists = lists.into_iter().chain(uid);
             published.extend(lists.map(|(key, list)| (format!("requestheader-{key}"), json!(list).to_string())));
             published.insert("requestheader-client-ca-file".to_owned(), bundle.pem);
             files.front_proxy_names = names.into_iter().map(str::to_owned).collect();
@@ -72,7 +82,11 @@ impl Access {
                 .context("invalid --oidc-* flags")?;
             files.config = Some(write(dir, "oidc-flags.json", &document)?);
         }
-        let authentication = Authentication::read(&files, outbound, issuer)?;
+        let mut authentication = Authentication::read(&files, outbound, issuer)?;
+        if let Some(proxy) = &mut authentication.front_proxy {
+            proxy.reads_uid = reads_uid;
+        }
+        let authentication = Arc::new(authentication);
         let mut further_tokens = authentication.further();
         if oidc.is_some() {
             let providers = Arc::clone(&further_tokens[0]);
@@ -90,6 +104,17 @@ impl Access {
         } else {
             authentication.anonymous.borrow().clone()
         };
+        if flags.path("authentication-config").is_some() {
+            let authentication = Arc::clone(&authentication);
+            keep_reloading(move || {
+                let (authentication, files) = (Arc::clone(&authentication), files.clone());
+                async move { authentication.reload_providers(&files).await }
+            });
+        }
+        if let Some(path) = flags.path("authorization-config") {
+            let authorizers = Arc::clone(&authorizers);
+            keep_reloading(move || std::future::ready(authorization::reload(&authorizers, &path)));
+        }
         Ok(Self {
             authentication,
             further_tokens,
@@ -98,6 +123,25 @@ impl Access {
             published,
         })
     }
+}
+
+/// Calls `reload` periodically until the process ends, and logs each new error.
+fn keep_reloading<F: Future<Output = Result<()>> + Send>(reload: impl Fn() -> F + Send + Sync + 'static) {
+    let polling = async move {
+        let mut last = None;
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let error = reload().await.err().map(|error| format!("{error:#}"));
+            if let Some(error) = error.as_ref().filter(|_| error != last) {
+                tracing::warn!(
+                    error,
+                    "failed to reload a configuration file; the last valid one stays in effect"
+                );
+            }
+            last = error;
+        }
+    };
+    task::isolated::<()>("configuration reload", polling).spawn();
 }
 
 fn write(dir: &Path, name: &str, document: &Value) -> Result<PathBuf> {

@@ -85,7 +85,7 @@ pub(super) static PROGRAM: Program = Program {
         value("requestheader-client-ca-file", Honoured("CAs of front proxies")),
         value("requestheader-allowed-names", Honoured("Common names of front proxies")),
         value("requestheader-username-headers", Only("X-Remote-User")),
-        value("requestheader-uid-headers", Only("X-Remote-Uid")),
+        value("requestheader-uid-headers", Honoured("X-Remote-Uid, to trust that header too")),
         value("requestheader-group-headers", Only("X-Remote-Group")),
         value("requestheader-extra-headers-prefix", Only("X-Remote-Extra-")),
         // Service account tokens.
