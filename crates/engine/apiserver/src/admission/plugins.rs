@@ -74,6 +74,12 @@ pub(crate) async fn connect(context: &Context, subresource: &Subresource, path: 
     Box::pin(webhooks::validate(&attributes)).await
 }
 
+fn track_latency(context: &Context, layer: &'static str, begun: Instant) {
+    if let Some(audited) = &context.audited {
+        audited.track_latency(layer, begun.elapsed());
+    }
+}
+
 /// The rounds of mutating policies and webhooks of one request.
 #[derive(Default)]
 struct Rounds {
@@ -93,7 +99,10 @@ impl Rounds {
         policies::mutate(attributes, object, &mut self.policies).await?;
         self.policies.end(object);
         self.webhooks.begin(round, object);
-        Box::pin(webhooks::mutate(attributes, object, &mut self.webhooks)).await?;
+        let begun = Instant::now();
+        let mutated = Box::pin(webhooks::mutate(attributes, object, &mut self.webhooks)).await;
+        track_latency(attributes.context, "mutating-webhook", begun);
+        mutated?;
         self.webhooks.end(object);
         Ok(self.policies.is_changed() || self.webhooks.is_changed())
     }
@@ -534,6 +543,7 @@ impl<'a> Admission<'a> {
         let begun = Instant::now();
         let validated = Box::pin(webhooks::validate(&attributes)).await;
         self.record_plugin("ValidatingAdmissionWebhook", validated.is_err(), begun);
+        track_latency(self.context, "validating-webhook", begun);
         validated
     }
 

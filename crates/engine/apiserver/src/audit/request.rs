@@ -1,8 +1,11 @@
 //! The audit event of one request, and the stages at which it is logged.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use engenho_apimachinery::duration;
 use engenho_audit::{
     AuditConfig, AuthenticationMetadata, Event, Level, ObjectReference, ResponseStatus, Stage, UserInfo,
     without_managed_fields,
@@ -24,6 +27,8 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// Maximum number of `X-Forwarded-For` addresses in `sourceIPs`.
 const SOURCES_MAX: usize = 16;
+/// A request that takes longer gets latency annotations, as upstream.
+const SLOW: Duration = Duration::from_millis(500);
 
 /// Audit state of one request. [`AuditContext::complete`] or a [`CompletionGuard`] logs the final stage.
 pub(crate) struct AuditContext {
@@ -31,6 +36,8 @@ pub(crate) struct AuditContext {
     clock: Arc<dyn Clock>,
     config: AuditConfig,
     event: Mutex<Event>,
+    /// Time spent in the layers of the server, by the name in their annotation.
+    latencies: Mutex<BTreeMap<&'static str, Duration>>,
 }
 
 impl AuditContext {
@@ -84,6 +91,7 @@ impl AuditContext {
             clock: Arc::clone(clock),
             config,
             event: Mutex::new(event),
+            latencies: Mutex::default(),
         }
     }
 
@@ -119,6 +127,24 @@ impl AuditContext {
             .annotations
             .entry(key.to_owned())
             .or_insert_with(|| value.to_owned());
+    }
+
+    /// Adds to the time that the request has spent in a layer.
+    pub(crate) fn track_latency(&self, layer: &'static str, elapsed: Duration) {
+        *self.latencies.lock().entry(layer).or_default() += elapsed;
+    }
+
+    /// Adds the annotations `apiserver.latency.k8s.io/LAYER`, if the request was slow.
+    pub(crate) fn annotate_latencies(&self, total: Duration) {
+        if total <= SLOW {
+            return;
+        }
+        let layers = std::mem::take(&mut *self.latencies.lock());
+        let layers = layers.into_iter().filter(|(_, elapsed)| !elapsed.is_zero());
+        for (layer, elapsed) in layers.chain([("total", total)]) {
+            let text = duration::format_truncated(elapsed, Duration::from_nanos(1));
+            self.annotate(&format!("apiserver.latency.k8s.io/{layer}"), &text);
+        }
     }
 
     /// Records the impersonated user, and the verb that allowed a constrained impersonation.

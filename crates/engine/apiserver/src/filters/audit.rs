@@ -1,6 +1,7 @@
 //! Audit filter: opens a request's audit event and completes it with the response.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{Request, Response, header};
 use http_body::Body as _;
@@ -27,7 +28,12 @@ pub(super) struct Audit {
 
 impl Audit {
     /// Opens the event if the policy audits this request. A failed authentication is logged at once.
-    pub(crate) fn begin(scope: &Scope<'_>, user: &Result<Identity, Status>, request: &Request<Body>) -> Option<Self> {
+    pub(crate) fn begin(
+        scope: &Scope<'_>,
+        user: &Result<Identity, Status>,
+        authenticating: Duration,
+        request: &Request<Body>,
+    ) -> Option<Self> {
         let server = scope.server;
         let log = server.deps.observers.audit.as_ref()?;
         let user = match user {
@@ -46,6 +52,7 @@ impl Audit {
         let (level, event) = AuditContext::begin(log, &server.deps.clock, &attributes, &id, sent, peer);
         server.metrics.audit_levels.with_label_values(&[level.as_str()]).inc();
         let event = event?;
+        event.track_latency("authentication", authenticating);
         let finish = CompletionGuard::of(Arc::clone(&event));
         Some(Self { event, finish })
     }
@@ -59,6 +66,7 @@ impl Audit {
             let inner = std::mem::replace(response.body_mut(), body::empty());
             *response.body_mut() = body::until_dropped(inner, ended);
         } else {
+            self.event.annotate_latencies(scope.started.elapsed());
             self.event.complete();
         }
         self.finish.disarm();

@@ -52,6 +52,7 @@ pub(crate) async fn request(
     server.metrics.authorization(result, begun.elapsed());
     server.metrics.filter("authorization", begun.elapsed());
     if let Some(audited) = audited {
+        audited.track_latency("authorization", begun.elapsed());
         let allowed = if decision.allowed() { "allow" } else { "forbid" };
         audited.annotate("authorization.k8s.io/decision", allowed);
         audited.annotate("authorization.k8s.io/reason", &decision.reason);

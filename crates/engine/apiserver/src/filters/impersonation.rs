@@ -6,6 +6,7 @@ mod plan;
 use engenho_features::Feature;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
+use tokio::time::Instant;
 
 use crate::audit::AuditContext;
 use crate::authorizer::{Attributes, Identity};
@@ -80,7 +81,12 @@ pub(crate) async fn apply(
     }
     let constraint = if is_constrained {
         let request = info.attributes(&identity);
-        let mode = Box::pin(constrained::permit(server, &request, &target)).await?;
+        let begun = Instant::now();
+        let permitted = Box::pin(constrained::permit(server, &request, &target)).await;
+        if let Some(audited) = audited {
+            audited.track_latency("impersonation", begun.elapsed());
+        }
+        let mode = permitted?;
         mode.complete(&mut target);
         mode.constraint()
     } else {

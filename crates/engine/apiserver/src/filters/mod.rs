@@ -107,11 +107,12 @@ async fn run(server: &Arc<ServerState>, mut request: Request<Body>, span: Span) 
     let retry_mode = retry::begin(&scope, &mut request).await;
     let checked = retry::check(&retry_mode);
     let mut warnings = Vec::new();
+    let begun = Instant::now();
     let user = match checked {
         Ok(_) => authentication::authenticate(server, &mut request, &mut warnings).await,
         Err(_) => Ok(identity::anonymous()),
     };
-    let audit = Audit::begin(&scope, &user, &request);
+    let audit = Audit::begin(&scope, &user, begun.elapsed(), &request);
     metrics::begin(&scope, &request);
 
     let is_from_outside = request.extensions().get::<identity::Peer>().is_some();
@@ -141,6 +142,7 @@ async fn run(server: &Arc<ServerState>, mut request: Request<Body>, span: Span) 
     metrics::finish(&scope, &stats, &response);
     trace::record_response(&span, response.status());
     if let Some(audit) = audit {
+        audit.event.track_latency("apf-queue-wait", stats.queued);
         audit.finish(&scope, &mut response).await;
     }
     if scope.is_head {

@@ -2,9 +2,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use engenho_apiserver::{AuditLog, AuditPolicy, BearerToken, Body, Observers, Options, Rotation, audit_chain};
+use engenho_apiserver::{AuditLog, AuditPolicy, BearerToken, Body, Observers, Options, Rotation, audit_chain, body};
 use http::Request;
+use http_body::Frame;
+use http_body_util::StreamBody;
 use serde_json::{Value, json};
 
 use crate::it::harness::{World, config_map, create, request, user};
@@ -70,6 +73,24 @@ async fn admission_annotations_have_the_field_order_of_upstream() {
         event["annotations"]["validation.policy.admission.k8s.io/validation_failure"],
         r#"[{"message":"no","policy":"p","binding":"p","expressionIndex":0,"validationActions":["Audit"]}]"#
     );
+}
+
+#[tokio::test]
+async fn slow_request_has_latency_annotations() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (w, log) = audited(dir.path()).await;
+    let mut slow = request("POST", CMS, "application/json", None);
+    *slow.body_mut() = body::boxed(StreamBody::new(futures_util::stream::once(async {
+        tokio::time::sleep(Duration::from_millis(510)).await;
+        Ok::<_, std::io::Error>(Frame::data(bytes::Bytes::from(config_map("a").to_string())))
+    })));
+    assert_eq!(w.send(slow).await.status(), 201);
+    let event = events(dir.path(), &log).pop().expect("an event");
+    let nanos = |layer: &str| {
+        let text = event["annotations"][format!("apiserver.latency.k8s.io/{layer}")].as_str();
+        text.and_then(engenho_apimachinery::duration::parse).expect(layer)
+    };
+    assert!(nanos("total") >= 510_000_000 + nanos("authorization"), "{event}");
 }
 
 #[tokio::test]
