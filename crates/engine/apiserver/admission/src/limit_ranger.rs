@@ -265,7 +265,7 @@ fn exceeds(request: Quantity, bound: Quantity) -> bool {
 }
 
 /// Joins distinct messages as upstream's aggregate error does.
-fn joined(errors: Vec<String>) -> String {
+pub(crate) fn joined(errors: Vec<String>) -> String {
     let mut seen = BTreeSet::new();
     let errors: Vec<String> = errors.into_iter().filter(|fault| seen.insert(fault.clone())).collect();
     match errors.as_slice() {

@@ -5,6 +5,7 @@ use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::{node, reject};
+use crate::limit_ranger::joined;
 use crate::meta::name;
 use crate::pod::{projections, volumes};
 use crate::{AdmissionError, Attributes, Authorization, Lookup, Operation, Outcome, Request};
@@ -93,7 +94,7 @@ pub(crate) fn audience<L: Lookup>(
 }
 
 /// Returns true if a projected volume of the pod, or the CSI driver of one of its volumes, needs a token for this
-/// audience.
+/// audience. Otherwise, a missing claim, volume or CSIDriver is the reason for a rejection.
 fn names_audience<L: Lookup>(
     namespace: &str,
     pod: &Value,
@@ -107,36 +108,54 @@ fn names_audience<L: Lookup>(
     if projections(pod).any(projected) {
         return Ok(true);
     }
+    let mut missing = Vec::new();
     for volume in volumes(pod) {
-        let driver = if !volume["ephemeral"]["volumeClaimTemplate"].is_null() {
-            let claim = format!("{}-{}", name(pod), text(&volume["name"]));
-            driver_of_claim(namespace, &claim, lookup)?
-        } else if !volume["persistentVolumeClaim"].is_null() {
-            let claim = text(&volume["persistentVolumeClaim"]["claimName"]);
-            driver_of_claim(namespace, claim, lookup)?
-        } else {
-            text(&volume["csi"]["driver"]).to_owned()
-        };
-        if driver.is_empty() {
-            continue;
-        }
-        let found = lookup.get("storage.k8s.io", "csidrivers", "", &driver)?;
-        let driver = found.unwrap_or_default();
+        let driver = csi_driver(namespace, pod, volume, lookup, &mut missing)?;
         let mut requests = items(&driver["spec"]["tokenRequests"]).iter();
         if requests.any(|request| text(&request["audience"]) == audience) {
             return Ok(true);
         }
     }
-    Ok(false)
+    if missing.is_empty() {
+        return Ok(false);
+    }
+    let reasons = joined(missing);
+    reject(format!("error validating audience {}: {reasons}", go_quoted(audience)))
 }
 
-/// Returns the CSI driver of the volume that a claim is bound to, or an empty string.
-fn driver_of_claim<L: Lookup>(namespace: &str, claim: &str, lookup: &L) -> Result<String, L::Error> {
-    let Some(claim) = lookup.get("", "persistentvolumeclaims", namespace, claim)? else {
-        return Ok(String::new());
+/// Returns the CSIDriver of a pod's volume, or null. An object on the way that does not exist is added to `missing`.
+fn csi_driver<L: Lookup>(
+    namespace: &str,
+    pod: &Value,
+    volume: &Value,
+    lookup: &L,
+    missing: &mut Vec<String>,
+) -> Result<Value, L::Error> {
+    let mut get = |group: &str, singular: &str, namespace: &str, name: &str| {
+        let found = lookup.get(group, &format!("{singular}s"), namespace, name)?;
+        if found.is_none() {
+            let dot = if group.is_empty() { "" } else { "." };
+            missing.push(format!("{singular}{dot}{group} {} not found", go_quoted(name)));
+        }
+        Ok(found.unwrap_or_default())
     };
-    let volume = lookup.get("", "persistentvolumes", "", text(&claim["spec"]["volumeName"]))?;
-    Ok(volume.map_or_else(String::new, |volume| text(&volume["spec"]["csi"]["driver"]).to_owned()))
+    let claim = if volume["ephemeral"]["volumeClaimTemplate"].is_null() {
+        text(&volume["persistentVolumeClaim"]["claimName"]).to_owned()
+    } else {
+        format!("{}-{}", name(pod), text(&volume["name"]))
+    };
+    let mut driver = text(&volume["csi"]["driver"]).to_owned();
+    if !claim.is_empty() {
+        let claim: Value = get("", "persistentvolumeclaim", namespace, &claim)?;
+        if !claim.is_null() {
+            let bound = get("", "persistentvolume", "", text(&claim["spec"]["volumeName"]))?;
+            text(&bound["spec"]["csi"]["driver"]).clone_into(&mut driver);
+        }
+    }
+    if driver.is_empty() {
+        return Ok(Value::Null);
+    }
+    get("storage.k8s.io", "csidriver", "", &driver)
 }
 
 #[cfg(test)]
@@ -163,6 +182,11 @@ mod tests {
         FakeStore::of(&[
             pod("p", "m", json!([projected, claimed])),
             pod("far", "o", json!([])),
+            pod(
+                "broken",
+                "m",
+                json!([{"csi": {"driver": "x"}}, {"persistentVolumeClaim": {"claimName": "y"}}, claimed]),
+            ),
             ("", "persistentvolumeclaims", claim),
             ("", "persistentvolumes", volume),
             ("storage.k8s.io", "csidrivers", driver),
@@ -234,5 +258,11 @@ mod tests {
         };
         let far = token("far", "u", json!(["other"]));
         assert!(!rejection(audience(&request, &far, &stored())).is_empty());
+        let broken = |name: &str| rejection(audience(&request, &token("broken", "u", json!([name])), &stored()));
+        assert_eq!(broken("cloud"), "");
+        assert_eq!(
+            broken("other"),
+            r#"error validating audience "other": [csidriver.storage.k8s.io "x" not found, persistentvolumeclaim "y" not found]"#
+        );
     }
 }
