@@ -1,6 +1,6 @@
 //! Desired EndpointSlices for mirrored Endpoints: one for each set of ports and IP family.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::trigger_time;
 
 /// Value of the `managed-by` label of mirrored slices.
 pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Maximum number of addresses mirrored from one subset.
+/// Maximum number of addresses mirrored from one subset, and of endpoints in a slice.
 pub(super) const ADDRESSES_MAX: usize = 1000;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
@@ -38,6 +38,7 @@ pub(super) fn plan(endpoints: &Endpoints, slices: &[Arc<EndpointSlice>]) -> Plan
     for subset in endpoints.subsets.iter().flatten() {
         add_subset(subset, &mut wanted, &mut plan);
     }
+    merge_ports(&mut wanted);
     let mut existing: BTreeMap<(&str, Ports), Vec<&EndpointSlice>> = BTreeMap::new();
     for slice in slices {
         let key = (slice.address_type.as_str(), Ports::of_slice(slice));
@@ -115,8 +116,37 @@ fn add_subset(subset: &EndpointSubset, wanted: &mut Wanted, plan: &mut Plan) {
         let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
         let endpoint = endpoint(address, ip, is_ready);
         let group = wanted.entry((family, ports.clone())).or_default();
-        group.insert(EndpointId::of(&endpoint), endpoint);
+        let id = EndpointId::of(&endpoint);
+        let is_known = group.contains_key(&id);
+        if !is_known && group.len() == ADDRESSES_MAX {
+            plan.skipped += 1;
+            continue;
+        }
+        // An address that is listed twice is ready only if both entries say so.
+        if !is_known || !is_ready {
+            group.insert(id, endpoint);
+        }
         added += 1;
+    }
+}
+
+/// Merges the slices that differ only in their ports, unless a port name would repeat, which is invalid.
+fn merge_ports(wanted: &mut Wanted) {
+    let mut alike: BTreeMap<_, Vec<Ports>> = BTreeMap::new();
+    for ((family, ports), addresses) in wanted.iter() {
+        let ids: Vec<EndpointId> = addresses.keys().cloned().collect();
+        alike.entry((*family, ids)).or_default().push(ports.clone());
+    }
+    for ((family, _), lists) in alike {
+        let all: Vec<EndpointPort> = lists.iter().filter_map(Ports::to_list).flatten().collect();
+        let names: BTreeSet<_> = all.iter().map(|port| &port.name).collect();
+        let merged = (family, Ports::of(&all));
+        let keys: Vec<_> = lists.into_iter().map(|ports| (family, ports)).collect();
+        let is_equal = keys.windows(2).all(|pair| wanted.get(&pair[0]) == wanted.get(&pair[1]));
+        if is_equal && names.len() == all.len() && !wanted.contains_key(&merged) {
+            let addresses = keys.iter().fold(None, |_, key| wanted.remove(key));
+            wanted.extend(addresses.map(|addresses| (merged, addresses)));
+        }
     }
 }
 

@@ -99,3 +99,40 @@ fn invalid_and_excess_addresses_are_counted() {
     assert_eq!((plan.invalid, plan.skipped), (1, 11));
     assert_eq!(plan.changes.create[0].endpoints.as_ref().map_or(0, Vec::len), 1000);
 }
+
+#[test]
+fn subsets_with_the_same_addresses_share_a_slice() {
+    let subset = |list: &str, name: &str, port: u16| json!({list: [{"ip": "10.0.0.1"}], "ports": [{"name": name, "port": port}]});
+    for (second, port_counts) in [
+        (subset("addresses", "b", 2), vec![2]),
+        (subset("addresses", "a", 2), vec![1, 1]),
+        (subset("notReadyAddresses", "b", 2), vec![1, 1]),
+    ] {
+        let mut slices = Vec::new();
+        settle(&endpoints(json!([subset("addresses", "a", 1), second])), &mut slices);
+        let counts: Vec<usize> = slices
+            .iter()
+            .map(|slice| slice.ports.iter().flatten().count())
+            .collect();
+        assert_eq!(counts, port_counts);
+    }
+}
+
+#[test]
+fn subsets_with_the_same_ports_fill_at_most_one_slice() {
+    let addresses = |net: u8| -> Vec<Value> {
+        let address = |n: u16| json!({"ip": format!("10.{net}.{}.{}", n / 250, n % 250)});
+        (0..600).map(address).collect()
+    };
+    let subsets = json!([
+        {"notReadyAddresses": addresses(0)},
+        {"addresses": addresses(1)},
+        {"addresses": addresses(0)},
+    ]);
+    let plan = plan(&endpoints(subsets), &[]);
+    let mirrored = plan.changes.create[0].endpoints.as_ref().unwrap();
+    let ready = mirrored
+        .iter()
+        .filter(|one| one.conditions.as_ref().unwrap().ready == Some(true));
+    assert_eq!((mirrored.len(), ready.count(), plan.skipped), (1000, 400, 200));
+}
