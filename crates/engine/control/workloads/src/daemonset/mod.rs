@@ -15,6 +15,7 @@ use engenho_controller_runtime::{
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
+use serde_json::json;
 
 use crate::pod_control::PodControl;
 use crate::revisions::{self, Owner, RevisionLookup};
@@ -52,6 +53,31 @@ impl DaemonSets {
         adoption::of(cache, set, |_| true, matches_selector)
             .settle(&self.control.objects, set)
             .await
+    }
+
+    /// Deletes other revisions of the current template, such as restored ones. Their Pods are up to date, so they get
+    /// the hash of `present` first.
+    async fn delete_duplicates(
+        &self,
+        set: &DaemonSet,
+        present: &ControllerRevision,
+        all: &mut Vec<Arc<ControllerRevision>>,
+        pods: &mut [Arc<Pod>],
+    ) -> Result<(), ControlError> {
+        let objects = &self.control.objects;
+        let is_duplicate = |revision: &mut Arc<ControllerRevision>| {
+            revision.metadata.name != present.metadata.name
+                && revisions::template(revision).as_ref() == Some(&set.spec.template)
+        };
+        let duplicates: Vec<_> = all.extract_if(.., is_duplicate).collect();
+        for duplicate in duplicates {
+            for pod in pods.iter_mut().filter(|pod| plan::is_updated(pod, hash_of(&duplicate))) {
+                let patch = json!({"metadata": {"uid": pod.metadata.uid, "labels": {(plan::HASH): hash_of(present)}}});
+                *pod = Arc::new(objects.merge(&Key::of(&**pod), "", &patch).await?);
+            }
+            adoption::delete(objects, &*duplicate).await?;
+        }
+        Ok(())
     }
 }
 
@@ -93,7 +119,7 @@ impl Reconciler for DaemonSets {
     const NAME: &'static str = "daemon-set-controller";
 
     fn watch(self: Arc<Self>, on: &Watches) {
-        on.for_kind::<DaemonSet>().reads::<ControllerRevision>();
+        on.for_kind::<DaemonSet>().owned_by::<ControllerRevision, DaemonSet>();
         debounce::pods_of::<DaemonSet>(on, |set| {
             set.status.as_ref().map_or(0, |status| status.desired_number_scheduled)
         });
@@ -135,7 +161,8 @@ impl Reconciler for DaemonSets {
             Err(error) => return Err(error),
         };
         let hash = hash_of(&present);
-        let pods = self.pods(&set).await?;
+        let mut pods = self.pods(&set).await?;
+        self.delete_duplicates(&set, &present, &mut all, &mut pods).await?;
         let now = self.context.now_unix_ms();
         let wants = NodeRequirements::new(&set);
         let mut rows: NodeMap = cache

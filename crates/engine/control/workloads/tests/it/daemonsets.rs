@@ -59,3 +59,30 @@ async fn each_node_that_fits_has_a_pod() {
     assert_eq!(world.idle().await, at, "a DaemonSet that is done writes nothing");
     term.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn duplicate_revision_restarts_no_pod() {
+    const REVISIONS: &str = "/apis/apps/v1/namespaces/ns/controllerrevisions";
+    let (world, term) = world().await;
+    ready_node(&world, "n1").await;
+    let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "template": template("log:1")});
+    let set = json!({"metadata": {"name": "log"}, "spec": spec});
+    world.create("/apis/apps/v1/namespaces/ns/daemonsets", set).await;
+    wait_with_kubelet(&world, PATH, "a Pod", |set| set["status"]["numberAvailable"] == 1).await;
+    let before = world.list(PODS).await.remove(0);
+
+    let first = world.list(REVISIONS).await.remove(0);
+    let metadata = json!({
+        "name": "log-restored",
+        "labels": {"app": "web", "controller-revision-hash": "restored"},
+        "ownerReferences": first["metadata"]["ownerReferences"],
+    });
+    let restored = json!({"metadata": metadata, "data": first["data"], "revision": 2});
+    world.create(REVISIONS, restored).await;
+    let is_relabeled = |pod: &Value| pod["metadata"]["labels"]["controller-revision-hash"] == "restored";
+    let after = pods(&world, "the new hash", |all| all.iter().any(is_relabeled)).await;
+    assert_eq!(after[0]["metadata"]["uid"], before["metadata"]["uid"]);
+    world.idle().await;
+    assert_eq!(world.list(REVISIONS).await.len(), 1);
+    term.stop().await;
+}
