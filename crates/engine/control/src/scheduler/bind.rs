@@ -86,16 +86,20 @@ impl Scheduler {
             Err(error) => {
                 tracing::debug!(pod = %key, node = placement.node, %error, "failed to bind pod");
                 let now = self.context.now_unix_ms();
-                let mut state = self.state.lock();
-                state.cluster.forget(pod, &placement.volumes);
-                state.queue.failed(&key.to_string(), now);
-                state.queue.changed(Event::PodLeft(pod), now);
-                drop(state);
-                // No Event for a Pod that was deleted or bound by another client.
-                if !error.is_not_found() && !error.is_conflict() {
-                    self.recorder.warning(&**pod, "FailedScheduling", error.to_string());
+                {
+                    let mut state = self.state.lock();
+                    state.cluster.forget(pod, &placement.volumes);
+                    state.queue.failed(&key.to_string(), now);
+                    state.queue.changed(Event::PodLeft(pod), now);
                 }
                 self.wake.notify_one();
+                // Nothing to report on a Pod that was deleted or bound by another client.
+                if !error.is_not_found()
+                    && !error.is_conflict()
+                    && let Err(error) = Box::pin(self.handle_bind_failure(pod, &key, &error.to_string())).await
+                {
+                    tracing::debug!(pod = %key, %error, "failed to update pod status");
+                }
             }
         }
         self.record_health(&key, &result);

@@ -123,7 +123,7 @@ fn workload<T: Kind>(
     });
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
+pub(super) fn node_of(pod: &Pod) -> Option<&str> {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     node.filter(|node| !node.is_empty())
 }

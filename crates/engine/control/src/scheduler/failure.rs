@@ -7,7 +7,10 @@ use engenho_scheduler::{FitError, Nominated, Nomination};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
+use super::event_handlers::node_of;
 use super::{Scheduler, split};
+
+const SCHEDULER_ERROR: &str = "SchedulerError";
 
 impl Scheduler {
     /// Records the FailedScheduling Event and condition, and carries out any preemption.
@@ -39,28 +42,49 @@ impl Scheduler {
             _ => None,
         };
         let reason = if refusal.is_error {
-            "SchedulerError"
+            SCHEDULER_ERROR
         } else {
             "Unschedulable"
         };
         if nominated.is_none() && has_condition(pod, reason, &refusal.message) {
             return Ok(());
         }
+        let mut patch = self.condition_patch(pod, reason, &refusal.message);
+        if let Some(nominated) = nominated {
+            patch["status"]["nominatedNodeName"] = nominated;
+        }
+        ignore_gone(self.objects.strategic::<Pod>(key, "status", &patch).await)
+    }
+
+    /// Records the FailedScheduling Event and condition of a failed binding cycle.
+    pub(super) async fn handle_bind_failure(&self, pod: &Pod, key: &Key, message: &str) -> Result<(), ControlError> {
+        self.recorder.warning(pod, "FailedScheduling", message.to_owned());
+        // A Binding that timed out may have been stored, and the next attempt may bind the Pod at any time.
+        let Some(current) = self.objects.get::<Pod>(key).await? else {
+            return Ok(());
+        };
+        let is_bound = node_of(&current).is_some();
+        if is_bound || current.metadata.uid != pod.metadata.uid || has_condition(&current, SCHEDULER_ERROR, message) {
+            return Ok(());
+        }
+        let mut patch = self.condition_patch(&current, SCHEDULER_ERROR, message);
+        patch["metadata"]["resourceVersion"] = json!(current.metadata.resource_version);
+        ignore_gone(self.objects.strategic::<Pod>(key, "status", &patch).await)
+    }
+
+    /// Returns the status patch that sets `PodScheduled` to false.
+    fn condition_patch(&self, pod: &Pod, reason: &str, message: &str) -> Value {
         let mut condition = json!({
             "type": "PodScheduled",
             "status": "False",
             "reason": reason,
             "observedGeneration": pod.metadata.generation,
-            "message": refusal.message,
+            "message": message,
         });
         if unscheduled_condition(pod).is_none() {
             condition["lastTransitionTime"] = times::text(self.context.now_unix_ms()).into();
         }
-        let mut patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
-        if let Some(nominated) = nominated {
-            patch["status"]["nominatedNodeName"] = nominated;
-        }
-        ignore_gone(self.objects.strategic::<Pod>(key, "status", &patch).await)
+        json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}})
     }
 
     /// Clears the nominated node of displaced lower-priority Pods, then deletes the preemption victims.

@@ -7,7 +7,7 @@ use engenho_scheduler::SELECTED_NODE;
 use revoada_core::Role;
 use serde_json::json;
 
-use crate::it::world::{World, member, until};
+use crate::it::world::{World, condition, member, until};
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -47,6 +47,10 @@ async fn pod_follows_a_claim_that_is_bound_on_another_node_than_the_selected_one
     world.patch(&path, bound).await;
 
     let path = format!("{PODS}/db");
+    let has_failed = |pod: &serde_json::Value| pod["status"]["conditions"][0]["reason"] == "SchedulerError";
+    let pod = world.wait_for(&path, "a failed binding", has_failed).await;
+    let message = &condition(&pod, "PodScheduled")["message"];
+    assert!(message.as_str().unwrap().ends_with("on another node"), "{message}");
     let node = until("a node", || async {
         // The failed binding is retried after a backoff.
         world.clock.0.fetch_add(100, Ordering::SeqCst);
