@@ -39,7 +39,7 @@ pub use grants::FindGrants;
 use grants::Grants;
 use leases::Leases;
 use namespaces::Namespaces;
-use nodes::Nodes;
+use nodes::{ExternalNodes, Nodes};
 use quota::Quotas;
 use rootca::RootCa;
 use serviceaccounts::ServiceAccounts;
@@ -202,6 +202,7 @@ impl Controllers {
         let deps = &context.deps;
         if !settings.without_core_controllers {
             manager.add_reconciler(Nodes::new(deps));
+            manager.add_reconciler(ExternalNodes::new(context));
             manager.add_reconciler(Namespaces::new(context));
             manager.add_reconciler(ServiceAccounts::new(context));
             manager.add_reconciler(Tokens::new(deps));

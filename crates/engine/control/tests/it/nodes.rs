@@ -67,6 +67,43 @@ async fn node_follows_member_failure_recovery_and_removal() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn taints_of_an_external_node_follow_its_conditions() {
+    const PATH: &str = "/api/v1/nodes/virtual";
+    let world = World::new(vec![member(1, Role::Voter)]);
+    let running = world.start(1);
+    let spec = json!({"taints": [{"key": "node.kubernetes.io/own", "effect": "NoSchedule"}]});
+    let node = json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": "virtual"}, "spec": spec});
+    world.settled(&running).await;
+    world.create("/api/v1/nodes", node).await;
+    for (conditions, expected) in [
+        (vec![], "own:NoSchedule not-ready:NoSchedule"),
+        (vec![("Ready", "True")], "own:NoSchedule"),
+        (
+            vec![("Ready", "False")],
+            "own:NoSchedule not-ready:NoSchedule not-ready:NoExecute",
+        ),
+        (
+            vec![("Ready", "Unknown")],
+            "own:NoSchedule unreachable:NoSchedule unreachable:NoExecute",
+        ),
+        (
+            vec![("Ready", "True"), ("DiskPressure", "True")],
+            "own:NoSchedule disk-pressure:NoSchedule",
+        ),
+    ] {
+        let conditions = conditions
+            .iter()
+            .map(|(kind, status)| json!({"type": kind, "status": status}));
+        let status = json!({"status": {"conditions": Vec::from_iter(conditions)}});
+        world.patch(&format!("{PATH}/status"), status).await;
+        world.idle().await;
+        let found = taints(&world.node("virtual").await.unwrap()).join(" ");
+        assert_eq!(found.replace("node.kubernetes.io/", ""), expected);
+    }
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn kubelet_that_does_not_finish_starting_becomes_not_ready() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let report = |not_ready: Option<&str>| {

@@ -53,8 +53,7 @@ impl Reconciler for Nodes {
 
     fn watch(self: Arc<Self>, on: &Watches) {
         on.watches::<Node>(|change, _| {
-            let is_fine = change.after.as_ref().is_some_and(|node| plan::ready(node).is_none());
-            let is_due = plan::number(&change.key.name).is_some() && !is_fine;
+            let is_due = plan::number(&change.key.name).is_some() && change.after.is_none();
             is_due.then(|| change.key.clone()).into_iter().collect()
         });
         for number in 0..self.count {
@@ -66,22 +65,14 @@ impl Reconciler for Nodes {
         let Some(number) = plan::number(&key.name).filter(|number| *number < self.count) else {
             return Ok(Requeue::OnChange);
         };
-        let written = match self.context.cache.get::<Node>(key) {
-            None => {
-                self.objects
-                    .create(&plan::node(number, self.objects.features(), self.context.now_unix_ms()))
-                    .await
-            }
-            Some(node) => match plan::ready(&node) {
-                Some(ready) => self.objects.replace(&ready).await,
-                None => return Ok(Requeue::OnChange),
-            },
-        };
-        match written {
-            Err(error) if !error.is_conflict() => return Err(error),
-            _ => {}
+        if self.context.cache.get::<Node>(key).is_some() {
+            return Ok(Requeue::OnChange);
         }
-        Ok(Requeue::OnChange)
+        let node = plan::node(number, self.objects.features(), self.context.now_unix_ms());
+        match self.objects.create(&node).await {
+            Err(error) if !error.is_conflict() => Err(error),
+            _ => Ok(Requeue::OnChange),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use engenho_controller_runtime::times;
 use engenho_features::{Features, declared};
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus, HostIP, Node, NodeAddress,
-    NodeCondition, NodeSpec, NodeStatus, NodeSystemInfo, Pod, PodCondition, PodIP, PodStatus, Taint,
+    NodeCondition, NodeSpec, NodeStatus, NodeSystemInfo, Pod, PodCondition, PodIP, PodStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -114,19 +114,6 @@ pub(super) fn node(number: u32, features: Features, now_unix_ms: u64) -> Node {
             ..NodeStatus::default()
         }),
     }
-}
-
-/// Returns the Node without the not-ready taint that admission adds to new Nodes, or `None` if it has no such taint.
-pub(super) fn ready(node: &Node) -> Option<Node> {
-    let is_new = |taint: &Taint| taint.key == "node.kubernetes.io/not-ready";
-    let taints = node.spec.as_ref()?.taints.as_deref()?;
-    taints.iter().any(is_new).then(|| {
-        let mut node = node.clone();
-        if let Some(taints) = node.spec.as_mut().and_then(|spec| spec.taints.as_mut()) {
-            taints.retain(|taint| !is_new(taint));
-        }
-        node
-    })
 }
 
 fn phase(pod: &Pod) -> &str {

@@ -1,6 +1,7 @@
 //! Node controller: maintains a Node for every member except witnesses. Also sets the conditions and taints of
 //! upstream's node lifecycle controller.
 
+mod external;
 mod faults;
 mod metadata;
 mod plan;
@@ -21,6 +22,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+pub(crate) use self::external::ExternalNodes;
 use self::faults::Faults;
 use self::plan::Write;
 use self::startup::StartupGrace;

@@ -27,53 +27,69 @@ const NO_EXECUTE: &str = "NoExecute";
 /// Key, value, effect, and whether `timeAdded` is set.
 struct Taint<'a>(&'a str, &'a str, &'a str, bool);
 
-/// Updates the taints that the controller manages. Call it before the Node's labels are updated.
+/// Keys and effects of the taints that follow a Node's conditions and `spec.unschedulable`.
+const CONDITION_TAINTS: [(&str, &str); 8] = [
+    (NOT_READY, NO_SCHEDULE),
+    (NOT_READY, NO_EXECUTE),
+    (UNREACHABLE, NO_SCHEDULE),
+    (UNREACHABLE, NO_EXECUTE),
+    (UNSCHEDULABLE, NO_SCHEDULE),
+    (MEMORY_PRESSURE, NO_SCHEDULE),
+    (DISK_PRESSURE, NO_SCHEDULE),
+    (PID_PRESSURE, NO_SCHEDULE),
+];
+
+fn condition<'a>(node: &'a Value, name: &str) -> Option<&'a str> {
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.find(|c| c["type"] == name)?["status"].as_str()
+}
+
+/// Returns the [`CONDITION_TAINTS`] that the Node should have. `evicts` tells whether pods must leave it while it is
+/// not ready.
+fn of_conditions(node: &Value, is_reachable: bool, evicts: bool) -> Vec<Taint<'static>> {
+    let is_not_ready = is_reachable && condition(node, "Ready") == Some("False");
+    let is = |name: &str| condition(node, name) == Some("True");
+    let all = [
+        (!is_reachable, UNREACHABLE, NO_SCHEDULE),
+        (!is_reachable, UNREACHABLE, NO_EXECUTE),
+        (is_not_ready, NOT_READY, NO_SCHEDULE),
+        (is_not_ready && evicts, NOT_READY, NO_EXECUTE),
+        (is("MemoryPressure"), MEMORY_PRESSURE, NO_SCHEDULE),
+        (is("DiskPressure"), DISK_PRESSURE, NO_SCHEDULE),
+        (is("PIDPressure"), PID_PRESSURE, NO_SCHEDULE),
+        (node["spec"]["unschedulable"] == true, UNSCHEDULABLE, NO_SCHEDULE),
+    ];
+    let wanted = all.into_iter().filter(|(is_wanted, ..)| *is_wanted);
+    wanted.map(|(_, key, effect)| Taint(key, "", effect, true)).collect()
+}
+
+fn condition_taints() -> Vec<(String, String)> {
+    let all = CONDITION_TAINTS.map(|(key, effect)| (key.to_owned(), effect.to_owned()));
+    all.into()
+}
+
+/// Returns the new taints of a Node that is no member's, or `None` if they are up to date. A Node that has never
+/// reported `Ready` keeps the taint that admission gave it.
+pub(super) fn of_external(node: &Value, now_unix_ms: u64) -> Option<Vec<Value>> {
+    let mut wanted = of_conditions(node, condition(node, "Ready")? != "Unknown", true);
+    if condition(node, "NetworkUnavailable") == Some("True") {
+        wanted.push(Taint(NETWORK_UNAVAILABLE, "", NO_SCHEDULE, true));
+    }
+    let mut remove = condition_taints();
+    remove.push((NETWORK_UNAVAILABLE.to_owned(), NO_SCHEDULE.to_owned()));
+    let before = node["spec"]["taints"].as_array().map(Vec::as_slice).unwrap_or_default();
+    Some(merged(before, &wanted, &remove, now_unix_ms)).filter(|after| after != before)
+}
+
+/// Updates the taints that the controller manages. Call it after the Node's conditions are updated, and before its
+/// labels are.
 pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, faults: &Faults, now_unix_ms: u64) {
-    let mut wanted = Vec::new();
-    if !member_info.is_alive {
-        wanted.push(Taint(UNREACHABLE, "", NO_SCHEDULE, true));
-        wanted.push(Taint(UNREACHABLE, "", NO_EXECUTE, true));
-    }
-    // These taints follow the conditions, which are written first.
-    let is = |name: &str, status: &str| {
-        let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-        conditions
-            .into_iter()
-            .any(|c| c["type"] == name && c["status"] == status)
-    };
-    if member_info.is_alive && is("Ready", "False") {
-        wanted.push(Taint(NOT_READY, "", NO_SCHEDULE, true));
-        // Running pods may still serve after a fault of the disk or the runtime.
-        let kubelet = member_info.report.as_ref().and_then(|report| report.agent.as_ref());
-        let has_kubelet_failed = kubelet.is_some_and(|kubelet| kubelet.not_ready.is_some() && !kubelet.is_starting);
-        if has_kubelet_failed || !shows_fault(&node["status"]) {
-            wanted.push(Taint(NOT_READY, "", NO_EXECUTE, true));
-        }
-    }
-    for (condition, taint) in [
-        ("MemoryPressure", MEMORY_PRESSURE),
-        ("DiskPressure", DISK_PRESSURE),
-        ("PIDPressure", PID_PRESSURE),
-    ] {
-        if is(condition, "True") {
-            wanted.push(Taint(taint, "", NO_SCHEDULE, true));
-        }
-    }
-    if node["spec"]["unschedulable"] == true {
-        wanted.push(Taint(UNSCHEDULABLE, "", NO_SCHEDULE, true));
-    }
-    let mut remove: Vec<(String, String)> = [
-        (NOT_READY, NO_SCHEDULE),
-        (NOT_READY, NO_EXECUTE),
-        (UNREACHABLE, NO_SCHEDULE),
-        (UNREACHABLE, NO_EXECUTE),
-        (UNSCHEDULABLE, NO_SCHEDULE),
-        (MEMORY_PRESSURE, NO_SCHEDULE),
-        (DISK_PRESSURE, NO_SCHEDULE),
-        (PID_PRESSURE, NO_SCHEDULE),
-    ]
-    .map(|(key, effect)| (key.to_owned(), effect.to_owned()))
-    .into();
+    // Running pods may still serve after a fault of the disk or the runtime.
+    let kubelet = member_info.report.as_ref().and_then(|report| report.agent.as_ref());
+    let has_kubelet_failed = kubelet.is_some_and(|kubelet| kubelet.not_ready.is_some() && !kubelet.is_starting);
+    let evicts = has_kubelet_failed || !shows_fault(&node["status"]);
+    let mut wanted = of_conditions(node, member_info.is_alive, evicts);
+    let mut remove = condition_taints();
     if let Some(report) = &member_info.report {
         let runs_nothing = report.versions.runtime.is_none();
         if runs_nothing {
