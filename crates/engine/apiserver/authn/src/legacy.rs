@@ -84,19 +84,25 @@ pub(crate) fn validate<O: Objects>(
             uid(&account)
         )));
     }
+    let used_secret = Some((namespace.to_owned(), secret_name.to_owned()));
     if secret["metadata"]["labels"][INVALID_SINCE]
         .as_str()
         .is_some_and(|since| !since.is_empty())
     {
-        return Err(Rejected::unbound(format!(
+        let text = format!(
             "the token in secret {namespace}/{secret_name} for service account {namespace}/{name} has been marked \
              invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the \
              '{INVALID_SINCE}' label from the secret to temporarily allow use of this token"
-        )));
+        );
+        return Err(Rejected::Invalid {
+            text,
+            by_objects: true,
+            used_secret,
+        });
     }
     let mut accepted = Accepted {
         identity: service_account_identity(namespace, name, account_uid),
-        used_secret: Some((namespace.to_owned(), secret_name.to_owned())),
+        used_secret,
         ..Accepted::default()
     };
     let referenced = account["secrets"].as_array().into_iter().flatten();

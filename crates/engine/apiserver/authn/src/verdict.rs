@@ -30,6 +30,8 @@ pub enum Rejected<E> {
         text: String,
         /// True if the rejection depends on the bound objects. A retry with fresher objects may succeed.
         by_objects: bool,
+        /// As in [`Accepted`], for a legacy token that is only marked invalid. Its use delays its deletion.
+        used_secret: Option<(String, String)>,
     },
     /// An object lookup failed.
     #[error("failed to look up the objects that the token is bound to")]
@@ -42,6 +44,7 @@ impl<E> Rejected<E> {
         Self::Invalid {
             text: text.into(),
             by_objects: false,
+            used_secret: None,
         }
     }
 
@@ -50,6 +53,7 @@ impl<E> Rejected<E> {
         Self::Invalid {
             text: text.into(),
             by_objects: true,
+            used_secret: None,
         }
     }
 }

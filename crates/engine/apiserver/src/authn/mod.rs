@@ -114,7 +114,7 @@ fn collect_reason(result: Result<Accepted, TokenError>, reasons: &mut Vec<String
 /// Authenticates service account and bootstrap tokens, which depend on stored objects. If such an object invalidates
 /// the token, the local replica may only be stale, so the check is repeated after a linearizable read.
 async fn by_objects(
-    server: &ServerState,
+    server: &Arc<ServerState>,
     token: &str,
     wanted: &[String],
     for_api: bool,
@@ -144,7 +144,12 @@ async fn by_objects(
     Ok(match result {
         Ok(accepted) => Ok(accepted),
         Err(Rejected::Unknown) => Err(TokenError::Unknown),
-        Err(Rejected::Invalid { text, .. }) => Err(TokenError::Invalid { reason: text }),
+        Err(Rejected::Invalid { text, used_secret, .. }) => {
+            if let Some((namespace, name)) = used_secret {
+                last_used::record(server, &namespace, &name).await;
+            }
+            Err(TokenError::Invalid { reason: text })
+        }
         Err(Rejected::Objects(status)) => return Err(status),
     })
 }

@@ -1,11 +1,12 @@
 //! Lifecycle controllers: garbage collector, pod GC, node lifecycle, taint eviction, pod failover, pod replacement,
-//! rebalancing, certificates and bootstrap tokens.
+//! rebalancing, certificates, bootstrap tokens and legacy service account tokens.
 
 mod bootstrap_tokens;
 mod certificates;
 mod csr;
 mod garbage_collector;
 mod leases;
+mod legacy_tokens;
 mod node_lifecycle;
 mod pod_failover;
 mod podgc;
@@ -44,6 +45,7 @@ pub fn add(manager: &mut Manager, terminated_max: Option<usize>) {
     manager.add_reconciler(csr::Cleaner::new(&context));
     manager.add_reconciler(bootstrap_tokens::BootstrapSigner::new(&context));
     manager.add_reconciler(bootstrap_tokens::TokenCleaner::new(&context));
+    manager.add_reconciler(legacy_tokens::LegacyTokenCleaner::new(&context));
     manager.add_reconciler(leases::LeaseCollector::new(&context));
     certificates::add(manager);
 }

@@ -218,4 +218,5 @@ fn legacy_token_is_valid_while_its_secret_contains_it() {
         s["metadata"]["labels"] = json!({legacy::INVALID_SINCE: "2023-01-01"})
     });
     assert!(text(now()).starts_with("the token in secret ns/s for service account ns/bot has been marked invalid"));
+    assert!(matches!(now(), Err(Rejected::Invalid { used_secret, .. }) if used_secret == accepted.used_secret));
 }

@@ -1,4 +1,6 @@
-//! Bootstrap token signing and cleanup.
+//! Signing with bootstrap tokens, and the cleanup of those and of legacy service account tokens.
+
+use std::sync::atomic::Ordering;
 
 use serde_json::json;
 
@@ -39,5 +41,43 @@ async fn bootstrap_tokens_sign_cluster_info_until_they_expire() {
             info["data"]["jws-kubeconfig-abcdef"].is_null()
         })
         .await;
+    term.stop().await;
+}
+
+#[tokio::test]
+async fn unused_auto_generated_token_is_invalidated_and_then_deleted() {
+    let (world, mut term) = world().await;
+    let ns = "/api/v1/namespaces/ns";
+    let account = json!({"metadata": {"name": "default"}, "secrets": [{"name": "unused"}, {"name": "mounted"}]});
+    world.create(&format!("{ns}/serviceaccounts"), account).await;
+    for name in ["manual", "mounted", "unused"] {
+        let annotations = json!({"kubernetes.io/service-account.name": "default"});
+        let secret = json!({"metadata": {"name": name, "annotations": annotations},
+            "type": "kubernetes.io/service-account-token"});
+        world.create(&format!("{ns}/secrets"), secret).await;
+    }
+    let spec = json!({"containers": [{"name": "c", "image": "i"}],
+        "volumes": [{"name": "v", "secret": {"secretName": "mounted"}}]});
+    world
+        .create(&format!("{ns}/pods"), json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await;
+    let unused = format!("{ns}/secrets/unused");
+    for year in [1, 2] {
+        term.stop().await;
+        world.clock.0.fetch_add(367 * 24 * 3_600_000, Ordering::SeqCst);
+        term = world.run(1, |manager| engenho_lifecycle::add(manager, None));
+        if year == 1 {
+            let label = "kubernetes.io/legacy-token-invalid-since";
+            world
+                .wait_for(&unused, label, |secret| secret["metadata"]["labels"][label].is_string())
+                .await;
+        }
+    }
+    world.gone(&unused).await;
+    world.settled(&term).await;
+    for name in ["manual", "mounted"] {
+        let kept = world.get(&format!("{ns}/secrets/{name}")).await.expect(name);
+        assert!(kept["metadata"]["labels"].is_null(), "{kept}");
+    }
     term.stop().await;
 }
