@@ -218,7 +218,11 @@ fn server_is_bare_and_keeps_objects_until_a_restart_adds_controllers() {
         let before = plane.get("/api/v1/namespaces/doomed").await?;
 
         server.kill().await?;
-        let mut server = plane.api_server("", &[]).await?;
+        let ranges = ["10.0.0.0/24", "fd00::/112"];
+        let dual_stack = format!("--service-cluster-ip-range={}", ranges.join(","));
+        let mut server = plane.api_server("", &[&dual_stack]).await?;
+        let default = plane.get("/apis/networking.k8s.io/v1/servicecidrs/kubernetes").await?;
+        ensure!(default["spec"]["cidrs"] == json!(ranges), "{default}");
         ensure!(plane.get("/api/v1/namespaces/doomed").await? == before);
         plane.get(&format!("{MAPS}/owned")).await?;
         server.kill().await?;
@@ -226,6 +230,38 @@ fn server_is_bare_and_keeps_objects_until_a_restart_adds_controllers() {
         let _server = plane.api_server("gc", &[]).await?;
         plane.until("/api/v1/namespaces/doomed", 404).await?;
         plane.until(&format!("{MAPS}/owned"), 404).await
+    });
+}
+
+#[test]
+fn changed_authentication_configuration_is_reloaded_and_counted() {
+    side_by_side(async || {
+        let plane = Plane::new().await?;
+        let _etcd = plane.etcd()?;
+        let replace = |text: &str| {
+            let staged = plane.dir.path().join("staged");
+            std::fs::write(&staged, text)?;
+            std::fs::rename(&staged, plane.dir.path().join("authn.yaml"))
+        };
+        let valid = "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\n";
+        replace(valid)?;
+        let _server = plane.api_server("", &["--authentication-config=authn.yaml"]).await?;
+        for (text, status) in [("kind: Other", "failure"), (valid, "success")] {
+            replace(text)?;
+            let end = format!("status=\"{status}\"}} 1");
+            let name = "apiserver_authentication_config_controller_automatic_reloads_total";
+            eventually(status, HANG, async || {
+                let metrics = plane.admin.get("/metrics").await?.want(200)?.text();
+                ensure!(
+                    metrics
+                        .lines()
+                        .any(|line| line.starts_with(name) && line.ends_with(&end))
+                );
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     });
 }
 

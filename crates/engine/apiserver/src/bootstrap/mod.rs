@@ -72,7 +72,7 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
         };
         let key = resource.storage_key(object::namespace(&object), object::name(&object));
         if storage.revision_of(&key).is_some() {
-            if group == RBAC_GROUP {
+            if group == RBAC_GROUP || resource.plural == "servicecidrs" {
                 restored += usize::from(restore(api, resource, &key, &object, fence).await?);
             }
             continue;
@@ -151,7 +151,8 @@ fn encode(resource: &Resource, object: Value) -> Encoded {
     object::encode(&convert::to_storage(resource, object), kind, &api_version)
 }
 
-/// Reconciles a default role or binding, unless its `autoupdate` annotation is false. Returns whether it was written.
+/// Reconciles the default ServiceCIDR, or a default role or binding unless its `autoupdate` annotation is false. Returns
+/// whether it was written.
 async fn restore(
     api: &ApiServer,
     resource: &Resource,
@@ -183,7 +184,12 @@ async fn try_restore(
     };
     let existing: Value = parse_stored(&stored.bytes)?;
     let mut extras = TxnExtras::default();
-    let written = match reconcile(expected, &existing) {
+    let reconciled = if resource.plural == "servicecidrs" {
+        with_second_family(expected, &existing).map(Reconciled::Update)
+    } else {
+        reconcile(expected, &existing)
+    };
+    let written = match reconciled {
         None => return Ok(Some(false)),
         Some(Reconciled::Update(object)) => {
             let now = times::seconds(api.inner.deps.clock.unix_ms());
@@ -210,7 +216,7 @@ async fn try_restore(
         }
     };
     if written {
-        tracing::info!(key, "reconciled default RBAC object");
+        tracing::info!(key, "reconciled default object");
     }
     Ok(written.then_some(true))
 }
@@ -269,6 +275,16 @@ fn default_service_cidr(api: &ApiServer) -> Value {
         "metadata": {"name": "kubernetes"},
         "spec": {"cidrs": cidrs},
         "status": {"conditions": [{"type": "Ready", "status": "True", "reason": "", "message": message}]},
+    })
+}
+
+/// Returns a single-stack ServiceCIDR with the second range of `expected`. No other change of its ranges is allowed.
+fn with_second_family(expected: &Value, existing: &Value) -> Option<Value> {
+    let wanted = &expected["spec"]["cidrs"];
+    (wanted[1].is_string() && existing["spec"]["cidrs"] == json!([wanted[0]])).then(|| {
+        let mut upgraded = existing.clone();
+        upgraded["spec"]["cidrs"] = wanted.clone();
+        upgraded
     })
 }
 
