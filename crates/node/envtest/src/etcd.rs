@@ -1,4 +1,4 @@
-//! The stand-in for etcd. It answers envtest's health check, and tells the API server its data directory.
+//! The stand-in for etcd. It answers envtest's health check, and tells the API server its settings.
 
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
@@ -33,6 +33,12 @@ pub(crate) const COMMAND: &str = "envtest-etcd";
 const STORE_PATH: &str = "/engenho/store";
 /// Name of that directory in the data directory.
 const STORE_DIR: &str = "engenho";
+/// The header of that response which has `--max-request-bytes`.
+const LIMIT_HEADER: &str = "engenho-max-request-bytes";
+/// The default of `--max-request-bytes`.
+const REQUEST_BYTES_MAX: usize = 3 << 19;
+/// The default of `--quota-backend-bytes`.
+const QUOTA_BYTES: u64 = 2 << 30;
 /// Time that either server waits for the other.
 const PEER_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -65,7 +71,7 @@ static PROGRAM: Program = Program {
         value("auto-compaction-mode", Irrelevant("only the API server compacts")),
         value(
             "max-request-bytes",
-            Honoured("Must not be below etcd's default; only the API server limits objects"),
+            Honoured("Size limit of an object [default: 1572864]"),
         ),
         value(
             "quota-backend-bytes",
@@ -87,11 +93,15 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
 fn run(flags: &Flags) -> Result<(), CommandError> {
     let (log, log_level) = (LogFormat::Text, flags.text("log-level").unwrap_or("info").to_owned());
     engenho_cli::logging::start(&LogFlags { log, log_level }, None)?;
-    // Suites raise these limits to be rid of them. One that lowers them expects errors that would not come.
-    for (name, default) in [("max-request-bytes", 3_u64 << 19), ("quota-backend-bytes", 2 << 30)] {
-        if let Some(limit) = flags.parsed::<u64>(name)?.filter(|limit| (1..default).contains(limit)) {
-            return Err(invalid(name, &limit.to_string(), &"engenho cannot lower this limit").into());
-        }
+    // Suites raise the quota to be rid of it. One that lowers it expects errors that would not come.
+    let quota = flags.parsed::<u64>("quota-backend-bytes")?;
+    if let Some(quota) = quota.filter(|quota| (1..QUOTA_BYTES).contains(quota)) {
+        return Err(invalid(
+            "quota-backend-bytes",
+            &quota.to_string(),
+            &"engenho cannot lower this limit",
+        )
+        .into());
     }
     let data_dir = flags.path("data-dir").unwrap_or_else(|| "default.etcd".into());
     let created = std::path::absolute(&data_dir).and_then(|dir| std::fs::create_dir_all(&dir).map(|()| dir));
@@ -122,15 +132,17 @@ async fn serve(flags: &Flags, data_dir: &Path, mut lifetime: Lifetime) -> Result
     if urls.is_empty() {
         urls.push("http://127.0.0.1:2379");
     }
+    let limit = flags.parsed::<usize>("max-request-bytes")?.filter(|limit| *limit > 0);
+    let limit = limit.unwrap_or(REQUEST_BYTES_MAX);
     for url in urls {
         let bound = TcpListener::bind(address("listen-client-urls", url)?).await;
         let socket = bound.with_context(|| format!("failed to listen on {url}; check --listen-client-urls"))?;
-        task::critical("etcd listener", accept(socket, data_dir.into())).spawn();
+        task::critical("etcd listener", accept(socket, data_dir.into(), limit)).spawn();
     }
     Ok(lifetime.end().await)
 }
 
-async fn accept(socket: TcpListener, data_dir: Arc<Path>) {
+async fn accept(socket: TcpListener, data_dir: Arc<Path>, request_bytes_max: usize) {
     loop {
         let stream = match socket.accept().await {
             Ok((stream, _)) => stream,
@@ -142,14 +154,14 @@ async fn accept(socket: TcpListener, data_dir: Arc<Path>) {
         };
         let data_dir = Arc::clone(&data_dir);
         let service = tower::service_fn(move |request: Request<Body>| {
-            std::future::ready(Ok::<_, Infallible>(respond(&request, &data_dir)))
+            std::future::ready(Ok::<_, Infallible>(respond(&request, &data_dir, request_bytes_max)))
         });
         let serving = serve_stream(stream, service, &ServeOptions::default(), CancellationToken::new());
         task::isolated("etcd connection", serving).spawn();
     }
 }
 
-fn respond(request: &Request<Body>, data_dir: &Path) -> Response<Body> {
+fn respond(request: &Request<Body>, data_dir: &Path, request_bytes_max: usize) -> Response<Body> {
     const NO_API: &str = "the etcd of `engenho envtest` has no etcd API, and works only with its own kube-apiserver";
     let reply = |status: StatusCode, content: &[u8]| {
         let mut response = Response::new(body::full(content.to_vec()));
@@ -164,7 +176,11 @@ fn respond(request: &Request<Body>, data_dir: &Path) -> Response<Body> {
                 br#"{"health":"false","reason":"the data directory is not writable"}"#,
             ),
         },
-        STORE_PATH => reply(StatusCode::OK, data_dir.join(STORE_DIR).as_os_str().as_bytes()),
+        STORE_PATH => {
+            let mut response = reply(StatusCode::OK, data_dir.join(STORE_DIR).as_os_str().as_bytes());
+            response.headers_mut().insert(LIMIT_HEADER, request_bytes_max.into());
+            response
+        }
         path if path.starts_with("/etcdserverpb.") => {
             tracing::warn!(path, "{NO_API}");
             let mut response = Response::new(body::empty());
@@ -179,8 +195,14 @@ fn respond(request: &Request<Body>, data_dir: &Path) -> Response<Body> {
     }
 }
 
-/// Asks the stand-in at `url` for the directory of the API server's store.
-pub(super) async fn store_dir(outbound: &dyn Outbound, url: &str) -> Result<PathBuf> {
+/// The stand-in's settings that the API server applies.
+pub(super) struct StoreSettings {
+    pub dir: PathBuf,
+    pub request_bytes_max: Option<usize>,
+}
+
+/// Asks the stand-in at `url` for its settings.
+pub(super) async fn store_settings(outbound: &dyn Outbound, url: &str) -> Result<StoreSettings> {
     let (host, port) = address("etcd-servers", url)?;
     let to = Destination {
         host,
@@ -212,5 +234,9 @@ pub(super) async fn store_dir(outbound: &dyn Outbound, url: &str) -> Result<Path
         "the server at {url} is not the etcd of `engenho envtest`; use both programs from its folder, and unset \
          TEST_ASSET_ETCD"
     );
-    Ok(OsStr::from_bytes(response.body()).into())
+    let limit = response.headers().get(LIMIT_HEADER);
+    Ok(StoreSettings {
+        dir: OsStr::from_bytes(response.body()).into(),
+        request_bytes_max: limit.and_then(|limit| limit.to_str().ok()?.parse().ok()),
+    })
 }

@@ -48,6 +48,8 @@ pub struct Options {
     pub consensus_timeout_ms: u64,
     /// Limit on the size of the store.
     pub store_quota: crate::storage::quota::StoreQuota,
+    /// Refuses the objects that an etcd with this `--max-request-bytes` would refuse.
+    pub etcd_request_bytes_max: Option<usize>,
     /// Disables the built-in `metrics.k8s.io`, leaving it to metrics-server.
     pub without_metrics_api: bool,
     /// Cluster-wide defaults and exemptions of Pod Security admission; `None` for none.
@@ -99,6 +101,7 @@ impl Options {
             watches_max: 20_000,
             consensus_timeout_ms: 2_500,
             store_quota: Default::default(),
+            etcd_request_bytes_max: None,
             without_metrics_api: false,
             pod_security: None,
             static_admission: StaticAdmission::default(),

@@ -107,7 +107,8 @@ pub(crate) async fn store(
                 "resourceVersion should not be set on objects to be created",
             ));
         }
-        let pending = Pending::new(context, object, ownership).await?;
+        let mut pending = Pending::new(context, object, ownership).await?;
+        pending.fit(context)?;
         match context
             .storage()
             .write(resource, &key, &pending.encoded, 0, extras)

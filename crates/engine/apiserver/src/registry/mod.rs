@@ -7,6 +7,7 @@ pub(crate) mod corrupt;
 pub(crate) mod create;
 pub(crate) mod delete;
 pub(crate) mod delete_options;
+mod etcd_limit;
 mod eviction;
 pub(crate) mod scale;
 pub(crate) mod update;

@@ -164,7 +164,7 @@ async fn attempt(
     }
     // Free the memory early: hundreds of writes may be waiting for the Raft log.
     drop(old);
-    let pending = Pending::new(context, new, ownership).await?;
+    let mut pending = Pending::new(context, new, ownership).await?;
     // Writing a custom resource back unchanged is how clients migrate it to a new storage version, or store new defaults.
     let is_unchanged = if context.resource.is_custom() {
         pending.is_stored(current)
@@ -172,6 +172,7 @@ async fn attempt(
         is_no_op
     };
     let revision = if !plan.options.dry_run && !is_unchanged {
+        pending.fit(context)?;
         context
             .storage()
             .write(&context.resource, key, &pending.encoded, current.revision, extras)

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde_json::Value;
 
+use super::etcd_limit;
 use crate::base::object::{self, Encoded};
 use crate::context::Context;
 use crate::protocol::status::Status;
@@ -51,6 +52,24 @@ impl Pending {
             None
         };
         Ok(Self { encoded, converted })
+    }
+
+    /// Applies etcd's size limit, if that is emulated. As upstream, an object loses its managedFields to fit.
+    pub(crate) fn fit(&mut self, context: &Context) -> Result<(), Status> {
+        let Some(refusal) = etcd_limit::refusal(context, &self.encoded) else {
+            return Ok(());
+        };
+        if !etcd_limit::may_drop_managed_fields(context) {
+            return Err(refusal);
+        }
+        let mut stored = parse_stored(&self.encoded.bytes)?;
+        object::remove_meta(&mut stored, "managedFields");
+        self.encoded = custom::encode(context, &stored, &[]);
+        if let Some((object, managed)) = &mut self.converted {
+            object::remove_meta(object, "managedFields");
+            managed.clear();
+        }
+        etcd_limit::refusal(context, &self.encoded).map_or(Ok(()), Err)
     }
 
     /// Returns whether the store already has exactly this object.

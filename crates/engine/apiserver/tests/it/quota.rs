@@ -1,4 +1,4 @@
-//! The store quota.
+//! The store quota, and the emulation of etcd's size limit.
 
 use engenho_apiserver::{Identity, Options, StoreQuota};
 use serde_json::{Value, json};
@@ -40,6 +40,37 @@ async fn world() -> (World, StoreQuota) {
         create(&world, &format!("{rbac}/{plural}"), object).await;
     }
     (world, quota)
+}
+
+#[tokio::test]
+async fn object_over_etcds_limit_loses_its_managed_fields_or_is_refused() {
+    let mut options = Options::new(engenho_features::Features::V1_34);
+    options.etcd_request_bytes_max = Some(100_000);
+    let world = World::with(options).await;
+    let map = |name: &str, field: &str, value: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, field: value});
+    // The limit applies to protobuf, which has no base64.
+    let binary = map("binary", "binaryData", json!({"a": "AAAA".repeat(30_000)}));
+    let (code, created) = world.call("POST", MAPS, Some(binary)).await;
+    assert!(code == 201 && created["metadata"]["managedFields"].is_array(), "{code}");
+
+    let keys: Value = (0..300).map(|n| (format!("{n:0200}"), "")).collect();
+    let (code, created) = world.call("POST", MAPS, Some(map("keys", "data", keys.clone()))).await;
+    assert!(code == 201 && created["metadata"]["managedFields"].is_null(), "{code}");
+    let path = format!("{MAPS}/keys?fieldManager=a");
+    let apply = request(
+        "PATCH",
+        &path,
+        "application/apply-patch+yaml",
+        Some(map("keys", "data", keys)),
+    );
+    assert_eq!(world.send(apply).await.status(), 500);
+
+    let large = map("keys", "data", json!({"a": "x".repeat(100_000)}));
+    let (code, refusal) = world.call("PUT", &path, Some(large)).await;
+    assert_eq!(
+        (code, &refusal["message"]),
+        (500, &json!("etcdserver: request is too large"))
+    );
 }
 
 #[tokio::test]

@@ -50,7 +50,7 @@ pub(crate) const COMMAND: &str = "envtest-kube-apiserver";
 /// Test runners start one server for each core.
 const THREADS_MAX: usize = 4;
 /// Time that requests get to finish at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum wait for the objects that controllers create at the start.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 /// A shorter retention would keep the compaction busy.
@@ -205,7 +205,7 @@ async fn start(
     let [etcd_url] = flags.list("etcd-servers")[..] else {
         bail!("--etcd-servers must name exactly one server; pass the URL of the etcd from `engenho envtest`");
     };
-    let dir = etcd::store_dir(&*outbound, etcd_url).await?;
+    let etcd::StoreSettings { dir, request_bytes_max } = etcd::store_settings(&*outbound, etcd_url).await?;
     let (failure, halted) = watch::channel(None);
     let store = journal::open(&dir, failure)?;
     let access = Access::of(flags, &dir, issuer.name(), &outbound)?;
@@ -251,6 +251,7 @@ async fn start(
     deps.proxy_certificate = Some(ClientCertificates::of(flags)?);
     deps.options.halted = Some(halted);
     deps.options.is_standalone = true;
+    deps.options.etcd_request_bytes_max = request_bytes_max;
     if !has_all {
         deps.options.without_own_roles = true;
         let authorizer = StoreAuthorizer::new(Arc::clone(&store.store), access.authorizers, features);
