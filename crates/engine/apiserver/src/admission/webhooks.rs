@@ -191,7 +191,7 @@ fn apply_failure_policy(
             tracing::warn!(error = %text, "failed to call admission webhook; failing open");
             context.annotate(failed_open, webhook.name.clone());
             if context.time_left() == Duration::ZERO {
-                return Err(Status::timeout("request did not complete within requested timeout"));
+                return Err(Status::allotted_timeout());
             }
             Ok(())
         }

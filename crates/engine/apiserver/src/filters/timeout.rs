@@ -26,7 +26,12 @@ pub(super) async fn bound<T>(scope: &Scope<'_>, timeout: Duration, next: impl Fu
     if scope.is_long_running {
         return Some(next.await);
     }
-    let finished = tokio::time::timeout_at(scope.started + timeout, next).await.ok();
+    // The deadline goes first, because it also ends a call to a webhook, whose error would hide the cause.
+    let finished = tokio::select! {
+        biased;
+        () = tokio::time::sleep_until(scope.started + timeout) => None,
+        finished = next => Some(finished),
+    };
     if finished.is_none() {
         scope
             .server

@@ -286,6 +286,23 @@ async fn denials_and_failures_have_upstream_messages() {
 }
 
 #[tokio::test]
+async fn request_that_times_out_in_a_webhook_is_not_offered_a_retry() {
+    let silent = TlsServer::start(&["127.0.0.1"], |_| std::future::pending()).await;
+    for policy in ["Ignore", "Fail"] {
+        let world = World::new().await;
+        let hook = webhook(&silent, "silent", "/", json!({"failurePolicy": policy}));
+        configure(&world, MUTATING, "m", vec![hook]).await;
+        let path = format!("{MAPS}?timeout=100ms");
+        let response = world
+            .send(request("POST", &path, "application/json", Some(map("a"))))
+            .await;
+        assert_eq!(response.status(), 504, "{policy}");
+        assert!(!response.headers().contains_key("retry-after"), "{policy}");
+        assert_eq!(world.call("GET", &format!("{MAPS}/a"), None).await.0, 404);
+    }
+}
+
+#[tokio::test]
 async fn service_reference_and_equivalent_versions_are_resolved() {
     let (server, log) = hooks().await;
     let world = World::new().await;

@@ -210,7 +210,7 @@ impl Invocation<'_> {
     /// Evaluation does not yield, so the request's timeout cannot interrupt it.
     fn check_deadline(&self) -> Result<(), Status> {
         if self.attributes.context.time_left().is_zero() {
-            return Err(Status::timeout("request did not complete within requested timeout"));
+            return Err(Status::allotted_timeout());
         }
         Ok(())
     }
