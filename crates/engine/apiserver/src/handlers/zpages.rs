@@ -35,7 +35,7 @@ pub(super) fn flagz(server: &ServerState, headers: &HeaderMap) -> Response<Body>
 
 /// Serves the start time, the versions and the debugging paths.
 pub(super) fn statusz(server: &ServerState, headers: &HeaderMap) -> Response<Body> {
-    let mut paths = vec!["/healthz", "/livez", "/metrics", "/readyz", "/version"];
+    let mut paths = vec!["/healthz", "/livez", "/metrics", "/readyz", "/statusz", "/version"];
     if server.features().enabled(Feature::ComponentFlagz) {
         paths.insert(0, "/flagz");
     }

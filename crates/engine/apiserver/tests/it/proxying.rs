@@ -401,12 +401,12 @@ async fn logs_are_fetched_from_the_kubelet() {
     pod(&world, "p", "10.1.0.5").await;
     let kubelet = TlsServer::start(&["n"], |request| async move {
         let incoming = request.uri().to_string();
-        let is_known = !incoming.contains("previous");
         let mut response = Response::new(full(format!("{incoming}\n")));
-        *response.status_mut() = if is_known {
-            StatusCode::OK
-        } else {
-            StatusCode::BAD_REQUEST
+        *response.status_mut() = match request.uri().query() {
+            Some("previous=true") => StatusCode::BAD_REQUEST,
+            Some("tailLines=401") => StatusCode::UNAUTHORIZED,
+            Some("tailLines=403") => StatusCode::FORBIDDEN,
+            _ => StatusCode::OK,
         };
         response
     })
@@ -430,6 +430,10 @@ async fn logs_are_fetched_from_the_kubelet() {
     let (head, reply) = send_request(&api, "GET", &format!("{log}?previous=true"), "").await;
     assert_eq!(head.status(), 400);
     assert_eq!(reply["message"], "/containerLogs/default/p/c?previous=true");
+    for (code, reason) in [(401, "Unauthorized"), (403, "Forbidden")] {
+        let (head, reply) = send_request(&api, "GET", &format!("{log}?tailLines={code}"), "").await;
+        assert_eq!((head.status().as_u16(), &reply["reason"]), (code, &json!(reason)));
+    }
     let (head, reply) = send_request(&api, "GET", &format!("{log}?container=x"), "").await;
     assert_eq!(
         (head.status().as_u16(), &reply["message"]),

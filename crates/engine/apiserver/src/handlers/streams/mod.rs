@@ -113,13 +113,26 @@ async fn refusal(context: &Context, response: Response<Body>) -> Status {
     let (head, reply) = response.into_parts();
     let message = body::read(reply, ERROR_BYTES_MAX).await.unwrap_or_default();
     let message = String::from_utf8_lossy(&message).trim().to_owned();
+    let name = &context.info.path_name;
     match head.status.as_u16() {
         400 => Status::bad_request(message),
         404 => {
-            let mut status = context.not_found(&context.info.path_name);
+            let mut status = context.not_found(name);
             status.message = format!("the server could not find the requested resource ( {message} )");
             status
         }
+        401 => Status {
+            code: 401,
+            reason: "Unauthorized".into(),
+            ..Status::untyped(format!(
+                "the server has asked for the client to provide credentials ( pods/log {name})"
+            ))
+        },
+        403 => Status {
+            code: 403,
+            reason: "Forbidden".into(),
+            ..Status::untyped(format!("{message} ( pods/log {name})"))
+        },
         _ => Status::internal(message),
     }
 }
