@@ -415,8 +415,12 @@ impl Version {
 
 fn published(crd: &Value, version: &Value, kubernetes: KubernetesVersion) -> Option<Arc<CustomSchema>> {
     let shown = Publication::new(&crd["spec"], version);
+    let mut rendered = shown.render(Dialect::V3);
+    if flag(&crd["spec"]["preserveUnknownFields"]) {
+        allow_unknown_fields(&mut rendered);
+    }
     let node = schema::definitions::for_version(kubernetes)
-        .parse_schema(&shown.render(Dialect::V3), schema::UnknownKeywords::Skip)
+        .parse_schema(&rendered, schema::UnknownKeywords::Skip)
         .ok()?;
     let list_kind = text(&crd["status"]["acceptedNames"]["listKind"]).to_owned();
     Some(Arc::new(CustomSchema {
@@ -424,6 +428,18 @@ fn published(crd: &Value, version: &Value, kubernetes: KubernetesVersion) -> Opt
         list_kind: Str::Owned(list_kind),
         published: Box::new(shown),
     }))
+}
+
+/// Lets server-side apply accept unknown fields at every level, as the legacy `spec.preserveUnknownFields` demands.
+fn allow_unknown_fields(schema: &mut Value) {
+    let Value::Object(schema) = schema else { return };
+    if let Some(Value::Object(properties)) = schema.get_mut("properties") {
+        properties.values_mut().for_each(allow_unknown_fields);
+        schema.insert("x-kubernetes-preserve-unknown-fields".to_owned(), true.into());
+    }
+    for nested in ["items", "additionalProperties"] {
+        schema.get_mut(nested).into_iter().for_each(allow_unknown_fields);
+    }
 }
 
 fn deprecation(spec: &Value, version: &Value) -> String {
@@ -613,5 +629,17 @@ mod tests {
         assert_eq!(object.get("spec"), Some(&Value::Null));
         version.decode(&mut object, false).unwrap();
         assert_eq!(object.get("spec"), None);
+    }
+
+    #[test]
+    fn unknown_fields_are_allowed_at_every_level() {
+        let object = serde_json::json!({"properties": {}});
+        let mut schema =
+            serde_json::json!({"properties": {"a": {"items": object}, "b": {"additionalProperties": object}}});
+        allow_unknown_fields(&mut schema);
+        for level in ["", "/properties/a/items", "/properties/b/additionalProperties"] {
+            let allows = schema.pointer(&format!("{level}/x-kubernetes-preserve-unknown-fields"));
+            assert_eq!(allows, Some(&Value::Bool(true)), "{level}");
+        }
     }
 }

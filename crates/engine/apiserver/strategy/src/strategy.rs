@@ -149,6 +149,7 @@ impl<'a> Strategy<'a> {
             round_trip::decoded(&mut object, &schema);
         }
         self.default(&mut object);
+        Defaulter::new(self.features).finish(&self.resource.group, &self.resource.plural, &mut object);
         self.canonicalize(&mut object);
         object
     }

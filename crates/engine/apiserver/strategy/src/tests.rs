@@ -343,6 +343,14 @@ fn volume_phase_change_is_stamped() {
 }
 
 #[test]
+fn claim_from_before_data_source_ref_equals_its_update() {
+    let claims = "/v1/persistentvolumeclaims";
+    let old = json!({"spec": {"dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}}});
+    let [new, old] = [&updated(claims, old.clone(), &old), &old].map(|claim| strategy(claims).reencoded(claim));
+    assert_eq!(new["spec"], old["spec"]);
+}
+
+#[test]
 fn unusable_data_sources_are_dropped() {
     let spec = |spec: Value| created("/v1/persistentvolumeclaims", json!({"spec": spec}))["spec"].take();
     let (claim, other) = (
