@@ -39,7 +39,7 @@ pub struct IssuerError {
 }
 
 /// A provider's cached JWKS.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct KeyCache {
     keys: Option<Arc<Jwks>>,
     /// Time of the last fetch attempt.
@@ -50,6 +50,8 @@ struct KeyCache {
     hash: Option<String>,
     /// Time of the last failed fetch.
     failed_ms: Option<u64>,
+    /// Whether the keys are from before a reload, which makes a fetch due.
+    is_inherited: bool,
 }
 
 /// Authenticates the ID tokens of one OIDC provider.
@@ -90,8 +92,12 @@ impl OidcTokens {
     /// The provider's URLs or CA are new, and its JWKS cannot be fetched.
     pub async fn take_over(&self, previous: &[Arc<Self>]) -> Result<(), IssuerError> {
         if let Some(same) = previous.iter().find(|other| other.key_source() == self.key_source()) {
-            let keys = same.source.cache.lock().keys.clone();
-            self.source.cache.lock().keys = keys;
+            let cache = same.source.cache.lock().clone();
+            *self.source.cache.lock() = KeyCache {
+                attempted_ms: None,
+                is_inherited: true,
+                ..cache
+            };
             return Ok(());
         }
         let fetched = tokio::time::timeout(CHECK_TIMEOUT, Box::pin(self.source.fetch())).await;
@@ -149,6 +155,7 @@ impl KeySource {
                 cache.hash = Some(hash);
                 cache.keys = Some(Arc::new(keys));
                 cache.fetched_ms = self.clock.unix_ms();
+                cache.is_inherited = false;
             }
             Err(error) => {
                 cache.failed_ms = Some(self.clock.unix_ms());
@@ -163,7 +170,7 @@ impl KeySource {
     fn cache(&self, force: bool) -> (Option<Arc<Jwks>>, bool) {
         let cache = self.cache.lock();
         let now_ms = self.clock.unix_ms();
-        let is_old = now_ms.abs_diff(cache.fetched_ms) > KEYS_AGE_MS_MAX;
+        let is_old = cache.is_inherited || now_ms.abs_diff(cache.fetched_ms) > KEYS_AGE_MS_MAX;
         let rested = cache
             .attempted_ms
             .is_none_or(|at| now_ms.abs_diff(at) >= FETCH_INTERVAL_MS_MIN);

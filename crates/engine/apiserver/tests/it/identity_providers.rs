@@ -90,6 +90,7 @@ async fn reload_checks_a_new_provider_and_keeps_the_keys_of_an_unchanged_one() {
     let unchanged = authenticator(&url, &server.ca_pem, clock());
     drop(server);
     assert_eq!(unchanged.take_over(&previous).await, Ok(()));
+    assert_eq!(unchanged.jwks_fetches(), previous[0].jwks_fetches());
     let claims = json!({"iss": url, "aud": "web", "sub": "jane", "exp": NOW_S + 60});
     let token = keys.lock().sign(&claims).expect("a token");
     let jane = unchanged.authenticate(&token, &[]).await.expect("accepted");
