@@ -48,10 +48,10 @@ async fn bootstrap_tokens_sign_cluster_info_until_they_expire() {
 async fn unused_auto_generated_token_is_invalidated_and_then_deleted() {
     let (world, mut term) = world().await;
     let ns = "/api/v1/namespaces/ns";
-    let account = json!({"metadata": {"name": "default"}, "secrets": [{"name": "unused"}, {"name": "mounted"}]});
+    let account = json!({"metadata": {"name": "bot"}, "secrets": [{"name": "unused"}, {"name": "mounted"}]});
     world.create(&format!("{ns}/serviceaccounts"), account).await;
     for name in ["manual", "mounted", "unused"] {
-        let annotations = json!({"kubernetes.io/service-account.name": "default"});
+        let annotations = json!({"kubernetes.io/service-account.name": "bot"});
         let secret = json!({"metadata": {"name": name, "annotations": annotations},
             "type": "kubernetes.io/service-account-token"});
         world.create(&format!("{ns}/secrets"), secret).await;
