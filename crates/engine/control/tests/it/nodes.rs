@@ -104,6 +104,34 @@ async fn taints_of_an_external_node_follow_its_conditions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn external_node_is_unreachable_once_its_heartbeats_stop() {
+    const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    let world = World::new(vec![member(1, Role::Voter)]);
+    let running = world.start(1);
+    world.settled(&running).await;
+    let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    let node = json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": "virtual"}, "status": status});
+    world.create("/api/v1/nodes", node).await;
+    let lease = json!({"kind": "Lease", "apiVersion": "coordination.k8s.io/v1", "metadata": {"name": "virtual"}});
+    world.create(LEASES, lease).await;
+    for second in 0..3 {
+        let renewal = json!({"spec": {"renewTime": format!("2001-01-01T00:00:0{second}.000000Z")}});
+        world.patch(&format!("{LEASES}/virtual"), renewal).await;
+        tokio::time::sleep(Duration::from_secs(45)).await;
+        assert_eq!(taints(&world.node("virtual").await.unwrap()), [""; 0]);
+    }
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let node = world.node("virtual").await.unwrap();
+    assert_eq!(condition(&node, "Ready")["reason"], "NodeStatusUnknown");
+    ready(&world, "virtual", "Unknown", 2).await;
+    world
+        .patch("/api/v1/nodes/virtual/status", json!({"status": status}))
+        .await;
+    ready(&world, "virtual", "True", 0).await;
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn kubelet_that_does_not_finish_starting_becomes_not_ready() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let report = |not_ready: Option<&str>| {

@@ -70,7 +70,7 @@ pub(super) fn node(number: u32, features: Features, now_unix_ms: u64) -> Node {
             "topology.kubernetes.io/zone",
             ["zone-a", "zone-b", "zone-c"][(number % 3) as usize],
         ),
-        ("engenho.io/fake", "true"),
+        (super::LABEL, "true"),
     ];
     let condition = |kind: &str, status: &str, reason: &str| NodeCondition {
         type_: kind.to_owned(),
