@@ -131,14 +131,15 @@ impl Reconciler for LegacyTokenCleaner {
                     ..Delete::default()
                 };
                 self.objects.delete::<Secret>(key, &how).await?;
+                tracing::info!(secret = %key, "deleted an unused legacy service account token");
             } else {
                 let today: String = times::text(now_ms).chars().take(10).collect();
                 let metadata = json!({"resourceVersion": token.resource_version, "labels": {INVALID_SINCE: today}});
                 self.objects
                     .merge::<Secret>(key, "", &json!({"metadata": metadata}))
                     .await?;
+                tracing::info!(secret = %key, "invalidated an unused legacy service account token");
             }
-            tracing::info!(secret = %key, ?step, "cleaned up an unused legacy service account token");
         }
         Ok(Requeue::After(Duration::from_millis(DAY_MS)))
     }
