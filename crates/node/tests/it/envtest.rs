@@ -251,7 +251,8 @@ fn changed_authentication_configuration_is_reloaded_and_counted() {
             let end = format!("status=\"{status}\"}} 1");
             let name = "apiserver_authentication_config_controller_automatic_reloads_total";
             eventually(status, HANG, async || {
-                let metrics = plane.admin.get("/metrics").await?.want(200)?.text();
+                let response = plane.admin.get("/metrics").await?.want(200)?;
+                let metrics = String::from_utf8_lossy(&response.body);
                 ensure!(
                     metrics
                         .lines()
