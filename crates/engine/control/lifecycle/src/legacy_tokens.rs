@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn each_date_must_be_more_than_a_year_old() {
-        let (old, recent) = ("2029-01-01", "2029-01-02");
+        let old = "2029-01-01";
+        let recent = "2029-01-02";
         let now_ms = times::parse("2030-01-02T12:00:00Z").unwrap();
         let step = |tracked: &str, created: &str, labels: Value| {
             let token = json!({"creationTimestamp": format!("{created}T23:00:00Z"), "labels": labels});

@@ -107,7 +107,8 @@ impl Access {
         if flags.path("authentication-config").is_some() {
             let authentication = Arc::clone(&authentication);
             keep_reloading(move || {
-                let (authentication, files) = (Arc::clone(&authentication), files.clone());
+                let authentication = Arc::clone(&authentication);
+                let files = files.clone();
                 async move { authentication.reload_providers(&files).await }
             });
         }
