@@ -3,9 +3,8 @@
 //! A checksum is the block's CRC-32C, XORed with that of zeros so that a hole in one file matches a hole in the other.
 
 use std::ops::Range;
-use std::panic::resume_unwind;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 
 use bytes::Bytes;
@@ -235,22 +234,22 @@ impl Image {
         let regions = self.allocated()?;
         let queue = Mutex::new(regions.iter());
         let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
-        let work = || std::iter::from_fn(next).try_for_each(|region| self.store_checksums(region));
-        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let failure = OnceLock::new();
+        let store = |region| self.store_checksums(region).map_err(|error| failure.set(error));
+        let work = || drop(std::iter::from_fn(next).try_for_each(store));
         thread::scope(|scope| {
-            // The other threads do the work of one that cannot start.
-            let start = |_| {
-                thread::Builder::new()
+            for _ in 1..thread::available_parallelism()
+                .map_or(1, usize::from)
+                .min(CHECKSUM_THREADS_MAX)
+            {
+                // The other threads do the work of one that cannot start.
+                let _ = thread::Builder::new()
                     .name("checksums".into())
-                    .spawn_scoped(scope, work)
-                    .ok()
-            };
-            let helpers = Vec::from_iter((1..cores.min(CHECKSUM_THREADS_MAX)).filter_map(start));
-            work()?;
-            helpers
-                .into_iter()
-                .try_for_each(|helper| helper.join().unwrap_or_else(|panic| resume_unwind(panic)))
-        })
+                    .spawn_scoped(scope, work);
+            }
+            work();
+        });
+        failure.into_inner().map_or(Ok(()), Err)
     }
 
     fn store_checksums(&self, region: u64) -> Result<()> {
