@@ -12,7 +12,7 @@ use crate::buffers::Buffers;
 use crate::frontend::{Fault, Handler, IN_FLIGHT_MAX, Op, Reply, Request};
 use crate::fuse::{self, Action};
 use crate::handover::Descriptors;
-use crate::idle::IdleDevices;
+use crate::idle::{Idle, Source};
 use crate::os;
 use crate::shared::{Flag, Pending, Shared};
 
@@ -26,7 +26,7 @@ pub(crate) struct Connection {
     /// An eventfd that interrupts the thread's wait.
     waker: File,
     buffers: Buffers,
-    idle: Arc<IdleDevices>,
+    idle: Arc<Idle<Self>>,
     state: Mutex<State>,
 }
 
@@ -44,9 +44,20 @@ struct State {
     is_closed: bool,
 }
 
+impl Source for Connection {
+    fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        [self.files.fuse.as_fd(), self.waker.as_fd()].into_iter()
+    }
+
+    fn on_input(self: &Arc<Self>) -> io::Result<bool> {
+        let thread = self.state.lock().thread;
+        self.spawn(thread).map(|()| false)
+    }
+}
+
 impl Connection {
     /// Starts to serve a new or inherited connection.
-    pub(crate) fn start(files: Arc<Descriptors>, idle: &Arc<IdleDevices>) -> io::Result<Arc<Self>> {
+    pub(crate) fn start(files: Arc<Descriptors>, idle: &Arc<Idle<Self>>) -> io::Result<Arc<Self>> {
         let mut shared = Shared::open(&files.memory)?;
         let unanswered = shared.recover(&files.fuse)?;
         let state = Mutex::new(State {
@@ -75,17 +86,6 @@ impl Connection {
     fn spawn(self: &Arc<Self>, thread: u64) -> io::Result<()> {
         let reader = self.clone();
         self.idle.threads.run(move || reader.run(thread))
-    }
-
-    /// Gives an idle device a thread again.
-    pub(crate) fn resume(self: &Arc<Self>) -> io::Result<()> {
-        let thread = self.state.lock().thread;
-        self.spawn(thread)
-    }
-
-    /// Returns the descriptors whose input needs the thread.
-    pub(crate) fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
-        [self.files.fuse.as_fd(), self.waker.as_fd()]
     }
 
     /// Replaces a thread that is blocked in the handler. That one ends when the handler returns.
@@ -205,7 +205,7 @@ impl Connection {
 
     /// Returns false if the device has become idle.
     fn wait(&self, events: i16) -> bool {
-        let [fuse, waker] = self.descriptors();
+        let [fuse, waker] = [self.files.fuse.as_fd(), self.waker.as_fd()];
         loop {
             match os::poll([(fuse, events), (waker, libc::POLLIN)], Some(IDLE_MAX)) {
                 [0, 0] => {

@@ -14,11 +14,12 @@ use crate::error::Error;
 use crate::frontend::{Device, Frontend, Handler, SECTOR_BYTES, TAG_BYTES_MAX};
 use crate::fuse;
 use crate::handover::Descriptors;
-use crate::idle::IdleDevices;
+use crate::idle::Idle;
 use crate::job::Job;
 use crate::loop_device::{self, Number};
 use crate::server::Keeper;
 use crate::shared::{Flag, Shared};
+use crate::threads::Threads;
 
 const NAME_BYTES_MAX: usize = 160;
 const SIZE_BYTES_MAX: u64 = 1 << 60;
@@ -27,7 +28,7 @@ const SIZE_BYTES_MAX: u64 = 1 << 60;
 pub struct FuseLoop {
     keeper: Keeper,
     prefix: String,
-    idle: Arc<IdleDevices>,
+    idle: Arc<Idle<Connection>>,
     entries: Mutex<BTreeMap<String, Entry>>,
     /// Detached devices that were still open. A later detach deletes them.
     lingering: Mutex<Vec<Number>>,
@@ -125,7 +126,7 @@ impl FuseLoop {
 
     fn adopt(keeper: Keeper, owner: &Path) -> io::Result<Self> {
         let (prefix, mut kept) = (prefix(owner)?, keeper.kept());
-        let idle = IdleDevices::start()?;
+        let idle = Idle::start("idle devices", Threads::new("block device"))?;
         let mut entries = BTreeMap::new();
         for (number, label) in loop_device::list()? {
             let name = label.rsplit(':').next().unwrap_or_default().to_owned();

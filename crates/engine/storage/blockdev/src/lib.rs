@@ -42,6 +42,7 @@ pub use frontend::{
     Device, Fault, Frontend, Handler, IN_FLIGHT_MAX, Op, REQUEST_BYTES_MAX, Reply, Request, SECTOR_BYTES, TAG_BYTES_MAX,
 };
 pub use fuse_loop::{FuseLoop, labels, release_orphan, release_orphans};
+pub use idle::{Idle, Source};
 pub use keeper::Processes;
 pub use loop_device::LoopFile;
 pub use probe::{Lack, probe};

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use engenho_blockdev::{Frontend, FuseLoop, Keeper, Threads};
+use engenho_blockdev::{Frontend, FuseLoop, Idle, Keeper, Threads};
 use engenho_peer_link::Identity;
 use engenho_replica_store::Store;
 use engenho_replication::MESSAGE_BYTES_MAX;
@@ -17,6 +17,7 @@ use crate::control::Config;
 use crate::registry::Registry;
 use crate::timer::Timer;
 use crate::volume::Volume;
+use crate::volume::reader::Reader;
 
 pub(crate) struct Host {
     pub config: Config,
@@ -29,6 +30,8 @@ pub(crate) struct Host {
     pub revision: Revision,
     pub timer: Timer,
     pub replica_threads: Arc<Threads>,
+    pub idle_links: Arc<Idle<Reader>>,
+    pub link_writers: Arc<Threads>,
     /// The number of volumes that share the node's rate for resyncs and scrubs.
     pub copying: AtomicU64,
     /// Set once the stored volumes have started.
@@ -56,10 +59,19 @@ impl Host {
             },
             timer: Timer::default(),
             replica_threads: Threads::new("volume replica"),
+            idle_links: Idle::start("idle links", Threads::new("link reader"))?,
+            link_writers: Threads::new("link writer"),
             copying: AtomicU64::new(0),
             registry: OnceLock::new(),
             config,
         })
+    }
+
+    /// Returns the error of a thread that failed to start on demand.
+    pub(crate) fn thread_failure(&self) -> Option<String> {
+        let kinds = [&self.replica_threads, &self.idle_links.threads, &self.link_writers];
+        let device_failure = self.frontend.thread_failure();
+        device_failure.or_else(|| kinds.iter().find_map(|threads| threads.first_failure()))
     }
 
     /// Returns a volume of this node, such as the source of a clone.

@@ -8,11 +8,13 @@
 //! |---|---|---|
 //! | Device | One for a device in use | Submits requests to the primary, and runs fast local reads |
 //! | Idle devices | One | Starts the thread of a device at its next request |
-//! | Replica | One for a volume with work or snapshots | Runs the replica's requests in order, and copies or merges snapshots between them |
-//! | Spare | Up to four ended ones of devices, and four of replicas | Stand in while the host cannot start a thread |
+//! | Replica | One for a volume with work | Runs the replica's requests in order, and copies or merges snapshots between them |
+//! | Spare | Up to four ended ones each of devices, replicas, link readers and link writers | Stand in while the host cannot start a thread |
 //! | View | One for a running backup of a file system | Reads its temporary snapshot |
-//! | Timer | One | Drives the timeouts, pings, resyncs and scrubs of all primaries |
-//! | Link | Two at each end, for a volume's remote replica | Read and write the connection |
+//! | Timer | One | Drives the timeouts, pings, resyncs and scrubs of all primaries, and the links' heartbeats |
+//! | Dialler | One for a remote replica without a link | Connects to it |
+//! | Link | Up to two at each end of a busy link to a remote replica | Read the connection, and write long messages |
+//! | Idle links | One | Takes their heartbeats and pings, and starts the reader of a link at any other traffic |
 //! | Lease | One, and two at each end for a peer | Renew and grant leases, and stop the pods of an expired one |
 //! | Scrub | One for a running scrub of a volume's snapshots | Verifies them, and repairs them from other nodes |
 //! | Control | One for a request | Answers the member |

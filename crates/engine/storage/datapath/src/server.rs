@@ -305,9 +305,8 @@ impl Server {
             status.problem = status.problem.or_else(|| unreachable.clone());
             (volume.name.clone(), status)
         });
-        let device_failure = self.host.frontend.thread_failure();
         Status {
-            thread_failure: device_failure.or_else(|| self.host.replica_threads.first_failure()),
+            thread_failure: self.host.thread_failure(),
             revision,
             volumes: volumes.collect(),
         }

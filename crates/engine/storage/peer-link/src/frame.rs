@@ -17,11 +17,16 @@ pub(crate) fn prefix(bytes: usize, bytes_max: usize) -> Result<[u8; 4], Error> {
     length.map(i32::to_be_bytes).ok_or(Error::TooLarge { bytes, bytes_max })
 }
 
-/// Reads the next frame, and skips heartbeats. Calls `on_progress` between the parts of a long frame.
-pub(crate) fn read(stream: &mut impl Read, bytes_max: usize, on_progress: &mut dyn FnMut()) -> Result<Bytes, Error> {
-    let mut length = HEARTBEAT;
-    while length == HEARTBEAT {
-        stream.read_exact(&mut length)?;
+/// Reads the next frame, or returns `None` for a heartbeat. Calls `on_progress` between the parts of a long frame.
+pub(crate) fn read(
+    stream: &mut impl Read,
+    bytes_max: usize,
+    on_progress: &mut dyn FnMut(),
+) -> Result<Option<Bytes>, Error> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    if length == HEARTBEAT {
+        return Ok(None);
     }
     let bytes = u32::from_be_bytes(length) as usize;
     prefix(bytes, bytes_max)?;
@@ -32,7 +37,7 @@ pub(crate) fn read(stream: &mut impl Read, bytes_max: usize, on_progress: &mut d
         }
         stream.read_exact(part)?;
     }
-    Ok(frame.into())
+    Ok(Some(frame.into()))
 }
 
 #[cfg(test)]
@@ -47,7 +52,10 @@ mod tests {
         let start = [&HEARTBEAT.repeat(PART_BYTES)[..], &prefix(1 << 20, 1 << 20).unwrap()].concat();
         for parts in [0, 3] {
             let (stream, mut calls) = ([start.clone(), vec![7; parts * PART_BYTES + 1]].concat(), 0);
-            read(&mut &stream[..], 1 << 20, &mut || calls += 1).unwrap_err();
+            let mut stream = &stream[..];
+            while let Ok(frame) = read(&mut stream, 1 << 20, &mut || calls += 1) {
+                assert_eq!(frame, None);
+            }
             assert_eq!(calls, parts);
         }
     }
@@ -64,7 +72,7 @@ mod tests {
                 complete.extend((stream.len() <= cut).then_some(frame));
             }
             let mut stream = &stream[..cut.min(stream.len())];
-            prop_assert_eq!(std::iter::from_fn(|| read(&mut stream, 40, &mut || ()).ok()).collect::<Vec<_>>(), complete);
+            prop_assert_eq!(std::iter::from_fn(|| read(&mut stream, 40, &mut || ()).ok()).flatten().collect::<Vec<_>>(), complete);
         }
 
         #[test]

@@ -21,5 +21,5 @@ pub use config::Config;
 pub use error::Error;
 pub use handshake::connect;
 pub use identity::{Identity, PublicKey};
-pub use link::{Link, Receiver, Sender};
+pub use link::{Link, Receiver, Sender, Writer};
 pub use listener::Listener;

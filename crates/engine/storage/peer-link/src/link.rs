@@ -2,11 +2,14 @@
 //!
 //! No lock is held while the socket blocks, so two peers that both send cannot deadlock.
 
+mod idle;
+
 use std::collections::VecDeque;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, IoSlice, Read, Write as _};
 use std::net::{Shutdown, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use bytes::Bytes;
 use foundation::task::Thread;
@@ -38,9 +41,19 @@ pub struct Link {
 #[derive(Clone)]
 pub struct Sender(Arc<Shared>);
 
+/// The work of a link's writer thread.
+#[derive(Clone)]
+pub struct Writer(Arc<Shared>);
+
+type Starter = Box<dyn Fn(Writer) -> io::Result<()> + Send + Sync>;
+
 /// The receiving half of a link. Dropping it closes the link.
 pub struct Receiver {
     plaintext: Plaintext,
+    /// Whether a frame has followed the last heartbeat.
+    has_traffic: bool,
+    /// Whether [`Queue::silent_at`] is set.
+    is_idle: bool,
     /// Counts this link against its peer's limit.
     _token: Option<Arc<()>>,
 }
@@ -52,6 +65,8 @@ struct Shared {
     tls: Mutex<Connection>,
     queue: Mutex<Queue>,
     has_work: Condvar,
+    /// Set if the writer runs on demand.
+    starter: OnceLock<Starter>,
     is_closed: AtomicBool,
 }
 
@@ -63,6 +78,12 @@ struct Queue {
     bytes: usize,
     /// Whether only the writer thread may encrypt and send.
     is_busy: bool,
+    /// Whether the writer has ended for lack of work.
+    lacks_writer: bool,
+    /// The earliest time at which [`Sender::keep_alive`] sends a heartbeat.
+    heartbeat_at: Option<Instant>,
+    /// The time at which the peer counts as dead, while no thread waits in a read with its timeout.
+    silent_at: Option<Instant>,
 }
 
 impl Link {
@@ -87,15 +108,16 @@ impl Link {
             tls: Mutex::new(tls),
             queue: Mutex::default(),
             has_work: Condvar::new(),
+            starter: OnceLock::new(),
             is_closed: AtomicBool::new(false),
         });
-        let (sender, writer) = (Sender(shared.clone()), shared.clone());
-        Thread::isolated("link writer").spawn(move || {
-            let _ = writer.write_until_closed();
-            writer.close();
-        })?;
+        let sender = Sender(shared.clone());
+        let writer = Writer(shared.clone());
+        Thread::isolated("link writer").spawn(move || writer.run())?;
         let receiver = Receiver {
             plaintext: Plaintext { shared, records },
+            has_traffic: true,
+            is_idle: false,
             _token: token,
         };
         Ok(Self {
@@ -136,13 +158,32 @@ impl Receiver {
 
     /// Waits for the next frame. An error closes the link.
     pub fn recv(&mut self) -> Result<Bytes, Error> {
-        self.recv_with_progress(&mut || ())
+        loop {
+            if let Some(frame) = self.read(&mut || ())? {
+                return Ok(frame);
+            }
+        }
     }
 
-    /// [`Self::recv`] that calls `on_progress` for every 16 KiB of an unfinished frame.
-    pub fn recv_with_progress(&mut self, on_progress: &mut dyn FnMut()) -> Result<Bytes, Error> {
+    /// Waits for the next frame, or returns `None` for a heartbeat.
+    fn read(&mut self, on_progress: &mut dyn FnMut()) -> Result<Option<Bytes>, Error> {
+        if std::mem::take(&mut self.is_idle) {
+            self.plaintext.shared.queue.lock().silent_at = None;
+        }
         let bytes_max = self.plaintext.shared.config.frame_bytes_max;
-        frame::read(&mut self.plaintext, bytes_max, on_progress).inspect_err(|_| self.plaintext.shared.close())
+        let frame = frame::read(&mut self.plaintext, bytes_max, on_progress);
+        let frame = frame.inspect_err(|_| self.plaintext.shared.close())?;
+        self.has_traffic = frame.is_some();
+        Ok(frame)
+    }
+}
+
+impl Writer {
+    /// Sends the queue until the link closes. A writer on demand also returns when it has no work.
+    pub fn run(self) {
+        if self.0.write_queue().is_err() {
+            self.0.close();
+        }
     }
 }
 
@@ -180,7 +221,7 @@ impl Shared {
         Ok(())
     }
 
-    fn send(&self, queue: &mut Queue, head: Bytes, body: Bytes, has_more: bool) -> Result<(), Error> {
+    fn send(self: &Arc<Self>, queue: &mut Queue, head: Bytes, body: Bytes, has_more: bool) -> Result<(), Error> {
         let prefix = frame::prefix(head.len() + body.len(), self.config.frame_bytes_max)?;
         let bytes = prefix.len() + head.len() + body.len();
         if self.is_closed() {
@@ -194,29 +235,43 @@ impl Shared {
             queue.bytes += bytes;
         } else {
             self.encrypt(&[&prefix[..], &head, &body].map(IoSlice::new), &mut queue.records)?;
-            if has_more && queue.records.len() < INLINE_BYTES_MAX {
-                return Ok(());
-            }
-            let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-            // The writer meets a lasting error again.
-            let sent = SockRef::from(&*self.socket)
-                .send_with_flags(&queue.records, flags)
-                .unwrap_or(0);
-            queue.records.drain(..sent);
-            if queue.records.is_empty() {
+            if (has_more && queue.records.len() < INLINE_BYTES_MAX) || self.send_records(queue) {
                 return Ok(());
             }
         }
-        queue.is_busy = true;
-        self.has_work.notify_one();
+        self.wake_writer(queue);
         Ok(())
     }
 
-    fn write_until_closed(&self) -> io::Result<()> {
+    /// Sends the records without blocking. Returns whether the socket took all of them.
+    fn send_records(&self, queue: &mut Queue) -> bool {
+        let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+        // The writer meets a lasting error again.
+        let sent = SockRef::from(&*self.socket)
+            .send_with_flags(&queue.records, flags)
+            .unwrap_or(0);
+        queue.records.drain(..sent);
+        queue.records.is_empty()
+    }
+
+    /// Leaves the queue to the writer. The next frame or [`Sender::keep_alive`] repeats a failed start.
+    fn wake_writer(self: &Arc<Self>, queue: &mut Queue) {
+        queue.is_busy = true;
+        match self.starter.get().filter(|_| queue.lacks_writer) {
+            Some(start) => queue.lacks_writer = start(Writer(self.clone())).is_err(),
+            None => _ = self.has_work.notify_one(),
+        }
+    }
+
+    fn write_queue(&self) -> io::Result<()> {
         let mut queue = self.queue.lock();
         while !self.is_closed() {
             if !queue.is_busy {
                 self.has_work.wait_for(&mut queue, self.config.silence_max / 4);
+            }
+            if !queue.is_busy && self.starter.get().is_some() {
+                queue.lacks_writer = true;
+                break;
             }
             let batch = match std::mem::replace(&mut queue.is_busy, true) {
                 true => queue.next_batch(),
@@ -257,6 +312,17 @@ struct Plaintext {
     records: BufReader<TcpStream>,
 }
 
+impl Plaintext {
+    /// Decrypts more records. Waits for the socket if none are buffered.
+    fn decrypt(&mut self) -> io::Result<()> {
+        let mut records = self.records.fill_buf()?;
+        let mut tls = self.shared.tls.lock();
+        let used = tls.read_tls(&mut records)?;
+        self.records.consume(used);
+        tls.process_new_packets().map(drop).map_err(io::Error::other)
+    }
+}
+
 impl Read for Plaintext {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !self.shared.is_closed() {
@@ -264,11 +330,7 @@ impl Read for Plaintext {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 read => return read,
             }
-            let mut records = self.records.fill_buf()?;
-            let mut tls = self.shared.tls.lock();
-            let used = tls.read_tls(&mut records)?;
-            self.records.consume(used);
-            tls.process_new_packets().map_err(io::Error::other)?;
+            self.decrypt()?;
         }
         Ok(0)
     }

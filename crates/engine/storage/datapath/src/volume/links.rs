@@ -1,19 +1,18 @@
 //! A volume's connections. The primary dials its write set, and a replica admits only the primary in its record.
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use engenho_peer_link::{Link, PublicKey, Receiver, Sender, connect};
-use engenho_replication::{Peer, Regions, Request, Response, WireError};
+use engenho_peer_link::{Link, PublicKey, Sender, connect};
+use engenho_replication::{Peer, Regions, Response, WireError};
 use foundation::{Backoff, Wait};
 use parking_lot::Mutex;
 
 use super::Volume;
-use super::inbox::{Caller, Job};
+use super::inbox::Caller;
 use super::primary::Driver;
+use super::reader::{End, Reader};
 use crate::hello::{self, HelloError};
 
 const REDIAL: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
@@ -23,8 +22,6 @@ const OUTAGE_GRACE: Duration = Duration::from_secs(3);
 const START_GRACE: Duration = Duration::from_secs(8);
 /// The time after which an unread link no longer shows that the primary lives, so that a hung disk cannot veto a failover.
 const UNREAD_MAX: Duration = Duration::from_secs(15);
-/// The interval at which the primary learns that a long message is still arriving.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a stopping replica goes on serving, so that the planner can drop it without a pause.
 const HANDOVER_MAX: Duration = Duration::from_secs(3);
 
@@ -42,7 +39,7 @@ pub(super) enum DialError {
     Wire(#[from] WireError),
 }
 
-/// The link to one remote replica. Dropping it ends its thread.
+/// The link to one remote replica. Dropping it closes the link, and ends its dialler.
 pub(super) struct Outgoing {
     dialler: u64,
     peer: Peer,
@@ -75,11 +72,15 @@ impl Incoming {
     }
 }
 
-/// The arguments of a thread that keeps one [`Outgoing`] link up.
-struct Dialler {
+/// The state that keeps one [`Outgoing`] link up. It passes from each connection to the next.
+#[derive(Clone)]
+pub(super) struct Dialler {
     id: u64,
     node: String,
     peer: Peer,
+    backoff: Backoff,
+    dialled_at: Instant,
+    down_since: Instant,
 }
 
 impl Dialler {
@@ -104,18 +105,12 @@ impl Volume {
         let _ = sender.send_in_burst(head.into(), body, has_more);
     }
 
-    /// Waits for a message, and calls `on_progress` at intervals while its parts arrive.
-    fn receive(&self, receiver: &mut Receiver, on_progress: &dyn Fn()) -> Result<Bytes, engenho_peer_link::Error> {
-        let mut since = None;
-        let mut on_part = || {
-            if since.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL {
-                since = Some(Instant::now());
-                on_progress();
-            }
-        };
-        receiver
-            .recv_with_progress(&mut on_part)
-            .inspect(|message| self.statistics.lock().received_bytes += message.len() as u64)
+    /// Sends the heartbeats of the volume's links, and closes the silent ones. Returns a time for the next call.
+    pub(super) fn keep_links_alive(&self, driver: &Driver) -> Option<Instant> {
+        let caller = self.incoming.lock().caller.clone();
+        let outgoing = driver.outgoing.values().filter_map(|link| link.sender.as_ref());
+        let senders = outgoing.chain(caller.as_ref().map(|caller| &caller.sender));
+        senders.filter_map(Sender::keep_alive).min()
     }
 
     /// Starts and ends diallers, so that they match the record.
@@ -143,6 +138,9 @@ impl Volume {
                 id: driver.next_id(),
                 node: node.clone(),
                 peer: peer.clone(),
+                backoff: REDIAL,
+                dialled_at: Instant::now(),
+                down_since: Instant::now(),
             };
             let link = Outgoing {
                 dialler: dialler.id,
@@ -151,7 +149,7 @@ impl Volume {
                 problem: None,
             };
             if self
-                .spawn("volume dialler", move |volume| volume.keep_linked(&dialler))
+                .spawn("volume dialler", move |volume| volume.keep_dialling(dialler))
                 .is_ok()
             {
                 driver.outgoing.insert(node.clone(), link);
@@ -159,28 +157,52 @@ impl Volume {
         }
     }
 
-    fn keep_linked(&self, dialler: &Dialler) {
-        let Dialler { node, peer, .. } = dialler;
-        let (mut backoff, mut down_since) = (REDIAL, Instant::now());
+    /// Dials until a link is up, and reads that while it is busy.
+    fn keep_dialling(self: &Arc<Self>, mut dialler: Dialler) {
         while dialler.link(&mut self.primary.lock()).is_some() {
-            let dialled = Instant::now();
-            let Err(error) = self.run_link(dialler);
-            self.drive(|driver| {
-                let Some(link) = dialler.link(driver) else { return };
-                if link.sender.take().is_some() && dialled.elapsed() >= OUTAGE_GRACE {
-                    (backoff, down_since) = (REDIAL, Instant::now());
-                }
-                if down_since.elapsed() >= OUTAGE_GRACE {
-                    let problem = format!("failed to reach the replica on {node} at {}: {error}", peer.address);
-                    self.publish(&mut link.problem, Some(problem));
-                }
-                driver.machine.disconnected(node);
-            });
-            std::thread::sleep(backoff.next_delay());
+            dialler.dialled_at = Instant::now();
+            match self.dial(&dialler) {
+                Ok(link) => return Reader::new(self, link, End::Primary(dialler)).run(),
+                Err(error) => self.note_outage(&mut dialler, &error),
+            }
+            std::thread::sleep(dialler.backoff.next_delay());
         }
     }
 
-    fn run_link(&self, dialler: &Dialler) -> Result<Infallible, DialError> {
+    /// Starts to replace a link that has ended. Never blocks.
+    pub(super) fn redial(self: &Arc<Self>, dialler: &Dialler, error: &DialError) {
+        let mut next = dialler.clone();
+        self.note_outage(&mut next, error);
+        let mut driver = self.primary.lock();
+        let Some(link) = dialler.link(&mut driver) else { return };
+        let started = self.spawn("volume dialler", move |volume| {
+            std::thread::sleep(next.backoff.next_delay());
+            volume.keep_dialling(next);
+        });
+        if started.is_err() {
+            // The timer starts another dialler.
+            self.publish(&mut link.problem, None);
+            driver.outgoing.remove(&dialler.node);
+        }
+    }
+
+    fn note_outage(&self, dialler: &mut Dialler, error: &DialError) {
+        self.drive(|driver| {
+            let Some(link) = dialler.link(driver) else { return };
+            if link.sender.take().is_some() && dialler.dialled_at.elapsed() >= OUTAGE_GRACE {
+                dialler.backoff = REDIAL;
+                dialler.down_since = Instant::now();
+            }
+            let Dialler { node, peer, .. } = &*dialler;
+            if dialler.down_since.elapsed() >= OUTAGE_GRACE {
+                let problem = format!("failed to reach the replica on {node} at {}: {error}", peer.address);
+                self.publish(&mut link.problem, Some(problem));
+            }
+            driver.machine.disconnected(node);
+        });
+    }
+
+    fn dial(&self, dialler: &Dialler) -> Result<Link, DialError> {
         let (Ok(address), Ok(key)) = (dialler.peer.address.parse(), dialler.peer.key.parse()) else {
             return Err(DialError::Unpublished);
         };
@@ -195,18 +217,16 @@ impl Volume {
                 outcome = Ok(());
             }
         });
-        outcome?;
-        let deliver = |response| {
-            self.drive(|driver| {
-                if dialler.link(driver).is_some() {
-                    driver.machine.receive(&dialler.node, response);
-                }
-            });
-        };
-        loop {
-            let message = self.receive(&mut link.receiver, &|| deliver(Response::PROGRESS))?;
-            deliver(Response::decode(&message)?);
-        }
+        outcome.map(|()| link)
+    }
+
+    /// Passes a replica's response to the primary, unless the record no longer asks for that link.
+    pub(super) fn deliver(&self, dialler: &Dialler, response: Response) {
+        self.drive(|driver| {
+            if dialler.link(driver).is_some() {
+                driver.machine.receive(&dialler.node, response);
+            }
+        });
     }
 
     /// Asks the primary to repair regions of the local replica from another one.
@@ -277,47 +297,27 @@ impl Volume {
         self.publish(&mut incoming.is_linked, is_linked);
     }
 
-    /// Passes the requests of an accepted link to the replica, until the link ends.
-    pub(crate) fn serve_link(self: &Arc<Self>, mut link: Link) {
+    /// Passes the requests of an accepted link to the replica. Returns when the link is idle, or has ended.
+    pub(crate) fn serve_link(self: &Arc<Self>, link: Link) {
         let Some(caller) = self.admit(&link) else {
             return hello::refuse(link);
         };
         // The caller keeps the volume from being suspended again.
         let is_running = self.keep_running().is_ok();
         hello::admit(&link);
-        let send_progress = || {
-            if caller.unanswered.load(Relaxed) == 0 {
-                self.send(&caller.sender, (Response::PROGRESS.encode(), Bytes::new()));
-            }
-        };
-        while is_running && self.inbox.await_room() {
-            *caller.unread_since.lock() = None;
-            let Ok(message) = self.receive(&mut link.receiver, &send_progress) else {
-                break;
-            };
-            let Ok(request) = Request::decode_shared(&message) else {
-                break;
-            };
-            *caller.unread_since.lock() = Some(Instant::now());
-            caller.unanswered.fetch_add(1, Relaxed);
-            self.inbox.push(
-                Job {
-                    caller: Some(caller.clone()),
-                    request,
-                },
-                message.len(),
-            );
-            // The replica's thread takes a burst as one batch, which needs only one sync of the bitmap.
-            if link.receiver.has_buffered() {
-                self.inbox.wake();
-            } else {
-                self.dispatch_jobs();
-            }
+        if is_running {
+            Reader::new(self, link, End::Replica(caller)).run();
+        } else {
+            self.forget_caller(&caller);
         }
+    }
+
+    /// Notes the end of a link from the primary.
+    pub(super) fn forget_caller(&self, caller: &Arc<Caller>) {
         let mut incoming = self.incoming.lock();
         if incoming
             .caller
-            .take_if(|current| Arc::ptr_eq(current, &caller))
+            .take_if(|current| Arc::ptr_eq(current, caller))
             .is_some()
         {
             incoming.grace_until = Instant::now() + OUTAGE_GRACE;

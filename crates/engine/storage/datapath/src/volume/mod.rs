@@ -8,6 +8,7 @@ mod inbox;
 mod lease;
 mod links;
 mod primary;
+pub(crate) mod reader;
 mod repair;
 mod replica;
 mod snapshot_copy;

@@ -15,7 +15,7 @@ use super::links::Outgoing;
 use crate::control::Device;
 use crate::host::{next_tick, random};
 
-/// The longest sleep of the timer, which also repeats the driver's own failed work.
+/// The longest sleep of the timer, which also sends the links' heartbeats and repeats the driver's own failed work.
 const TICK_MAX: Duration = Duration::from_secs(1);
 /// The wait for the local disk after which the device gets a new thread, so that it can go on without that disk.
 const BLOCKED_MAX: Duration = Duration::from_secs(1);
@@ -184,7 +184,8 @@ impl Volume {
         self.host.frontend.unblock(&self.name, BLOCKED_MAX);
         self.review_incoming();
         self.advance(|driver| {
-            driver.wake_at = next_tick(TICK_MAX);
+            let tick = next_tick(TICK_MAX);
+            driver.wake_at = self.keep_links_alive(driver).map_or(tick, |at| at.min(tick));
             self.review_outgoing(driver);
             self.review_size(driver);
             let is_copying = self.is_copying(driver) && !self.is_retired();

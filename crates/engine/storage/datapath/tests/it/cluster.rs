@@ -73,6 +73,15 @@ impl Node {
         block_on(self.client.ensure_running(&self.config)).unwrap()
     }
 
+    /// Returns the names of the data path's threads.
+    pub(crate) fn threads(&self) -> Vec<String> {
+        let tasks = fs::read_dir(format!("/proc/{}/task", self.info().pid))
+            .unwrap()
+            .flatten();
+        let names = tasks.filter_map(|task| fs::read_to_string(task.path().join("comm")).ok());
+        names.map(|name| name.trim().to_owned()).collect()
+    }
+
     /// Returns the pids of the keeper and the data path.
     pub(crate) fn pids(&self) -> [u32; 2] {
         let server = self.info().pid;

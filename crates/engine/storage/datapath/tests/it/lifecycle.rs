@@ -38,18 +38,60 @@ fn only_the_primary_of_a_volume_reaches_its_replica() {
     ask(&a, "shared").unwrap_err();
 }
 
+/// Returns a node's threads, without those that its volumes share.
+fn volume_threads(cluster: &Cluster, node: &str) -> Vec<String> {
+    let shared = [
+        "engenho",
+        "keeper",
+        "idle",
+        "spare",
+        "link listener",
+        "volume timer",
+        "volume lease",
+        "volume upkeep",
+        "volume control",
+    ];
+    let mut names = cluster.nodes[node].threads();
+    names.retain(|name| !shared.iter().any(|shared| name.starts_with(shared)));
+    names
+}
+
+#[test]
+fn idle_replicated_volume_has_no_thread_and_keeps_its_link() {
+    let Some(mut cluster) = Cluster::new(&["a", "b"]) else {
+        return;
+    };
+    let devices = ["v", "w"].map(|name| cluster.create(name, &["a", "b"]));
+    let has_no_thread = |cluster: &Cluster| ["a", "b"].iter().all(|node| volume_threads(cluster, node).is_empty());
+    let mut received_when_idle = None;
+    cluster.until("the answer to a ping, without a thread", |cluster| {
+        let received = cluster.status("v", "a").statistics.received_bytes;
+        received_when_idle = has_no_thread(cluster).then(|| received_when_idle.unwrap_or(received));
+        received_when_idle.is_some_and(|before| received > before)
+    });
+    write(&devices[1], 0, 1).unwrap();
+    assert_holds(&devices[1], 0, 1);
+    assert!(cluster.is_identical("w"));
+
+    // The planner does not run, because a new record would end the link too.
+    let await_hearing = |cluster: &Cluster, hears: bool| {
+        let report = || cluster.status("v", "b").report;
+        let is_reported = || report().is_some_and(|report| report.hears_primary == hears);
+        Wait::new("the report", HANG).block_until_true(is_reported).unwrap();
+    };
+    cluster.freeze("a");
+    await_hearing(&cluster, false);
+    cluster.start("a");
+    await_hearing(&cluster, true);
+}
+
 #[test]
 fn idle_volume_has_no_thread_and_serves_its_next_request() {
     let Some(mut cluster) = Cluster::new(&["a"]) else {
         return;
     };
     let devices = ["v", "w"].map(|name| cluster.create(name, &["a"]));
-    let tasks = format!("/proc/{}/task", cluster.nodes["a"].info().pid);
-    let has_no_thread = |_: &Cluster| {
-        let threads = std::fs::read_dir(&tasks).unwrap().flatten();
-        let mut names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
-        !names.any(|name| ["volume replica", "block device"].contains(&name.trim()))
-    };
+    let has_no_thread = |cluster: &Cluster| volume_threads(cluster, "a").is_empty();
     allow_layers(&cluster, "v");
     write(&devices[0], 0, 3).unwrap();
     cluster.wish("v").snapshots.insert("s".into());

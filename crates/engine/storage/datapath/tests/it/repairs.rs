@@ -111,15 +111,19 @@ fn every_reader_repairs_copies_that_each_have_another_bad_block() {
     assert_eq!(cluster.image("refused", "a"), None);
 }
 
-/// Returns whether a node has no thread and no open file for any volume.
+/// Returns whether a node has no thread, link or open file for any volume.
 fn is_suspended(cluster: &Cluster, node: &str) -> bool {
     let node = &cluster.nodes[node];
     let process = PathBuf::from(format!("/proc/{}", node.info().pid));
-    let entries = |name| fs::read_dir(process.join(name)).unwrap().flatten();
-    let mut files = entries("fd").filter_map(|entry| fs::read_link(entry.path()).ok());
-    let mut threads = entries("task").filter_map(|entry| fs::read_to_string(entry.path().join("comm")).ok());
-    let of_volume = ["volume replica", "volume dialler", "link writer"];
-    !files.any(|file| file.starts_with(&node.config.store)) && !threads.any(|name| of_volume.contains(&name.trim()))
+    let connections = fs::read_to_string(process.join("net/tcp")).unwrap();
+    let rows = connections.lines().map(|row| Vec::from_iter(row.split_whitespace()));
+    let established = rows.filter(|row| row[3] == "01");
+    let links = Vec::from_iter(established.map(|row| PathBuf::from(format!("socket:[{}]", row[9]))));
+    let descriptors = fs::read_dir(process.join("fd")).unwrap().flatten();
+    let mut files = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
+    let of_volume = ["volume replica", "volume dialler", "link reader", "link writer"];
+    !files.any(|file| file.starts_with(&node.config.store) || links.contains(&file))
+        && !node.threads().iter().any(|name| of_volume.contains(&name.as_str()))
 }
 
 #[test]

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_peer_link::{Config, Error, Identity, Link, Listener, PublicKey, connect};
+use foundation::Wait;
+use foundation::task::Thread;
 
 const LONG: Duration = Duration::from_secs(120);
 const SHORT: Duration = Duration::from_millis(50);
@@ -176,6 +178,78 @@ fn idle_link_sends_heartbeats_that_are_no_frames() {
         link.sender.send("first".into(), Bytes::new()).unwrap();
         assert_eq!(first.join().unwrap().unwrap(), "first");
     });
+}
+
+/// Returns a link whose far end is idle, and whose near end writes on demand.
+fn idle_link(fixture: &Fixture) -> [Link; 2] {
+    let [near, mut far] = fixture.dial(|config| config.silence_max = SHORT).unwrap();
+    assert_eq!(far.receiver.recv_unless_idle(&mut || ()).unwrap(), None);
+    near.sender
+        .write_on_demand(|writer| Thread::isolated("writer").spawn(|| writer.run()).map(drop));
+    [near, far]
+}
+
+#[test]
+fn idle_link_offers_one_short_frame_and_leaves_the_others_in_order() {
+    let fixture = Fixture::new(|_| ());
+    let long = Bytes::from(vec![7; 1 << 20]);
+    let short = Bytes::from("short");
+    for (frames, accepts, taken_count) in [
+        ([&short, &long], true, 1),
+        ([&long, &short], true, 0),
+        ([&short, &long], false, 0),
+    ] {
+        let [near, mut far] = idle_link(&fixture);
+        for frame in frames {
+            near.sender.send(frame.clone(), Bytes::new()).unwrap();
+        }
+        let mut taken = Vec::new();
+        let mut take = |frame: &Bytes| {
+            taken.extend(accepts.then(|| frame.clone()));
+            accepts
+        };
+        let is_busy = || !far.receiver.skim(&mut take).unwrap();
+        Wait::new("the frames", LONG).block_until_true(is_busy).unwrap();
+        assert_eq!(taken.len(), taken_count);
+        taken.extend((taken_count..2).map(|_| far.receiver.recv().unwrap()));
+        assert!(taken.iter().eq(frames));
+        assert_eq!(far.sender.keep_alive(), None);
+    }
+}
+
+#[test]
+fn idle_link_reports_its_end() {
+    let fixture = Fixture::new(|_| ());
+    let [near, mut far] = idle_link(&fixture);
+    assert!(far.sender.keep_alive().is_some());
+    drop(near);
+    let has_ended = || far.receiver.skim(&mut |_| false).is_err();
+    Wait::new("the end", LONG).block_until_true(has_ended).unwrap();
+}
+
+#[test]
+fn failed_start_of_the_writer_is_repeated() {
+    let fixture = Fixture::new(|_| ());
+    let [near, mut far] = fixture.dial(|config| config.silence_max = SHORT).unwrap();
+    let (starts, started) = mpsc::channel();
+    near.sender.write_on_demand(move |writer| {
+        starts.send(writer).unwrap();
+        Err(std::io::ErrorKind::WouldBlock.into())
+    });
+    let long = Bytes::from(vec![7; 64 << 10]);
+    // The first writer ends once it has had no work for a while.
+    let wait = Wait::new("a start", LONG).every(SHORT);
+    let needs_writer = || {
+        near.sender.send(long.clone(), Bytes::new()).unwrap();
+        let has_failed = started.try_recv().is_ok();
+        assert!(has_failed || far.receiver.recv().unwrap() == long);
+        has_failed
+    };
+    wait.block_until_true(needs_writer).unwrap();
+    near.sender.keep_alive();
+    let writer = started.try_recv().unwrap();
+    Thread::isolated("writer").spawn(|| writer.run()).unwrap();
+    assert_eq!(far.receiver.recv().unwrap(), long);
 }
 
 #[test]
