@@ -20,6 +20,7 @@ mod state;
 mod writer;
 
 pub use engenho_admin::api::PointSummary as Summary;
+pub use engenho_restic::generated_passphrase;
 
 pub use self::catalog::{Catalog, summary_of};
 pub use self::destination::Destination;

@@ -45,7 +45,7 @@ pub(crate) fn generate() -> Document {
     let mut bytes = [0; 32];
     OsEntropy.fill(&mut bytes);
     Document {
-        text: revoada_core::Hash32(bytes).to_string(),
+        text: engenho_points::generated_passphrase(bytes),
         includes: Vec::new(),
     }
 }

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustic_core::repofile::MasterKey;
 use rustic_core::{ConfigOptions, Credentials, FileType, KeyOptions};
 
 use crate::backend::Backend;
 use crate::error::{Error, Result};
+use crate::key_file;
 use crate::storage::{CONFIG, Storage, file_name, hash};
 
 /// Holds [`VERSION`], the key file as one line of JSON, and the configuration.
@@ -79,12 +81,14 @@ fn propose(storage: &Arc<dyn Storage>, passphrase: &str) -> Result<Bytes> {
     config.set_datapack_growfactor = Some(0);
     config.set_treepack_growfactor = Some(0);
     let backend = Backend::new(storage, None);
+    let key = MasterKey::new();
+    let credentials = Credentials::Masterkey(key.clone());
     let created = backend
         .repository()?
-        .init(&Credentials::password(passphrase), &KeyOptions::default(), &config);
+        .init(&credentials, &KeyOptions::default(), &config);
     backend.outcome(created.map(drop).map_err(Error::from))?;
     let mut proposal = VERSION.to_vec();
-    proposal.extend_from_slice(&backend.withheld(FileType::Key)?);
+    proposal.extend_from_slice(&key_file::encode(&key, passphrase)?);
     proposal.push(b'\n');
     proposal.extend_from_slice(&backend.withheld(FileType::Config)?);
     Ok(proposal.into())
