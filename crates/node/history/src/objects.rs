@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engenho_apimachinery::storage_key;
+use engenho_apimachinery::token_secret;
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::storage::{Storage, parse_stored};
 use engenho_apiserver::{Identity, Status};
@@ -28,7 +29,6 @@ use crate::segment::{Mark, Op, Owner, Row};
 const PAGE_KEYS: usize = 10_000;
 /// Size at which a page ends.
 const PAGE_BYTES: usize = 4 << 20;
-const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
 
 /// A revision, and the time that stands for it.
 type Moment = (u64, u64);
@@ -440,7 +440,8 @@ impl State {
             };
             let (resource, object) = (Stored::of(&segments), parse_stored(&json)?);
             // The token may be that of a ServiceAccount whose rights exceed the tenant's.
-            if churn::is_secret(&segments) && object["type"] == TOKEN_SECRET && floors.get(&resource) != Some(&0) {
+            if churn::is_secret(&segments) && object["type"] == token_secret::TYPE && floors.get(&resource) != Some(&0)
+            {
                 lacks_token = true;
                 continue;
             }

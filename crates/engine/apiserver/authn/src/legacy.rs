@@ -1,6 +1,7 @@
 //! Legacy service account tokens, stored in Secrets of type `kubernetes.io/service-account-token`. They do not expire,
 //! and are valid as long as the Secret contains them.
 
+use engenho_apimachinery::token_secret::INVALID_SINCE;
 use engenho_authz::authn::{service_account_of, service_account_user};
 use engenho_authz::service_account_identity;
 use serde_json::{Map, Value, json};
@@ -12,18 +13,8 @@ use crate::verdict::{Accepted, Rejected};
 
 /// The `iss` claim of legacy tokens.
 pub const ISSUER: &str = "kubernetes/serviceaccount";
-/// Type of service account token Secrets.
-pub const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
-/// Annotation with the service account's name.
-pub const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
-/// Annotation with the service account's UID.
-pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// Key of the token in the Secret's `data`.
 pub const TOKEN_KEY: &str = "token";
-/// Label with the date on which the token was last used.
-pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-/// Label with the date since which the token is rejected.
-pub const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
 const CLAIM_NAMESPACE: &str = "kubernetes.io/serviceaccount/namespace";
 const CLAIM_SECRET: &str = "kubernetes.io/serviceaccount/secret.name";

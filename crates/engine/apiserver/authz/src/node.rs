@@ -5,6 +5,7 @@
 
 use std::sync::OnceLock;
 
+use engenho_apimachinery::nodes::LEASE_NAMESPACE;
 use engenho_apimachinery::quote::go_quoted;
 use engenho_apimachinery::selector::FieldSelector;
 use engenho_catalog::boot;
@@ -20,8 +21,6 @@ use crate::rule::PolicyRule;
 const USER_PREFIX: &str = "system:node:";
 /// The group of all nodes.
 const GROUP: &str = "system:nodes";
-/// Namespace of node leases.
-const LEASES: &str = "kube-node-lease";
 
 /// Returns true if the object of the given kind, namespace and name has a path to the requesting node.
 pub(crate) type Related<'a> = &'a dyn Fn(Vertex, &str, &str) -> bool;
@@ -178,8 +177,10 @@ fn lease(node: &str, attributes: &Attributes) -> Decision {
     if !is_object_verb(&attributes.verb) {
         return no("can only get, create, update, patch, or delete a node lease");
     }
-    if attributes.namespace != LEASES {
-        return no(format!("can only access leases in the \"{LEASES}\" system namespace"));
+    if attributes.namespace != LEASE_NAMESPACE {
+        return no(format!(
+            "can only access leases in the \"{LEASE_NAMESPACE}\" system namespace"
+        ));
     }
     // The name is not known on create. The NodeRestriction admission plugin checks it.
     if attributes.verb != "create" && attributes.name != node {

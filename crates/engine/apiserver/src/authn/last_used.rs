@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use engenho_authn::{Objects as _, legacy};
+use engenho_apimachinery::token_secret::LAST_USED;
+use engenho_authn::Objects as _;
 use http::{Method, Request, header};
 use serde_json::{Value, json};
 
@@ -31,7 +32,7 @@ fn day(unix_ms: u64) -> String {
 /// Returns the new value of the label; `None` if the label is up to date.
 fn due(secret: &Value, now_ms: u64) -> Option<String> {
     let (today, tomorrow) = (day(now_ms), day(now_ms.saturating_add(DAY_MS)));
-    let current = secret["metadata"]["labels"][legacy::LAST_USED].as_str();
+    let current = secret["metadata"]["labels"][LAST_USED].as_str();
     // Another member's clock may be a day ahead.
     (current != Some(&today) && current != Some(&tomorrow)).then_some(today)
 }
@@ -45,7 +46,7 @@ pub(super) async fn record(server: &Arc<ServerState>, namespace: &str, name: &st
         return;
     };
     let patch = json!({
-        "metadata": {"uid": secret["metadata"]["uid"], "labels": {legacy::LAST_USED: today}},
+        "metadata": {"uid": secret["metadata"]["uid"], "labels": {LAST_USED: today}},
     });
     let request = Request::builder()
         .method(Method::PATCH)
@@ -68,7 +69,7 @@ mod tests {
     #[test]
     fn last_used_label_is_updated_once_a_day() {
         let at = 1_700_000_000_000; // 2023-11-14
-        let secret = |day: &str| json!({"metadata": {"labels": {legacy::LAST_USED: day}}});
+        let secret = |day: &str| json!({"metadata": {"labels": {LAST_USED: day}}});
         assert_eq!(due(&json!({}), at).as_deref(), Some("2023-11-14"));
         assert_eq!(due(&secret("2023-11-13"), at).as_deref(), Some("2023-11-14"));
         assert_eq!(due(&secret("2023-11-14"), at), None);

@@ -1,9 +1,8 @@
 //! Emulation of etcd's limit on the size of a write, so that tests on envtest meet the errors of other clusters.
 
-use http::header;
-
 use crate::base::object::Encoded;
 use crate::context::Context;
+use crate::protocol::negotiate;
 use crate::protocol::status::Status;
 use crate::storage::parse_stored;
 
@@ -40,11 +39,5 @@ fn protobuf_bytes(context: &Context, encoded: &Encoded) -> Option<usize> {
 
 /// Returns whether a refused write is repeated without managedFields. Server-side apply cannot do without them.
 pub(super) fn may_drop_managed_fields(context: &Context) -> bool {
-    let media_type = context.headers.get(header::CONTENT_TYPE);
-    !media_type.is_some_and(|value| {
-        value
-            .as_bytes()
-            .to_ascii_lowercase()
-            .starts_with(b"application/apply-patch")
-    })
+    !negotiate::content_type(&context.headers).starts_with("application/apply-patch")
 }

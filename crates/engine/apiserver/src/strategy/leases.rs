@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::nodes::LEASE_NAMESPACE;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -17,8 +18,6 @@ use crate::context::heartbeat::Heartbeat;
 use crate::protocol::status::Status;
 use crate::storage::parse_stored;
 
-/// Namespace of node Leases.
-pub(crate) const NAMESPACE: &str = "kube-node-lease";
 /// Namespace, component name and duration of API server identity Leases.
 const SYSTEM: &str = "kube-system";
 const COMPONENT: &str = "kube-apiserver";
@@ -45,7 +44,7 @@ impl Hooks for Leases {
 pub(crate) fn are_requested(context: &Context) -> bool {
     context.resource.group == "coordination.k8s.io"
         && context.resource.plural == "leases"
-        && ["", NAMESPACE, SYSTEM].contains(&context.info.namespace.as_str())
+        && ["", LEASE_NAMESPACE, SYSTEM].contains(&context.info.namespace.as_str())
 }
 
 /// Returns the current heartbeats and the store revision, and records them for watches that resume later.
@@ -157,7 +156,7 @@ fn lease(beat: &Heartbeat, api_version: &str, revision: u64) -> Value {
         "apiVersion": api_version,
         "metadata": {
             "name": beat.node,
-            "namespace": NAMESPACE,
+            "namespace": LEASE_NAMESPACE,
             "uid": uid(&beat.node),
             "resourceVersion": revision.to_string(),
             "creationTimestamp": times::seconds(beat.acquire_unix_ms),

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_apimachinery::storage_key;
+use engenho_apimachinery::token_secret;
 use engenho_features::KubernetesVersion;
 use engenho_podsecurity::LevelVersion;
 use serde_json::Value;
 
-use super::plan::{self, Limits, Reach, TOKEN_TYPE};
+use super::plan::{self, Limits, Reach};
 use super::uses::{Claim, Uses};
 use crate::base::object;
 use crate::context::ServerState;
@@ -186,7 +187,7 @@ impl<'a> Inventory<'a> {
 
 /// Decodes a Secret if it may hold a ServiceAccount's token.
 pub(crate) fn decode_token(json: &[u8]) -> Result<Option<Value>, Status> {
-    let found = memchr::memmem::find(json, TOKEN_TYPE.as_bytes());
+    let found = memchr::memmem::find(json, token_secret::TYPE.as_bytes());
     found.map(|_| parse_stored(json)).transpose()
 }
 

@@ -1,6 +1,7 @@
 //! The ways in which an object leads out of its namespace, and the refusals that name their grants.
 
 use engenho_apimachinery::json::{fields, items, text};
+use engenho_apimachinery::token_secret;
 use engenho_authz::{Identity, Policy};
 use engenho_features::KubernetesVersion;
 use engenho_podsecurity::{Config, Level, LevelVersion, evaluate};
@@ -170,12 +171,9 @@ pub(crate) fn account_of(pod: &Value) -> &str {
     names.into_iter().find(|name| !name.is_empty()).unwrap_or("default")
 }
 
-/// The type of a Secret that holds a ServiceAccount's token.
-pub(crate) const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
-
 /// Returns the ServiceAccount whose token the token controller puts into this Secret.
 pub(crate) fn token_account(secret: &Value) -> Option<&str> {
-    object::annotation(secret, "kubernetes.io/service-account.name").filter(|_| secret["type"] == TOKEN_TYPE)
+    object::annotation(secret, token_secret::ACCOUNT_NAME).filter(|_| secret["type"] == token_secret::TYPE)
 }
 
 /// Returns whether two pods or pod templates run the same. Annotations count, because a backup hook is one.

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use engenho_apimachinery::json::{entries, flag, items, text, texts};
 use engenho_apimachinery::secret_references;
 use engenho_apimachinery::storage_key;
+use engenho_apimachinery::token_secret;
 use engenho_apiserver::object;
 use serde_json::{Value, json};
 
@@ -53,7 +54,7 @@ impl<'a> Reference<'a> {
         match self.key {
             "" => &source["data"],
             // The Job's Secret would give a tenant the token of any ServiceAccount.
-            "token" if source["type"] == "kubernetes.io/service-account-token" => &Value::Null,
+            "token" if source["type"] == token_secret::TYPE => &Value::Null,
             key => &source["data"][key],
         }
     }

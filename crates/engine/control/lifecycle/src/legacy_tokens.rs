@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use engenho_apimachinery::json::{items, text};
 use engenho_apimachinery::storage_key;
+use engenho_apimachinery::token_secret::{self, ACCOUNT_NAME, ACCOUNT_UID, INVALID_SINCE, LAST_USED};
 use engenho_controller_runtime::{
     ControlError, ControllerContext, Delete, Key, Reconciler, Requeue, TypedClient, Watches, times,
 };
@@ -16,11 +17,6 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
-const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
-const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
-const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// The ConfigMap in kube-system with the date since which the API server maintains [`LAST_USED`].
 const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -63,7 +59,7 @@ fn mentions(value: &Value, name: &str) -> bool {
 }
 
 fn is_token(secret: &Secret) -> bool {
-    secret.type_.as_deref() == Some(SECRET_TYPE) && secret.metadata.deletion_timestamp.is_none()
+    secret.type_.as_deref() == Some(token_secret::TYPE) && secret.metadata.deletion_timestamp.is_none()
 }
 
 /// The legacy service account token cleaner. It checks each token once a day.

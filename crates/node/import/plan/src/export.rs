@@ -1,6 +1,7 @@
 //! The rules of an export: manifests that upstream's API server accepts as new objects.
 
 use engenho_apimachinery::json::{at, fields, is_empty, text};
+use engenho_apimachinery::token_secret;
 use engenho_catalog::Catalog;
 use serde_json::Value;
 
@@ -226,7 +227,7 @@ impl Export {
             LAST_APPLIED,
             BUNDLED,
             "engenho.io/import-pending",
-            generated::ACCOUNT_UID,
+            token_secret::ACCOUNT_UID,
             "deployment.kubernetes.io/revision deprecated.daemonset.template.generation",
             "engenho.io/first-storage-class storage.engenho.io/initial-classes engenho.io/imported",
         ] {

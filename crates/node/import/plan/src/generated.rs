@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use engenho_apimachinery::json::{items, text};
+use engenho_apimachinery::token_secret::{self, ACCOUNT_NAME, ACCOUNT_UID};
 use engenho_catalog::{Catalog, boot};
 use serde_json::Value;
 
@@ -13,8 +14,6 @@ use crate::survey::Survey;
 pub(crate) const SERVICES: &str = "default/kubernetes kube-system/kube-dns";
 const CONFIG_MAPS: &str = "*/kube-root-ca.crt kube-public/cluster-info kube-system/extension-apiserver-authentication \
     kube-system/kube-apiserver-legacy-service-account-token-tracking kube-system/engenho-import-baseline";
-const TOKEN: &str = "kubernetes.io/service-account-token";
-pub(crate) const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
 pub(crate) const BOOTSTRAP: Reason = reason("bootstrap", "every cluster has its own");
 pub(crate) const DERIVED: Reason = reason("derived", "its controller creates it again");
@@ -112,12 +111,8 @@ pub(crate) fn skip(survey: &Survey, bootstrap: &Bootstrap, edit: &mut Edit<'_>) 
             );
             true
         }
-        ("", "Secret") if object["type"] == TOKEN => {
-            let account = format!(
-                "{}/{}",
-                namespace(object),
-                annotation(object, "kubernetes.io/service-account.name")
-            );
+        ("", "Secret") if object["type"] == token_secret::TYPE => {
+            let account = format!("{}/{}", namespace(object), annotation(object, ACCOUNT_NAME));
             survey.replaced.contains(annotation(object, ACCOUNT_UID))
                 || bootstrap.0.contains_key(&("ServiceAccount".to_owned(), account))
         }
@@ -138,7 +133,7 @@ pub(crate) fn skip(survey: &Survey, bootstrap: &Bootstrap, edit: &mut Edit<'_>) 
 
 /// Removes the values of a token Secret that only the old cluster accepts.
 pub(crate) fn clear_token(edit: &mut Edit<'_>) {
-    if edit.object["type"] == TOKEN && edit.remove("data", "token ca.crt", NEW_TOKEN) {
+    if edit.object["type"] == token_secret::TYPE && edit.remove("data", "token ca.crt", NEW_TOKEN) {
         edit.warn(
             "new-token",
             "ServiceAccount tokens of the old cluster are not valid in the new one",

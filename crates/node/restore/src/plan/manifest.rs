@@ -1,6 +1,7 @@
 //! The form in which an earlier object is written, and its difference from the present one.
 
 use engenho_apimachinery::json::{at, ensure_object, fields, is_empty, items, items_mut, set, text, texts};
+use engenho_apimachinery::token_secret;
 use engenho_import_plan::{RestoreRules, SUSPENDED_BY_RESTORE};
 use serde_json::Value;
 
@@ -22,7 +23,7 @@ const SERVER_METADATA: [&str; 8] = [
 const OWN_ANNOTATIONS: [&str; 8] = [
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
-    "kubernetes.io/service-account.uid",
+    token_secret::ACCOUNT_UID,
     SUSPENDED_BY_RESTORE,
     service::PREFERRED_ADDRESSES,
     journal::OF_NAMESPACE,
@@ -43,7 +44,7 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
 }
 
 pub(crate) fn is_token(object: &Value) -> bool {
-    object["type"] == "kubernetes.io/service-account-token"
+    object["type"] == token_secret::TYPE
 }
 
 pub(crate) fn owners(object: &Value) -> &[Value] {

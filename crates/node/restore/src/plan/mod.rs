@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::token_secret;
 use engenho_import_plan::RestoreRules;
 use foundation::ordered::Order;
 use serde_json::Value;
@@ -181,9 +182,7 @@ fn is_removable(kind: &Kind, object: &Value, time_ms: u64) -> bool {
 fn account<'a>(kind: &Kind, object: &'a Value) -> Option<&'a str> {
     match kind.group_kind() {
         ("", "ServiceAccount") => Some(name(object)),
-        ("", "Secret") if is_token(object) => {
-            object["metadata"]["annotations"]["kubernetes.io/service-account.name"].as_str()
-        }
+        ("", "Secret") if is_token(object) => object["metadata"]["annotations"][token_secret::ACCOUNT_NAME].as_str(),
         _ => None,
     }
 }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::convert::Infallible;
 
+use engenho_apimachinery::token_secret;
 use serde_json::json;
 
 use super::*;
@@ -215,7 +216,7 @@ fn legacy_token_is_valid_while_its_secret_contains_it() {
     objects.change("serviceaccounts/bot", |a| a["secrets"] = json!([{"name": "s"}]));
     assert_eq!(now().expect("accepted").warnings.len(), 1);
     objects.change("secrets/s", |s| {
-        s["metadata"]["labels"] = json!({legacy::INVALID_SINCE: "2023-01-01"})
+        s["metadata"]["labels"] = json!({token_secret::INVALID_SINCE: "2023-01-01"})
     });
     assert!(text(now()).starts_with("the token in secret ns/s for service account ns/bot has been marked invalid"));
     assert!(matches!(now(), Err(Rejected::Invalid { used_secret, .. }) if used_secret == accepted.used_secret));

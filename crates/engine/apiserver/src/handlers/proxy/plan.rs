@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use engenho_apimachinery::json::{int, items, text};
+use engenho_apimachinery::nodes::FAKE_LABEL;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 
@@ -12,8 +13,6 @@ use crate::protocol::status::Status;
 
 /// Default kubelet port.
 const KUBELET_PORT: u16 = 10_250;
-/// Label of simulated nodes.
-const FAKE_LABEL: &str = "engenho.io/fake";
 /// Node address types, in order of preference.
 const NODE_ADDRESSES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
 /// Characters that are percent-encoded in a path.

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use engenho_apimachinery::json::{entries, flag, given, same, text};
+use engenho_apimachinery::token_secret::{self, ACCOUNT_NAME};
 use engenho_features::Features;
 use serde_json::Value;
 
@@ -13,7 +14,6 @@ use crate::{FieldError, Path};
 
 const BYTES_MAX: usize = 1024 * 1024;
 const IMMUTABLE: &str = "field is immutable when `immutable` is set";
-const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
 const UNPADDED: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
@@ -103,7 +103,7 @@ fn of_type(secret: &Value, path: &Path, errors: &mut Errors) {
     let data = &secret["data"];
     let has = |key: &str| data.get(key).is_some();
     match text(&secret["type"]) {
-        "kubernetes.io/service-account-token" if text(&secret["metadata"]["annotations"][ACCOUNT_NAME]).is_empty() => {
+        token_secret::TYPE if text(&secret["metadata"]["annotations"][ACCOUNT_NAME]).is_empty() => {
             let metadata = Path::Root.child("metadata");
             errors.required(metadata.child("annotations").key(ACCOUNT_NAME), "");
         }

@@ -14,9 +14,6 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use self::plan::Step;
 
-/// The label of fake Nodes.
-pub(super) const LABEL: &str = "engenho.io/fake";
-
 /// Configuration of fake nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FakeNodes {

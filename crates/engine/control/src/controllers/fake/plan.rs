@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use engenho_apimachinery::nodes::FAKE_LABEL;
 use engenho_controller_runtime::times;
 use engenho_features::{Features, declared};
 use k8s_openapi::api::core::v1::{
@@ -70,7 +71,7 @@ pub(super) fn node(number: u32, features: Features, now_unix_ms: u64) -> Node {
             "topology.kubernetes.io/zone",
             ["zone-a", "zone-b", "zone-c"][(number % 3) as usize],
         ),
-        (super::LABEL, "true"),
+        (FAKE_LABEL, "true"),
     ];
     let condition = |kind: &str, status: &str, reason: &str| NodeCondition {
         type_: kind.to_owned(),

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::nodes::{FAKE_LABEL, LEASE_NAMESPACE};
 use engenho_controller_runtime::{
     ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches, times,
 };
@@ -15,9 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{metadata, taints};
-use crate::controllers::fake;
 
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Time without a heartbeat after which a Node's state is unknown (upstream's default).
 const SILENCE_MAX: Duration = Duration::from_secs(50);
 
@@ -52,8 +51,7 @@ impl ExternalNodes {
             _ => Instant::now(),
         };
         heard.insert(key.clone(), (beat, since));
-        (ready.status != "Unknown" && !has_label(node, fake::LABEL))
-            .then(|| SILENCE_MAX.saturating_sub(since.elapsed()))
+        (ready.status != "Unknown" && !has_label(node, FAKE_LABEL)).then(|| SILENCE_MAX.saturating_sub(since.elapsed()))
     }
 
     /// Patches the Node unless it has changed. A conflicting write requeues it.

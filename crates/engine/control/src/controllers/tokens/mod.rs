@@ -223,14 +223,15 @@ impl Reconciler for Tokens {
 
 #[cfg(test)]
 mod tests {
+    use engenho_apimachinery::token_secret;
     use serde_json::{Value, json};
 
     use super::*;
 
     fn secret() -> Value {
         json!({
-            "type": legacy::SECRET_TYPE,
-            "metadata": {"name": "s", "namespace": "n", "annotations": {legacy::ACCOUNT_NAME: "bot"}},
+            "type": token_secret::TYPE,
+            "metadata": {"name": "s", "namespace": "n", "annotations": {token_secret::ACCOUNT_NAME: "bot"}},
         })
     }
 
@@ -249,7 +250,7 @@ mod tests {
         let filled = plan::fill(&secret, Some(&account), "PEM", Some("TOKEN"));
         let data = json!({"ca.crt": "UEVN", "namespace": "bg==", "token": "VE9LRU4="});
         assert_eq!(filled["data"], data);
-        assert_eq!(filled["metadata"]["annotations"][legacy::ACCOUNT_UID], "u1");
+        assert_eq!(filled["metadata"]["annotations"][token_secret::ACCOUNT_UID], "u1");
         assert_eq!(plan::next(&filled, Some(&account), "PEM"), Step::Keep);
         assert_eq!(
             plan::next(&filled, Some(&account), "NEW"),

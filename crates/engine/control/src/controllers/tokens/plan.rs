@@ -1,5 +1,6 @@
 //! Desired state of a ServiceAccount token Secret.
 
+use engenho_apimachinery::token_secret::{self, ACCOUNT_NAME, ACCOUNT_UID};
 use engenho_authn::{data, legacy};
 use serde_json::{Value, json};
 
@@ -16,15 +17,15 @@ const NAMESPACE: &str = "namespace";
 
 /// Returns the ServiceAccount name of a token Secret, or `None` for any other Secret.
 pub(super) fn account(secret: &Value) -> Option<&str> {
-    let name = secret["metadata"]["annotations"][legacy::ACCOUNT_NAME].as_str()?;
+    let name = secret["metadata"]["annotations"][ACCOUNT_NAME].as_str()?;
     // A name with a slash is invalid, and would form the storage key of another object.
     let is_name = !name.is_empty() && !name.contains('/');
-    (secret["type"] == legacy::SECRET_TYPE && is_name).then_some(name)
+    (secret["type"] == token_secret::TYPE && is_name).then_some(name)
 }
 
 /// Returns the next action for a token Secret. `account` is its ServiceAccount, if that exists.
 pub(super) fn next(secret: &Value, account: Option<&Value>, root_ca_pem: &str) -> Step {
-    let wanted = secret["metadata"]["annotations"][legacy::ACCOUNT_UID]
+    let wanted = secret["metadata"]["annotations"][ACCOUNT_UID]
         .as_str()
         .unwrap_or_default();
     let account = account.filter(|account| wanted.is_empty() || account["metadata"]["uid"] == wanted);
@@ -60,8 +61,8 @@ pub(super) fn fill(secret: &Value, account: Option<&Value>, root_ca_pem: &str, t
         put(legacy::TOKEN_KEY, token);
     }
     if let Some(account) = account {
-        filled["metadata"]["annotations"][legacy::ACCOUNT_NAME] = account["metadata"]["name"].clone();
-        filled["metadata"]["annotations"][legacy::ACCOUNT_UID] = account["metadata"]["uid"].clone();
+        filled["metadata"]["annotations"][ACCOUNT_NAME] = account["metadata"]["name"].clone();
+        filled["metadata"]["annotations"][ACCOUNT_UID] = account["metadata"]["uid"].clone();
     }
     filled
 }

@@ -1,5 +1,6 @@
 //! The choice of the members that back up claims and check repositories, by the schedule in the settings. It does no I/O.
 
+use engenho_apimachinery::nodes::FAKE_LABEL;
 use engenho_volume_api::backups::{NODE_ANNOTATION, VolumeBackup};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
@@ -10,7 +11,6 @@ use crate::orders::{Chore, Order, Receipt};
 /// The annotation of a member without a container runtime, and the label of a simulated Node. Both kinds of Node are
 /// Ready, but have no backup service.
 const NO_RUNTIME: &str = "engenho.io/no-runtime";
-const FAKE: &str = "engenho.io/fake";
 
 /// A check that is still due is repeated this often in a period.
 const CHECK_ATTEMPTS: u64 = 24;
@@ -31,7 +31,7 @@ impl Peer {
     pub(crate) fn of(node: &Node) -> Self {
         let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let records = node.annotations().get(NODE_ANNOTATION);
-        let has_service = !node.annotations().contains_key(NO_RUNTIME) && !node.labels().contains_key(FAKE);
+        let has_service = !node.annotations().contains_key(NO_RUNTIME) && !node.labels().contains_key(FAKE_LABEL);
         Self {
             name: node.name_any(),
             is_ready: has_service && conditions.any(|one| one.type_ == "Ready" && one.status == "True"),
@@ -161,7 +161,7 @@ mod tests {
         assert!(!is_ready(
             serde_json::json!({"annotations": {NO_RUNTIME: "no runtime"}})
         ));
-        assert!(!is_ready(serde_json::json!({"labels": {FAKE: "true"}})));
+        assert!(!is_ready(serde_json::json!({"labels": {FAKE_LABEL: "true"}})));
     }
 
     #[test]
