@@ -58,7 +58,10 @@ grep attic /etc/engenho/config.toml
 eventually visit 3
 echo "ok: the tarball's binary takes the data over"
 kubectl delete statefulset/counter pvc/data-counter-0
+eventually engenho volume erase default/data-counter-0 --yes
 eventually rmdir /var/lib/engenho/volumes
 engenho uninstall --data --yes
+rm -r /var/lib/engenho/{images,snapshot.passphrase}
+rmdir /var/lib/engenho
 traces | has_no .
-echo "ok: uninstall leaves nothing"
+echo "ok: uninstall leaves only the imported image and the snapshots' passphrase"
