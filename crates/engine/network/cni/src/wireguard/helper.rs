@@ -31,8 +31,8 @@ const HELPER: Helper = Helper {
 const TICK: Duration = Duration::from_millis(250);
 /// Time that the daemon waits for a response.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
-/// Time that the helper waits for the daemon. No packets are forwarded meanwhile.
-const CLIENT_DEADLINE: Duration = Duration::from_secs(2);
+/// Time for the daemon to read a response that exceeds the socket's buffer. No packets are forwarded meanwhile.
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(2);
 /// Number of times that the daemon asks a helper to stop, and the pause between them.
 const STOP_ATTEMPTS: u32 = 50;
 const STOP_PAUSE: Duration = Duration::from_millis(100);
@@ -80,7 +80,7 @@ impl HelperClient {
     /// binary. An outdated helper's peers are returned too, because only it has the endpoints of members behind NAT.
     pub(crate) async fn read(&self) -> Result<(Device, Vec<ObservedPeer>), Error> {
         let mut answer = self.ask(&Request::Read).await;
-        // A live helper also hangs up on a daemon that was too slow with its request.
+        // A live helper can hang up too, as that of 0.4.0 does on a daemon that is slow with its request.
         if answer.as_ref().is_err_and(|error| !helper::is_absent(error)) {
             Watchdog::new(HELPER, &self.socket)
                 .kill_if_hung()
@@ -166,26 +166,37 @@ pub fn wireguard_main() -> ExitCode {
 /// The listener has failed, or the TUN device was deleted.
 pub fn serve_wireguard(listener: &UnixListener) -> io::Result<()> {
     let (mut device, mut ticked_at) = (None::<Userspace>, Instant::now());
+    let mut pending = None::<Client>;
     loop {
-        if let Some(device) = &mut device {
-            let [tun, udp] = device.files();
-            let [has_packets, has_datagrams, has_client] = os::readable([tun, udp, listener.as_fd()], TICK)?;
-            if ticked_at.elapsed() >= TICK {
-                ticked_at = Instant::now();
-                device.run_timers();
+        let new = listener.as_fd();
+        let current = pending.as_ref().map_or(new, |client| client.stream.as_fd());
+        let has_new_client = match &mut device {
+            Some(device) => {
+                let [tun, udp] = device.files();
+                let [has_packets, has_datagrams, has_new_client, _] = os::readable([tun, udp, new, current], TICK)?;
+                if ticked_at.elapsed() >= TICK {
+                    ticked_at = Instant::now();
+                    device.run_timers();
+                }
+                if has_datagrams {
+                    device.decrypt();
+                }
+                if has_packets {
+                    device.encrypt()?;
+                }
+                has_new_client
             }
-            if has_datagrams {
-                device.decrypt();
+            None => os::readable([new, current], TICK)?[0],
+        };
+        let request = pending.as_mut().and_then(Client::read_request);
+        let Some((request, client)) = request.and_then(|request| Some((request, pending.take()?))) else {
+            // The daemon makes one call at a time, so it has given up on an unfinished one.
+            if has_new_client {
+                pending = Some(Client::accept(listener)?);
             }
-            if has_packets {
-                device.encrypt()?;
-            }
-            if !has_client {
-                continue;
-            }
-        }
-        let (mut client, _) = listener.accept()?;
-        let state = match read_request(&client) {
+            continue;
+        };
+        let state = match request {
             Ok(Request::Read) => Ok(device.as_ref().map(Userspace::state).unwrap_or_default()),
             Ok(Request::Write {
                 private_key,
@@ -204,16 +215,38 @@ pub fn serve_wireguard(listener: &UnixListener) -> io::Result<()> {
             device: state.map_err(|error| error.to_string()),
         };
         // A client that has disconnected will retry.
-        let _ = client.write_all(&serde_json::to_vec(&response)?);
+        let _ = client.respond(&serde_json::to_vec(&response)?);
     }
 }
 
-fn read_request(client: &UnixStream) -> io::Result<Request> {
-    client.set_read_timeout(Some(CLIENT_DEADLINE))?;
-    client.set_write_timeout(Some(CLIENT_DEADLINE))?;
-    let mut request = Vec::new();
-    client.take(MESSAGE_BYTES_MAX).read_to_end(&mut request)?;
-    Ok(serde_json::from_slice(&request)?)
+/// A call of the daemon. Its request is read as it arrives, because a busy daemon must not hold up the packets.
+struct Client {
+    stream: UnixStream,
+    request: Vec<u8>,
+}
+
+impl Client {
+    fn accept(listener: &UnixListener) -> io::Result<Self> {
+        let (stream, _) = listener.accept()?;
+        stream.set_nonblocking(true)?;
+        let request = Vec::new();
+        Ok(Self { stream, request })
+    }
+
+    /// Returns `None` while the request is unfinished.
+    fn read_request(&mut self) -> Option<io::Result<Request>> {
+        let room = MESSAGE_BYTES_MAX - self.request.len() as u64;
+        match (&self.stream).take(room).read_to_end(&mut self.request) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+            read => Some(read.and_then(|_| Ok(serde_json::from_slice(&self.request)?))),
+        }
+    }
+
+    fn respond(mut self, response: &[u8]) -> io::Result<()> {
+        self.stream.set_nonblocking(false)?;
+        self.stream.set_write_timeout(Some(RESPONSE_DEADLINE))?;
+        self.stream.write_all(response)
+    }
 }
 
 fn configure(device: &mut Option<Userspace>, private_key: Key, port: u16, update: Update) -> io::Result<Device> {

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, UdpSocket};
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::Command;
 use std::time::Duration;
 
@@ -409,7 +409,7 @@ fn pod_addresses_are_accepted_only_from_their_own_peer() {
 }
 
 #[test]
-fn malformed_datagrams_and_a_restart_of_the_daemon_leave_the_tunnel_working() {
+fn malformed_datagrams_and_a_stalled_or_restarted_daemon_leave_the_tunnel_working() {
     let Some(mut pair) = Pair::encrypted(IPV4) else { return };
     let socket = pair.outsider.inside(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
     for kind in 0..6 {
@@ -425,6 +425,13 @@ fn malformed_datagrams_and_a_restart_of_the_daemon_leave_the_tunnel_working() {
     let encryption = pair.a.options.encryption.clone();
     pair.a.stop();
     pair.pods_talk();
+    // A busy daemon can stall between the parts of a call.
+    let mut call = UnixStream::connect(pair.a.options.state_dir.join("wireguard.sock")).unwrap();
+    call.write_all(b"\"Re").unwrap();
+    pair.pods_talk();
+    call.write_all(b"ad\"").unwrap();
+    call.shutdown(Shutdown::Write).unwrap();
+    assert!(std::io::read_to_string(call).unwrap().contains(r#""device":{"Ok""#));
     restart(&mut pair.a, &pair.nodes, encryption);
     set_peer(&pair.a, Peer::Unknown);
     // Repairing the route shows that the new daemon remembers the peer.
