@@ -173,9 +173,13 @@ impl VolumeDisk {
         self.repair_wait = wait;
     }
 
-    /// Returns true if closing the files loses nothing, and leaves no work undone.
+    /// Returns true if closing the files loses nothing, and leaves no work undone. Never waits for a disk.
     pub fn is_idle(&self) -> bool {
-        !self.has_work()
+        // A reader of a snapshot holds this lock during its I/O.
+        let chains = self.chains.try_lock();
+        chains.is_some_and(|mut chains| !chains.all().any(|chain| chain.has_work()))
+            && !self.has_news
+            && !self.replica.as_ref().is_some_and(Replica::has_work)
             && !self.is_merge_paused
             && self.jobs.is_empty()
             && self.exports.is_empty()

@@ -38,6 +38,16 @@ fn used_mib(host: &Host) -> u64 {
 }
 
 #[test]
+fn volume_whose_snapshot_is_being_read_is_not_idle() {
+    let (host, disk) = chain_of_three();
+    let chains = host.store.chains.of(&host.path(""));
+    let reading = chains.lock();
+    assert!(!disk.is_idle());
+    drop(reading);
+    assert!(disk.is_idle());
+}
+
+#[test]
 fn snapshot_is_finished_at_once_and_takes_only_the_space_of_changes() {
     let (host, mut disk) = chain_of_three();
     disk.take_snapshot("d", 4).unwrap();
