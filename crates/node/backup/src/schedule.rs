@@ -24,8 +24,11 @@ use super::retention::{self, EpochId, Series};
 use super::s3::S3;
 use super::{Passphrase, Passphrases, SnapshotFile, list, target};
 
-/// Minimum time from process start, or from the last attempt, to a scheduled snapshot.
+/// Minimum time from process start, or from the last snapshot, to a scheduled one. No retry waits longer.
 const PAUSE: Duration = Duration::from_secs(5 * 60);
+
+/// Time before the first retry of a snapshot that has failed.
+const RETRY: Duration = Duration::from_secs(5);
 
 /// Interval between checks of the schedule.
 const TICK: Duration = Duration::from_secs(1);
@@ -500,6 +503,7 @@ impl Snapshots {
         }
         let pause = self.config.interval.map_or(PAUSE, |interval| PAUSE.min(interval));
         let (mut due, mut next_check, mut not_before) = (Instant::now() + pause, Instant::now(), Instant::now());
+        let mut backoff = Backoff::new(RETRY.min(pause), pause);
         let mut checked: Option<KeyVersion> = None;
         // The time since which a snapshot is wanted ahead of the schedule.
         let mut wanted: Option<Instant> = None;
@@ -528,11 +532,13 @@ impl Snapshots {
                 });
                 if is_urgent || (due <= now && self.is_newest_older_than(interval)) {
                     // A failure is logged and becomes an alarm.
-                    match self.save_automatic().await {
-                        Ok(()) => wanted = None,
-                        Err(_) => not_before = Instant::now() + pause,
+                    if self.save_automatic().await.is_ok() {
+                        backoff.reset();
+                        (wanted, due) = (None, Instant::now() + pause);
+                    } else {
+                        not_before = Instant::now() + backoff.next_delay();
+                        due = not_before;
                     }
-                    due = Instant::now() + pause;
                 } else if due <= now {
                     due = now + pause;
                 }
