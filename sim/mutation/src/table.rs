@@ -77,7 +77,7 @@ pub const MUTATIONS: &[Mutation] = &[
         name: "ignore-epoch",
         description: "connections outlive their epoch, and a replica accepts messages from a different epoch",
         caught_by: &["log matching", "state machine safety", "revisions"],
-        cases: &[("recover-after-lost-majority", 8)],
+        cases: &[("recover-after-lost-majority", 4)],
     },
     Mutation {
         name: "ignore-links",
