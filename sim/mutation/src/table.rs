@@ -212,7 +212,7 @@ pub const MUTATIONS: &[Mutation] = &[
         name: "trust-empty-log",
         description: "a voter that lost its log votes with an empty one",
         caught_by: &["leader completeness", "state machine safety", "acknowledged"],
-        cases: &[("lost-log", 2)],
+        cases: &[("lost-log", 0)],
     },
     Mutation {
         name: "trust-relayed-gossip",
